@@ -5,8 +5,8 @@ Where this is compiled, arguments that break a rule get as far as their checks o
 
 from __future__ import annotations
 
-from asyncio import Future, gather
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from asyncio import CancelledError, Future, ensure_future
+from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from typing import Any, Final
 
@@ -51,11 +51,11 @@ async def get_each(
         if near.hits >= near.pause_at:
             await near.pause()
 
-    def ask(key: bytes, _argument: bytes) -> Awaitable[Any]:
+    def ask(key: bytes, _argument: bytes) -> Future[Any]:
         if is_plain:
             return dispatcher.read(key, deadline_s)
         asked = dispatcher.ask(kind, dispatcher.partition_of(key), key, deadline_s, bound)
-        return asked if near is None else near.read(dispatcher, key, asked)
+        return asked if near is None else ensure_future(near.read(dispatcher, key, asked))
 
     given: dict[Receipt, None] = {}
     unknown = {key: b"" for key in wanted if key not in records}
@@ -130,7 +130,7 @@ def _settled(key: bytes, answer: Any) -> int | KVStoreError:
 
 
 async def _for_each(
-    pairs: Mapping[bytes, bytes], ask: Callable[[bytes, bytes], Awaitable[Any]]
+    pairs: dict[bytes, bytes], ask: Callable[[bytes, bytes], Future[Any]]
 ) -> dict[bytes, Any]:
     """Asks for each key with its argument, a part of them at a time.
 
@@ -139,7 +139,7 @@ async def _for_each(
     outcomes: dict[bytes, Any] = {}
     refused: KVStoreError | None = None
     while len(outcomes) < len(pairs) and refused is None:
-        asked: dict[bytes, Awaitable[Any]] = {}
+        asked: dict[bytes, Future[Any]] = {}
         room = AT_ONCE_BYTES
         for key, argument in islice(pairs.items(), len(outcomes), None):
             if room <= 0:
@@ -151,9 +151,23 @@ async def _for_each(
                 # The queue is full of what others do: the rest would fare no better.
                 refused = problem
                 break
-        answers: list[Any] = await gather(*asked.values(), return_exceptions=True)
-        for key, answer in zip(asked, answers, strict=True):
-            if isinstance(answer, BaseException) and not isinstance(answer, KVStoreError):
-                raise answer
-            outcomes[key] = answer
+        await _collect(asked, outcomes)
     return outcomes if refused is None else dict.fromkeys(pairs, refused) | outcomes
+
+
+async def _collect(asked: dict[bytes, Future[Any]], outcomes: dict[bytes, Any]) -> None:
+    """Waits for each of `asked`, and puts its answer or KVStoreError into `outcomes`.
+
+    One response settles many futures, so this wakes about once for each node. `asyncio.gather`
+    would cost a callback of the event loop for every key.
+    """
+    try:
+        for key, future in asked.items():
+            try:
+                outcomes[key] = await future
+            except KVStoreError as problem:
+                outcomes[key] = problem
+    except (Exception, CancelledError):
+        for future in asked.values():
+            future.cancel()  # also keeps asyncio from logging an error that nobody has read
+        raise

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import pickle
+from unittest import mock
 
 import grpc
 import pytest
@@ -140,6 +142,38 @@ async def test_a_cancelled_call_leaves_nothing_waiting(
     call.cancel()
     with pytest.raises(asyncio.CancelledError):
         await call
+    under_way = [section for lane in kv._core.dispatcher.lanes for _, section in lane.under_way]
+    assert under_way
+    assert all(section.is_abandoned for section in under_way)
+
+
+async def test_a_cancelled_call_logs_nothing_about_keys_that_had_failed(
+    kv: AsyncClient, cluster: FakeCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    await kv.put("connected", "")
+    slow = cluster.leader_of(KEYS[0])
+    refused = next(key for key in KEYS if cluster.leader_of(key) is not slow)
+    slow.always = fake.hang
+    cluster.leader_of(refused).always = fake.every_section(kv_pb2.SECTION_STATUS_INVALID, "no")
+    call = asyncio.ensure_future(kv.put_many({KEYS[0]: "1", refused: "2"}))
+    with pytest.raises(InvalidArgument):
+        await asyncio.ensure_future(kv.put(refused, "in the same section"))
+    call.cancel()
+    await asyncio.wait([call])
+    del call
+    gc.collect()
+    assert "never retrieved" not in caplog.text
+
+
+@pytest.mark.usefixtures("patient")
+async def test_the_event_loop_does_nothing_for_each_key(kv: AsyncClient) -> None:
+    items = dict.fromkeys(KEYS, "value")
+    await kv.put_many(items)
+    loop = asyncio.get_running_loop()
+    with mock.patch.object(loop, "call_soon", wraps=loop.call_soon) as call_soon:
+        await kv.put_many(items)
+        await kv.get_many(items)
+    assert 0 < call_soon.call_count < len(items)
 
 
 @pytest.mark.parametrize(
