@@ -63,7 +63,7 @@ class _Way(Protocol):
 class _Part:
     """The entries of one partition in this round, decoded."""
 
-    __slots__ = ("commands", "entries", "is_simple", "state")
+    __slots__ = ("commands", "engine_keys", "entries", "is_simple", "state")
 
     def __init__(
         self,
@@ -78,6 +78,13 @@ class _Part:
         """Parallel to the entries; None for one without a command."""
         self.is_simple = is_simple
         """HEAD_KINDS alone, and nobody asks what they replace."""
+        self.engine_keys: list[list[bytes]] = []
+        """Parallel to the entries of a simple part: the keys of each, with their prefix."""
+        if is_simple:
+            prefix = state.data_prefix
+            for command in commands:
+                keys = [] if command is None else [prefix + key for key in command.keys]
+                self.engine_keys.append(keys)
 
 
 def apply_round(
@@ -104,9 +111,8 @@ def apply_round(
         raise
 
 
-def _apply(engine: Engine, parts: Sequence[_Part], heads: HeadCache) -> list[list[bytes]]:
-    simple = [part for part in parts if part.is_simple]
-    known = _read_heads(engine, simple, heads)
+def _apply(engine: Engine, parts: list[_Part], heads: HeadCache) -> list[list[bytes]]:
+    _load_heads(engine, parts, heads)
     batch = engine.new_batch()
     results: list[list[bytes]] = []
     done: list[tuple[_Part, _Way, HistoryChanges | None]] = []
@@ -118,7 +124,7 @@ def _apply(engine: Engine, parts: Sequence[_Part], heads: HeadCache) -> list[lis
         if part.is_simple:
             if state.history.head is not None:
                 history = HistoryChanges(state.history, batch)
-            way = _SimpleWrites(batch, state, known)
+            way = _SimpleWrites(batch, part, heads.young)
         else:
             history = HistoryChanges(state.history, batch)
             way = PartitionChanges(state, history)
@@ -131,8 +137,8 @@ def _apply(engine: Engine, parts: Sequence[_Part], heads: HeadCache) -> list[lis
             batch.put(state.configuration_key, configuration)
         done.append((part, way, history))
     engine.write(batch)
-    heads.remember(known)
     heads.forget(changed)
+    heads.trim()
     for part, way, history in done:
         _advance(part, way)
         if history is not None:
@@ -182,15 +188,12 @@ def _plan(work: RoundWork) -> list[_Part]:
     return parts
 
 
-def _read_heads(engine: Engine, parts: Sequence[_Part], heads: HeadCache) -> dict[bytes, Head]:
-    """The heads of all keys in `parts`; reads those that the cache does not have."""
-    known: dict[bytes, Head] = {}
+def _load_heads(engine: Engine, parts: list[_Part], heads: HeadCache) -> None:
+    """Loads the heads that the simple parts need; reads those that the cache does not have."""
     unknown: list[bytes] = []
     for part in parts:
-        prefix = part.state.data_prefix
-        for command in part.commands:
-            if command is not None:
-                unknown += heads.look_up([prefix + key for key in command.keys], known)
+        for keys in part.engine_keys:
+            unknown.extend(heads.load(keys))
     for start in range(0, len(unknown), READ_AT_ONCE):
         some = unknown[start : start + READ_AT_ONCE]
         for key, record in zip(some, engine.get_many(some), strict=True):
@@ -199,8 +202,7 @@ def _read_heads(engine: Engine, parts: Sequence[_Part], heads: HeadCache) -> dic
             if len(record) < HEADER_BYTES or record[0] != RECORD_FORMAT:
                 raise CorruptionError(f"the record under engine key {key!r} is unreadable")
             _, version, create_revision, _, expiry_ms = HEADER.unpack_from(record)
-            known[key] = head_of(version, create_revision, expiry_ms)
-    return known
+            heads.young[key] = head_of(version, create_revision, expiry_ms)
 
 
 def _apply_entries(part: _Part, way: _Way, history: HistoryChanges | None) -> list[bytes]:
@@ -257,27 +259,27 @@ def _advance(part: _Part, way: _Way) -> None:
 class _SimpleWrites:
     """Applies HEAD_KINDS straight into the batch, by the heads of the records they replace."""
 
-    __slots__ = ("_batch", "_known", "_state", "clock_ms", "revision")
+    __slots__ = ("_batch", "_engine_keys", "_known", "_state", "clock_ms", "revision")
 
-    def __init__(self, batch: WriteBatch, state: PartitionState, known: dict[bytes, Head]) -> None:
+    def __init__(self, batch: WriteBatch, part: _Part, known: dict[bytes, Head]) -> None:
         """`known` is changed for what follows."""
+        state = part.state
         self._batch = batch
+        self._engine_keys = part.engine_keys
         self._known = known
         self._state = state
         self.revision = state.revision
         self.clock_ms = state.clock_ms
 
-    def apply(self, command: Command, _index: Index) -> bytes:
+    def apply(self, command: Command, index: Index) -> bytes:
         """Does `command`, which has nothing but HEAD_KINDS."""
         if command.is_timed:
             self.clock_ms = max(self.clock_ms, command.clock_ms)
         put, delete, pack = self._batch.put, self._batch.delete, HEADER.pack
-        known, prefix, revision = self._known, self._state.data_prefix, self.revision
-        keys, arguments = command.keys, command.arguments
+        known, revision, kinds = self._known, self.revision, command.kinds
         revisions: list[int] = []
-        for place, kind in enumerate(command.kinds):
-            user_key, value = keys[place], arguments[place]
-            key = prefix + user_key
+        for place, key in enumerate(self._engine_keys[index - self._state.applied_index - 1]):
+            kind, value = kinds[place], command.arguments[place]
             if kind == _PUT:
                 revision += 1
                 version, create_revision, expiry_ms, known[key] = rewritten(known[key], revision)
@@ -297,7 +299,7 @@ class _SimpleWrites:
                 delete(key)
                 revisions.append(revision)
             if expiry_ms:
-                delete(expiry_key(self._state.expiries.prefix, expiry_ms, user_key))
+                delete(expiry_key(self._state.expiries.prefix, expiry_ms, command.keys[place]))
         self.revision = revision
         return encode_results(revisions)
 

@@ -52,8 +52,8 @@ def rewritten(head: Head, revision: int) -> tuple[int, int, int, Head]:
 class HeadCache:
     """The heads of keys that were written lately, by whole engine key.
 
-    It is correct, since only the applier writes data: it tells the cache of every change that the
-    engine took, and empties it when a round failed. A new generation has other keys.
+    It is correct, since only the applier writes data: it changes the heads together with the
+    records, and empties the cache when a round failed. A new generation has other keys.
 
     Two halves are cheaper than an order of use. When the young half is full it becomes the old one,
     which is forgotten. A key that is written in between moves back to the young half.
@@ -61,51 +61,46 @@ class HeadCache:
 
     def __init__(self, bytes_max: int = HEADS_BYTES_MAX_DEFAULT) -> None:
         self._half_bytes_max = bytes_max // 2
-        self._young: dict[bytes, Head] = {}
+        self.young: dict[bytes, Head] = {}
+        """A round reads and changes the heads here, between `load` and `trim`."""
         self._young_bytes = 0
         self._old: dict[bytes, Head] = {}
 
     def __len__(self) -> int:
-        return len(self._young.keys() | self._old.keys())
+        return len(self.young.keys() | self._old.keys())
 
-    def look_up(self, keys: Iterable[bytes], known: dict[bytes, Head]) -> list[bytes]:
-        """Adds the heads of `keys` to `known`, and returns the keys that are not in the cache.
+    def load(self, keys: list[bytes]) -> list[bytes]:
+        """Brings the heads of `keys` into `young`, and returns the keys that the cache lacks.
 
-        It passes over keys that are in `known` already. The returned keys are in `known` as ABSENT,
-        for the caller to correct. Call `remember` with the same `known` afterwards, or `clear`.
+        The returned keys stand there as ABSENT, for the caller to correct. So the cache keeps new
+        keys, too. Otherwise their next write would read the engine, which gives up the interpreter
+        lock and has to wait for it.
         """
-        young, old = self._young, self._old
+        young, old = self.young, self._old
         unknown: list[bytes] = []
         for key in keys:
-            if key in known:
+            if key in young:
                 continue
-            head = young.get(key)
+            self._young_bytes += _ENTRY_BYTES + len(key)
+            head = old.get(key)
             if head is None:
-                self._young_bytes += _ENTRY_BYTES + len(key)  # `remember` will put it there
-                head = old.get(key)
-                if head is None:
-                    unknown.append(key)
-                    head = ABSENT
-            known[key] = head
+                unknown.append(key)
+                head = ABSENT
+            young[key] = head
         return unknown
 
-    def remember(self, known: dict[bytes, Head]) -> None:
-        """Takes over `known`, of `look_up`, as what the engine holds now.
-
-        New keys are remembered, too. Otherwise their next write would cost a read of the engine,
-        which gives up the interpreter lock and has to wait for it.
-        """
-        self._young.update(known)
+    def trim(self) -> None:
+        """Ends a round: forgets the old half if the young one is full."""
         if self._young_bytes > self._half_bytes_max:
-            self._old, self._young, self._young_bytes = self._young, {}, 0
+            self._old, self.young, self._young_bytes = self.young, {}, 0
 
     def forget(self, keys: Iterable[bytes]) -> None:
         """Drops `keys`, whose records were changed by somebody else."""
         for key in keys:
-            if self._young.pop(key, None) is not None:
+            if self.young.pop(key, None) is not None:
                 self._young_bytes -= _ENTRY_BYTES + len(key)
             self._old.pop(key, None)
 
     def clear(self) -> None:
         """Forgets everything."""
-        self._young, self._old, self._young_bytes = {}, {}, 0
+        self.young, self._old, self._young_bytes = {}, {}, 0

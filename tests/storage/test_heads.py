@@ -11,16 +11,14 @@ u64s = st.integers(0, 2**64 - 1)
 
 
 def remember(cache: HeadCache, heads: dict[bytes, Head]) -> None:
-    known: dict[bytes, Head] = {}
-    cache.look_up(heads, known)
-    known.update(heads)
-    cache.remember(known)
+    cache.load(list(heads))
+    cache.young.update(heads)
+    cache.trim()
 
 
 def missing(cache: HeadCache, *keys: bytes) -> list[bytes]:
-    known: dict[bytes, Head] = {}
-    unknown = cache.look_up(keys, known)
-    cache.remember(known)
+    unknown = cache.load(list(keys))
+    cache.trim()
     return unknown
 
 
@@ -52,34 +50,32 @@ def test_the_head_of_most_records_is_a_machine_word_and_what_is_absent_has_none_
 def test_what_is_remembered_is_found_and_the_rest_is_returned() -> None:
     cache = HeadCache()
     remember(cache, {b"a": head_of(3, 1, 0), b"gone": ABSENT})
-    known: dict[bytes, Head] = {}
-    assert cache.look_up([b"x", b"a", b"x", b"gone", b"y"], known) == [b"x", b"y"]
-    assert known == {b"a": head_of(3, 1, 0), b"gone": ABSENT, b"x": ABSENT, b"y": ABSENT}
+    assert cache.load([b"x", b"a", b"x", b"gone", b"y"]) == [b"x", b"y"]
+    assert cache.young == {b"a": head_of(3, 1, 0), b"gone": ABSENT, b"x": ABSENT, b"y": ABSENT}
 
 
 def test_what_is_already_known_in_the_round_is_left_alone() -> None:
-    cache = HeadCache()
+    cache = HeadCache(bytes_max=0)
     remember(cache, {b"a": head_of(3, 1, 0)})
-    known = {b"a": head_of(4, 1, 0)}
-    assert cache.look_up([b"a"], known) == []
-    assert known == {b"a": head_of(4, 1, 0)}
+    cache.load([b"a"])
+    cache.young[b"a"] = head_of(4, 1, 0)
+    assert cache.load([b"a"]) == []
+    assert cache.young == {b"a": head_of(4, 1, 0)}
 
 
 def test_later_heads_replace_earlier_ones() -> None:
     cache = HeadCache()
     remember(cache, {b"a": head_of(1, 1, 0)})
     remember(cache, {b"a": head_of(2, 1, 0)})
-    known: dict[bytes, Head] = {}
-    cache.look_up([b"a"], known)
-    assert known == {b"a": head_of(2, 1, 0)}
+    cache.load([b"a"])
+    assert cache.young == {b"a": head_of(2, 1, 0)}
 
 
 def test_a_key_that_was_just_created_is_kept() -> None:
     cache = HeadCache()
-    known: dict[bytes, Head] = {}
-    assert cache.look_up([b"new"], known) == [b"new"]
-    known[b"new"] = head_of(1, 1, 0)
-    cache.remember(known)
+    assert cache.load([b"new"]) == [b"new"]
+    cache.young[b"new"] = head_of(1, 1, 0)
+    cache.trim()
     assert missing(cache, b"new") == []
 
 
