@@ -30,8 +30,9 @@ from kvstore.storage.partition_state import PartitionState
 from kvstore.storage.position import check_not_quarantined, load_generation, load_position
 from kvstore.storage.sessions import SESSIONS_MAX
 
-LOG_CACHE_BYTES_PER_GROUP: Final = 1 << 20
-"""Applied entries stay in memory up to this size, for followers a little behind."""
+LOG_CACHE_BYTES_PER_GROUP: Final = 128 << 10
+"""Applied entries stay in memory up to this size, for followers a little behind. The leader reads
+older ones back from the commit log. A node may have a thousand groups."""
 
 
 class RecoveredLogs:
