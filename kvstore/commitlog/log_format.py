@@ -99,7 +99,7 @@ class SegmentHeader:
         return crc32c(_SEED.pack(self.segment, self.salt))
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class FrameHeader:
     """What stands before a record's payload."""
 
@@ -113,6 +113,24 @@ class FrameHeader:
     """Frames of the same batch that follow; 0 on its last."""
     is_seal: bool = False
     """It holds no record, but says that the log goes on in the next segment, with this batch."""
+
+    def __init__(
+        self,
+        payload_crc: int,
+        length: int,
+        group: int,
+        batch: int,
+        kind: int,
+        remaining: int,
+        is_seal: bool = False,
+    ) -> None:
+        self.payload_crc = payload_crc
+        self.length = length
+        self.group = group
+        self.batch = batch
+        self.kind = kind
+        self.remaining = remaining
+        self.is_seal = is_seal
 
 
 def encode_segment_header(header: SegmentHeader) -> bytes:

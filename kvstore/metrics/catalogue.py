@@ -375,7 +375,7 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
             "kvstore_engine_applied_entries_total",
             Kind.COUNTER,
             "Log entries of partitions that were applied.",
-            lambda sources: sources.applies.entries,
+            lambda sources: sources.view.host.applies.entries_applied,
         ),
         Family(
             "kvstore_engine_refusing",

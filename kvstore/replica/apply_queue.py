@@ -72,6 +72,8 @@ class ApplyQueue:
         self._ticks = 0
         self.refused_ticks = 0
         """For how many ticks the engine has refused entries; 0: it takes them."""
+        self.entries_applied = 0
+        """In all partitions, since the node started."""
 
     @property
     def is_refused(self) -> bool:
@@ -191,6 +193,7 @@ class ApplyQueue:
         except ResourceExhausted as problem:
             raise EngineRefused from problem
         for place, (replica, entries) in enumerate(work):
+            self.entries_applied += len(entries)
             of_replica = results[place]
             for position, entry in enumerate(entries):
                 replica.settle_applied(entry, of_replica[position])

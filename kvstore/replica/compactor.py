@@ -22,6 +22,9 @@ Whole segments go, so they are the unit: a group keeps what stands in the last f
 little it is. A group without work lets go of its last entry when the others have moved on. A
 replica that does not lead does not know what the others have. It keeps the same few segments, in
 case it comes to lead (dissertation 5.1, 5.3).
+
+A start after a crash applies every entry again that the engine had not flushed. A segment may hold
+over 100,000 small entries, so the compactor also begins early to keep that replay short.
 """
 
 from __future__ import annotations
@@ -53,6 +56,13 @@ class CompactionPolicy:
     retry_ticks: int = 200
     """If something holds segments back, the compactor looks again after so many ticks. It looks at
     once when there is a new segment."""
+    replay_entries: int = 10_000
+    """So many entries since the last flush are worth an early one."""
+    pause_ticks: int = 20
+    """An early flush begins when the node has applied nothing for so long."""
+    busy_ticks: int = 1200
+    """Without such a pause, it begins so long after the last flush. Each flush leaves a table that
+    the engine has to merge with older ones, so a busy node must not make many small ones."""
 
     def __post_init__(self) -> None:
         if self.kept_segments < 0 or self.retry_ticks < 1:
@@ -74,6 +84,12 @@ class CompactionPolicy:
         if self.lowest_kept(active) <= released:
             return False
         return active > last_active or waited_ticks >= self.retry_ticks
+
+    def is_replay_long(self, *, entries: int, idle_ticks: int, waited_ticks: int) -> bool:
+        """Whether to begin early. The last compaction began `waited_ticks` ago. The node has
+        applied `entries` since then, and the last of them `idle_ticks` ago."""
+        is_cheap = idle_ticks >= self.pause_ticks or waited_ticks >= self.busy_ticks
+        return is_cheap and entries >= self.replay_entries
 
 
 def compact_through(
@@ -129,6 +145,10 @@ class Compactor:
         self._released = log.oldest_segment
         self._last_active = 0
         self._waited_ticks = 0
+        self._idle_ticks = 0
+        # Counts of applied entries: at the last tick, and when the last compaction began.
+        self._entries_seen = 0
+        self._entries_flushed = 0
 
     def tick(self) -> None:
         """To be called after the host's own tick."""
@@ -136,14 +156,24 @@ class Compactor:
             # On a full disk a flush fails, and the engine takes nothing more until there is room.
             return
         self._waited_ticks += 1
+        applied = self._host.applies.entries_applied
+        self._idle_ticks = self._idle_ticks + 1 if applied == self._entries_seen else 0
+        self._entries_seen = applied
         active = self._log.active_segment
-        if self._is_hastened or self._policy.is_due(
+        if self._is_hastened or self._is_due(active):
+            self._begin(active)
+
+    def _is_due(self, active: int) -> bool:
+        return self._policy.is_due(
             active=active,
             released=self._released,
             last_active=self._last_active,
             waited_ticks=self._waited_ticks,
-        ):
-            self._begin(active)
+        ) or self._policy.is_replay_long(
+            entries=self._entries_seen - self._entries_flushed,
+            idle_ticks=self._idle_ticks,
+            waited_ticks=self._waited_ticks,
+        )
 
     def hasten(self) -> None:
         """Begins as soon as it can, since room runs short. Released segments give room back, and
@@ -155,6 +185,7 @@ class Compactor:
         self._is_hastened = False
         self._last_active = active
         self._waited_ticks = 0
+        self._entries_flushed = self._entries_seen
         self._durable = {
             group: (replica, replica.core.applied) for group, replica in self._host.replicas.items()
         }

@@ -87,6 +87,9 @@ def encode_entries(entries: Sequence[Entry]) -> bytes:
 
 def decode_entries(payload: bytes) -> list[Entry]:
     """The entries of a record's payload."""
+    single = _single_entry(payload)
+    if single is not None:
+        return [single]
     first, count = _header(payload)
     kinds_at = _ENTRIES.size + 8 * count
     terms = u64s(count).unpack_from(payload, _ENTRIES.size)
@@ -98,6 +101,18 @@ def decode_entries(payload: bytes) -> list[Entry]:
         Entry(Index(first + offset), Term(term), _ENTRY_KINDS[kind], each)
         for offset, (term, kind, each) in enumerate(zip(terms, kinds, data, strict=True))
     ]
+
+
+def _single_entry(payload: bytes) -> Entry | None:
+    """The entry of a sound record with only one, as most are; else None."""
+    start: int = _ONE_ENTRY.size
+    if len(payload) < start:
+        return None
+    index, count, term, code, payloads, length = _ONE_ENTRY.unpack_from(payload)
+    kind = _ENTRY_KINDS.get(code)
+    if count != 1 or payloads != 1 or kind is None or length != len(payload) - start:
+        return None
+    return Entry(index, term, kind, payload[start:])
 
 
 def decode_entry_heads(payload: bytes) -> tuple[Index, Sequence[int], bytes]:

@@ -92,10 +92,9 @@ class LogStore:
             )
         if first <= self._last_index:
             self._cut(first)
-        kept = last - first + 1  # what is at or below the bounds is passed over
-        for index, term, kind in zip(
-            range(first, last + 1), terms[-kept:], kinds[-kept:], strict=True
-        ):
+        for index in range(first, last + 1):
+            from_end = index - last - 1  # entries at or below the bounds are passed over
+            term, kind = terms[from_end], kinds[from_end]
             if not self._terms or self._terms[-1] != term:
                 self._term_firsts.append(index)
                 self._terms.append(Term(term))

@@ -95,13 +95,10 @@ class TimedApply:
         self._monotonic_s = monotonic_s
         self.all: Final = Histogram()
         """All writes since the start."""
-        self.entries = 0
-        """That were applied."""
 
     def __call__(self, work: RoundWork) -> list[list[bytes]]:
         """Applies `work`, as `apply_round` does."""
         began_s = self._monotonic_s()
         results = self._apply_round(work)
         self.all.observe(self._monotonic_s() - began_s)
-        self.entries += sum([len(each) for each in results])
         return results

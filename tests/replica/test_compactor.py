@@ -15,6 +15,7 @@ from kvstore.proof.simulation.memory_engine import MemoryEngine
 from kvstore.replica.compactor import CompactionPolicy
 from kvstore.replica.requests import Status
 from kvstore.replica.space import Space
+from kvstore.storage.position import load_position
 from tests.replica.world import LONG_TICKS, Member, World, value_of
 
 ONE, TWO, THREE = ReplicaId(1), ReplicaId(2), ReplicaId(3)
@@ -78,6 +79,32 @@ def test_a_long_load_keeps_few_segments(world: World) -> None:
     assert most <= 3
     assert all(member.commit_log.active_segment > 20 for member in world.members.values())
     assert all(member.commit_log.spares == 1 for member in world.members.values())
+
+
+def entries_to_replay(world: World) -> int:
+    """How many entries of the first partition a crash of ONE would take from its engine."""
+    applied = world.members[ONE].host.replicas[GroupId(1)].core.applied
+    return applied - load_position(world.crash(ONE).engine, GroupId(1)).applied_index
+
+
+@pytest.mark.parametrize(("puts", "is_flushed"), [(10, False), (30, True)])
+def test_a_node_flushes_many_entries_in_a_pause(puts: int, is_flushed: bool) -> None:
+    policy = CompactionPolicy(replay_entries=20)
+    world = World(partitions=1, compaction=policy)
+    load(world, puts)
+    world.tick(2 * policy.pause_ticks)
+    assert (entries_to_replay(world) == 0) is is_flushed
+
+
+@pytest.mark.parametrize(("busy_ticks", "is_flushed"), [(1000, False), (50, True)])
+def test_a_busy_node_flushes_early_only_now_and_then(busy_ticks: int, is_flushed: bool) -> None:
+    world = World(
+        partitions=1, compaction=CompactionPolicy(replay_entries=20, busy_ticks=busy_ticks)
+    )
+    for _ in range(100):
+        load(world, 1)
+        world.tick()
+    assert (entries_to_replay(world) < 60) is is_flushed
 
 
 def test_more_segments_are_kept_if_asked_for() -> None:

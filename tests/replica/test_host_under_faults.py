@@ -138,7 +138,11 @@ def test_acknowledged_writes_stay_and_reads_are_linearizable(seed: int) -> None:
         checkers=checkers,
         segment_bytes=random.choice([1 << 10, 1 << 11, 1 << 12, 1 << 16]),
         compaction=CompactionPolicy(
-            random.choice([0, 1, 2]), random.choice([1, 2, 8]), random.choice([5, 100])
+            random.choice([0, 1, 2]),
+            random.choice([1, 2, 8]),
+            random.choice([5, 100]),
+            replay_entries=5 if seed % 2 else 10_000,
+            pause_ticks=2,
         ),
         snapshot_chunk_bytes=random.choice([20, 100, 256 << 10]),
     )
