@@ -17,11 +17,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from threading import Lock
+from time import monotonic
 from typing import Any, Final
 
 LOOK_S: Final = 0.002
 """The event loop waits so long for a thread to wake the next one, which an interrupted one does not
-do, or to call again."""
+do, or to call again. The time counts from the last thread that was woken."""
+LOOKS_MAX: Final = 10
+"""While threads go on waking each other, new calls wait for at most so many times LOOK_S."""
 
 
 class Call:
@@ -63,6 +66,8 @@ class Handover:
         """A thread was woken, which wakes the next one."""
         self._awaited_since_s: float | None = None
         """When threads were woken that have not called again; None: there are none."""
+        self._woken_s = 0.0
+        """When the last thread was woken."""
         self._are_prompt = False
         """The last ones called again before LOOK_S was over."""
         self._postponed: list[Callable[[], object]] = []
@@ -113,6 +118,7 @@ class Handover:
             self._done.popleft().arrived.release()
         except IndexError:
             return False
+        self._woken_s = monotonic()
         return True
 
     # --- the event loop
@@ -132,7 +138,7 @@ class Handover:
         """Begins what threads have handed over."""
         self._is_called = False
         if self._awaited_since_s is not None:
-            self._are_prompt = self._loop.time() - self._awaited_since_s < LOOK_S
+            self._are_prompt = monotonic() - self._woken_s < LOOK_S
             self._awaited_since_s = None
         while self._begun:
             call = self._begun.popleft()
@@ -154,9 +160,10 @@ class Handover:
 
     def _end(self, call: Call, _future: Future[Any] | None = None) -> None:
         if self._awaited_since_s is None:
-            self._awaited_since_s = self._loop.time()
+            self._awaited_since_s = monotonic()
         if not self._is_waking:
             self._is_waking = True
+            self._woken_s = monotonic()
             call.arrived.release()
             return
         self._done.append(call)
@@ -169,6 +176,12 @@ class Handover:
     def _make_up(self) -> None:
         """Sees to it that nobody waits for threads that do not call again."""
         self._timer = None
+        now_s, since_s = monotonic(), self._awaited_since_s
+        if since_s is not None:
+            left_s = min(self._woken_s + LOOK_S, since_s + LOOKS_MAX * LOOK_S) - now_s
+            if left_s > 0:  # the threads are still at work
+                self._timer = self._loop.call_later(left_s, self._make_up)
+                return
         if self._wake_next():
             self._look_later()
         if self._begun or self._postponed:

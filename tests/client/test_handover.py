@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from queue import SimpleQueue
+from unittest.mock import Mock
 
 import pytest
 
@@ -113,6 +114,30 @@ def test_nobody_waits_long_for_threads_that_have_other_things_to_do(loop: Loop) 
             time.sleep(2 * LOOK_S)
     # Only the first time: from then on it is known.
     assert sum(waited) < 2 * LOOK_S
+
+
+@pytest.mark.parametrize(
+    ("threads", "together"), [(8, True), (3 * handover.LOOKS_MAX, False)], ids=["few", "too many"]
+)
+def test_calls_go_together_while_threads_wake_each_other(
+    monkeypatch: pytest.MonkeyPatch, threads: int, together: bool
+) -> None:
+    """Each thread is prompt, but all of them together take longer than LOOK_S."""
+    now_s = 0.0
+    monkeypatch.setattr(handover, "monotonic", lambda: now_s)
+    loop, future, next_call = Mock(), Mock(), Mock()
+    between = Handover(loop)
+    calls = [between.begin(lambda: future) for _ in range(threads)]
+    between.take()
+    for answered in future.add_done_callback.call_args_list:
+        answered.args[0](future)
+    for call in calls[:-2]:
+        between.wait(call)
+        between.begin(next_call)
+        now_s += handover.LOOK_S / 2
+        _delay_s, look = loop.call_later.call_args.args
+        look()
+    assert next_call.called is not together
 
 
 def test_news_arrive_while_there_is_always_work_to_do() -> None:
