@@ -22,5 +22,14 @@ tar -xzf "$dist"/kvstore-*.tar.gz -C "$unpacked" --strip-components 1
 mv "$unpacked/cluster" "$unpacked/kvstore/cluster"
 sed -i.bak -e '/^exclude = ...kvstore.cluster..$/d' \
     -e '/^.tool.hatch.build.targets.wheel.force-include.$/,/^$/d' "$unpacked/pyproject.toml"
+
+# Link-time optimization inlines mypyc's helpers into all modules, and uses every core. Not all
+# linkers have it. The flags go into CPPFLAGS, because CFLAGS would replace Python's own.
+flags=-fvisibility=hidden
+if echo 'int main(void) { return 0; }' |
+    ${CC:-cc} -Werror -flto=auto -x c -o "$mypyc/probe" - 2>/dev/null; then
+    flags="$flags -flto=auto"
+fi
+export CPPFLAGS="$flags ${CPPFLAGS:-}"
 HATCH_BUILD_HOOKS_ENABLE=1 HATCH_MYPYC_BUILD_DIR=$mypyc CPATH=$mypyc/build/kvstore \
     "$python" -m build --wheel --outdir "$dist" "$unpacked"
