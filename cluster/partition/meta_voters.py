@@ -20,6 +20,9 @@ def next_voters(outlook: Outlook) -> SetMetaVoters | None:
     A voter goes if it is drained, dead or one too many, or shares its zone while a node of a better
     one could vote. A dead one goes only when another comes: without it, the next to fail would stop
     the group sooner.
+
+    The group does not grow while its majority would then depend on the newcomer. The newcomer
+    takes the place of the voter that does not answer instead.
     """
     group, voters = outlook.groups.get(META_GROUP), set(outlook.map.voters)
     if group is None:
@@ -33,6 +36,9 @@ def next_voters(outlook: Outlook) -> SetMetaVoters | None:
     spare = [replica for replica in outlook.suited if replica not in voters]
     usable = len(voters - draining) + len(spare)
     size = next((size for size in _SIZES if usable >= size), len(voters - draining))
+    ready = {replica_of(member) for member in group.ready}
+    if len(voters) < size and not gone and 2 * len(voters & ready) <= len(voters) + 1:
+        gone = voters - ready
 
     def crowd(replica: ReplicaId, others: set[ReplicaId]) -> int:
         return sum(outlook.zones[other] == outlook.zones[replica] for other in others)
@@ -45,7 +51,7 @@ def next_voters(outlook: Outlook) -> SetMetaVoters | None:
         staying = voters
     elif (gone or len(voters) > size) and len(staying) >= size:
         return _voting(staying)
-    caught_up = [replica for replica in spare if replica in map(replica_of, group.ready)]
+    caught_up = [replica for replica in spare if replica in ready]
     if not caught_up:
         return None
     best = min(caught_up, key=lambda replica: (crowd(replica, staying), replica))

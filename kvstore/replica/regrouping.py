@@ -56,12 +56,10 @@ class Regrouping:
             return
         if not self._may_follow(replica):
             return
-        step = membership_step(
-            present,
-            wanted,
-            heard_lags(self._host, replica),
-            self._host.config.promotion_lag_max,
-        )
+        # The meta group's learners caught up long ago, and may have died since. One that lacks
+        # nothing has acknowledged the map that names it, so it was alive after it was chosen.
+        lag_max = 0 if replica.group == META_GROUP else self._host.config.promotion_lag_max
+        step = membership_step(present, wanted, heard_lags(self._host, replica), lag_max)
         if step is None:
             return
         try:

@@ -59,6 +59,17 @@ def test_a_dead_voter_goes_when_another_comes() -> None:
     assert cluster.map.voters == (1, 3, newcomer)
 
 
+def test_a_newcomer_replaces_a_silent_voter_before_the_group_grows() -> None:
+    """Four voters of which one is dead would stop with the newcomer. Three do not."""
+    cluster = settled(elastic(3))
+    cluster.fail(2, silent_s=21)
+    newcomers = [cluster.join("x4"), cluster.join("x5")]
+    cluster.commands.clear()
+    cluster.rest()
+    changes = [each.voters for each in cluster.commands if isinstance(each, SetMetaVoters)]
+    assert changes == [(1, 3, newcomers[0])]
+
+
 def test_one_that_dies_before_it_votes_gives_its_place_to_another() -> None:
     """Else the group would wait for it, and never change again."""
     cluster = settled(elastic(5, 1))

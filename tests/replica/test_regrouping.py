@@ -9,6 +9,8 @@ import pytest
 
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
+from kvstore.cluster.levels import ELASTIC
+from kvstore.cluster.partition.meta import RaiseLevel
 from kvstore.cluster.raft.configuration import Configuration, MembershipChange
 from kvstore.proof.simulation.disk import MemoryFileSystem
 from kvstore.proof.simulation.memory_engine import MemoryEngine
@@ -201,6 +203,22 @@ def test_the_meta_group_follows_all_nodes_of_the_map() -> None:
     world.regroup_for(LONG_TICKS)
     assert world.has(everybody, group=META_GROUP)
     assert {asked[1] for asked in world.asked} == {META_GROUP}
+
+
+def test_a_learner_of_the_meta_group_votes_only_when_it_has_the_newest_map(
+    world: Regrouped,
+) -> None:
+    """It may have died just before it was chosen, and then the group would depend on it."""
+    everybody, learner = frozenset(world.members), a_follower(world, META_GROUP)
+    world.set_members(everybody - {learner}, {learner}, group=META_GROUP)
+    world.isolate(learner)
+    world.leader(META_GROUP).host.propose_meta(RaiseLevel(ELASTIC))
+    world.run()
+    world.regroup_for(4 * PERIOD_TICKS)
+    assert world.asked == []
+    world.heal()
+    world.is_regrouping = True
+    world.until(lambda: world.has(everybody, group=META_GROUP))
 
 
 def test_only_the_leader_of_a_group_asks(world: Regrouped) -> None:

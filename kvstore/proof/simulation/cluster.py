@@ -38,8 +38,6 @@ _RESTART_S_MAX: Final = 5.0
 _SAME_NAME: Final = 0.7
 _SESSIONS_MAX: Final = (2, 3, 6, SESSIONS_MAX)
 """With few, clients are forgotten."""
-_VOTERS_SAFE: Final = 3
-"""So many voters of the meta group can spare any one."""
 
 
 class Cluster:
@@ -184,14 +182,7 @@ class Cluster:
             and name in members
             and 2 * len(gone & members) < len(members)
             and self.can_vote_without(gone)
-            and not self._may_need_as_voter(name)
         )
-
-    def _may_need_as_voter(self, name: str) -> bool:
-        """Whether the meta group may be about to make a node its second voter. If that node dies
-        before the leader notices, the other one cannot go on alone."""
-        voters = self.electorates[-1]
-        return name not in voters and len(voters) < _VOTERS_SAFE
 
     @property
     def needs_everybody(self) -> bool:
