@@ -79,6 +79,8 @@ class PartitionInfo:
     """Those that still hold it, and will not when the group has followed this map."""
     coming: MemberId = MemberId(0)
     """The one of `members` that came by a move and may not have all data yet; 0: none."""
+    cancelled_at: int = 0
+    """The epoch of the last map that took a move of it back; 0: none did."""
     replicas: tuple[ReplicaId, ...] = field(init=False, repr=False, compare=False)
     """The replica ids of `members`, in the same order."""
 

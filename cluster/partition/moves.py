@@ -62,6 +62,9 @@ class EndMove:
     partition: PartitionId
     old: MemberId
     new: MemberId
+    cancelled_at: int = 0
+    """As the map has it. A move that was taken back twice names the same members again, but the
+    group may have made `old` a voter again in between."""
 
 
 def begin_move(state: ClusterMap, command: Move) -> MetaResult:
@@ -121,6 +124,7 @@ def cancel_move(state: ClusterMap, command: CancelMove) -> MetaResult:
     if not members:
         return refused(state, f"nobody else holds partition {info.partition}")
     back = info.leaving[0] if info.leaving else NOBODY
+    info = replace(info, cancelled_at=state.epoch + 1)
     return _with_members(state, info, members, _those(member), back)
 
 
@@ -133,6 +137,8 @@ def end_move(state: ClusterMap, command: EndMove) -> MetaResult:
         return unchanged(state, f"no move of partition {info.partition} is under way")
     if (info.leaving, info.coming) != (_those(command.old), command.new):
         return refused(state, f"another move of partition {info.partition} is under way")
+    if info.cancelled_at != command.cancelled_at:
+        return refused(state, f"a move of partition {info.partition} was taken back since")
     leader = _least_burdened(state, info)
     return _with_members(state, info, with_first(info.members, leader), (), NOBODY)
 

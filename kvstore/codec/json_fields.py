@@ -50,6 +50,10 @@ class JsonFields:
         self.path = path
         self._left: dict[str, object] = dict(value)
 
+    def has(self, name: str) -> bool:
+        """Whether a field is there, and was not taken yet."""
+        return name in self._left
+
     def number(self, name: str) -> int:
         """A whole number."""
         return _number(f"{self.path}.{name}", self._take(name))

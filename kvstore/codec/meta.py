@@ -8,7 +8,8 @@ map       {"cluster_id": "…", "epoch": 1, "format": 2, "next_replica": 4,
                         "value_bytes_max": …}}
           of format 3, from level 1 on, also: "is_paused": false, "level": 1, "meta_voters": […];
           in each node: "is_draining": false, "weight": 1, "zone": "";
-          in each partition: "coming": 0, "leaving": […], and "members": […] for "replicas"
+          in each partition: "coming": 0, "leaving": […], and "members": […] for "replicas";
+          once a move of it was taken back, also "cancelled_at": 7
 command   {"format": 1, "kind": "bootstrap_cluster", "map": map}
           {"format": 1, "kind": "set_preferred_leaders",
            "leaders": [{"partition": 0, "replica": 2}, …]}        in order of partition
@@ -145,6 +146,8 @@ def _partition_fields(info: PartitionInfo, has_level: bool) -> dict[str, object]
     fields: dict[str, object] = {"partition": info.partition, "founders": info.founders}
     if not has_level:
         return fields | {"replicas": info.replicas}
+    if info.cancelled_at:
+        fields["cancelled_at"] = info.cancelled_at
     return fields | {"members": info.members, "leaving": info.leaving, "coming": info.coming}
 
 
@@ -184,6 +187,7 @@ def _node(fields: JsonFields, has_level: bool) -> NodeInfo:
 
 
 def _partition(fields: JsonFields, has_level: bool) -> PartitionInfo:
+    was_cancelled = has_level and fields.has("cancelled_at")
     info = _made(
         fields.path,
         PartitionInfo,
@@ -192,6 +196,7 @@ def _partition(fields: JsonFields, has_level: bool) -> PartitionInfo:
         founders=_founders(fields),
         leaving=_members(fields, "leaving") if has_level else (),
         coming=MemberId(fields.number("coming")) if has_level else MemberId(0),
+        cancelled_at=_given(fields, "cancelled_at") if was_cancelled else 0,
     )
     fields.end()
     return info
@@ -293,7 +298,7 @@ _COMMANDS: Final[Mapping[str, tuple[Callable[..., MetaCommand], Mapping[str, _Re
     "remove_node": (RemoveNode, {"node_id": _TEXT, "replica": _NUMBER}),
     "move": (Move, {"partition": _NUMBER, "old": _NUMBER, "new": _NUMBER}),
     "cancel_move": (CancelMove, {"partition": _NUMBER, "member": _NUMBER}),
-    "end_move": (EndMove, {"partition": _NUMBER, "old": _NUMBER, "new": _NUMBER}),
+    "end_move": (EndMove, dict.fromkeys(("partition", "old", "new", "cancelled_at"), _NUMBER)),
     "set_meta_voters": (SetMetaVoters, {"voters": _replicas}),
     "pause_balance": (PauseBalance, {"is_paused": _FLAG}),
 }

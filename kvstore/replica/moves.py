@@ -66,7 +66,7 @@ class Moves:
         """`replica` has led its group since it had followed `info`, in `term`."""
         if replica.core.term == term and _has_followed(replica, info):
             old = info.leaving[0] if info.leaving else MemberId(0)
-            self._tell(EndMove(info.partition, old, info.coming))
+            self._tell(EndMove(info.partition, old, info.coming, info.cancelled_at))
 
 
 def _has_followed(replica: Replica, info: PartitionInfo) -> bool:

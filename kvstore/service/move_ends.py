@@ -44,6 +44,7 @@ class MoveEnds:
             partition_id=command.partition,
             old_member_id=command.old,
             new_member_id=command.new,
+            cancelled_at=command.cancelled_at,
         )
         try:
             await self._calls.answer(END_MOVE, request, self._decide)
@@ -61,6 +62,7 @@ class MoveEnds:
             PartitionId(request.partition_id),
             MemberId(request.old_member_id),
             MemberId(request.new_member_id),
+            request.cancelled_at,
         )
         # The leader of the partition sees in the map whether it took effect.
         await self._calls.propose(command, lambda _newest: True)

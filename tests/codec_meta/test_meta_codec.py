@@ -71,6 +71,7 @@ LEVELLED = replace(
             (ReplicaId(4),),
             leaving=(member_of(ReplicaId(4), 0),),
             coming=member_of(ReplicaId(1), 7),
+            cancelled_at=5,
         ),
         SMALL.partitions[1],
     ),
@@ -85,7 +86,8 @@ LEVELLED_BYTES = (
     b'"zone":"a"},'
     b'{"address":"h2:7400","is_draining":true,"life":0,"node_id":"n2","replica":4,"weight":1,'
     b'"zone":""}],"partitions":['
-    b'{"coming":30064771073,"founders":[4],"leaving":[4],"members":[30064771073],"partition":0},'
+    b'{"cancelled_at":5,"coming":30064771073,"founders":[4],"leaving":[4],'
+    b'"members":[30064771073],"partition":0},'
     b'{"coming":0,"founders":[1,4],"leaving":[],"members":[1,4],"partition":1}],"settings":'
     b'{"key_bytes_max":4096,"partitions":2,"replication_factor":3,"value_bytes_max":1048576}}'
 )
@@ -135,8 +137,8 @@ LATER_COMMANDS: list[tuple[MetaCommand, bytes]] = [
         b'{"format":1,"kind":"cancel_move","member":38654705668,"partition":0}',
     ),
     (
-        EndMove(PartitionId(0), MemberId(2), COMING),
-        b'{"format":1,"kind":"end_move","new":38654705668,"old":2,"partition":0}',
+        EndMove(PartitionId(0), MemberId(2), COMING, 5),
+        b'{"cancelled_at":5,"format":1,"kind":"end_move","new":38654705668,"old":2,"partition":0}',
     ),
     (
         SetMetaVoters((ReplicaId(1), ReplicaId(4))),

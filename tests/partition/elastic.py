@@ -232,7 +232,7 @@ class ElasticCluster:
         """As the partition's leader does when its group has followed the map."""
         if info.is_moving and members == self.wanted(group_of(info.partition)):
             (old,) = info.leaving or (MemberId(0),)
-            self.change(EndMove(info.partition, old, info.coming))
+            self.change(EndMove(info.partition, old, info.coming, info.cancelled_at))
             self.complete.discard((group_of(info.partition), old))
 
     # What always holds

@@ -38,8 +38,8 @@ def cancel(member: int) -> CancelMove:
     return CancelMove(P0, MemberId(member))
 
 
-def end(old: int, new: int) -> EndMove:
-    return EndMove(P0, MemberId(old), MemberId(new))
+def end(old: int, new: int, cancelled_at: int = 0) -> EndMove:
+    return EndMove(P0, MemberId(old), MemberId(new), cancelled_at)
 
 
 def parts(state: ClusterMap) -> tuple[set[int], tuple[int, ...], int]:
@@ -78,15 +78,28 @@ def test_a_move_is_taken_back_and_whoever_was_to_go_stays_the_same_member() -> N
     cancelled = applied(BEGUN, move(3, 1), cancel(COMING))
     assert parts(cancelled) == ({4, 3, 2}, (COMING,), 3)
     assert apply(cancelled, cancel(COMING)).effect is Effect.UNCHANGED
-    assert parts(applied(cancelled, end(COMING, 3))) == ({4, 3, 2}, (), 0)
+    assert parts(applied(cancelled, end(COMING, 3, cancelled.epoch))) == ({4, 3, 2}, (), 0)
     assert parts(applied(cancelled, cancel(3))) == ({4, 2, COMING}, (3,), COMING)
 
 
 def test_a_late_command_for_an_earlier_move_does_not_end_a_later_one() -> None:
-    later = applied(BEGUN, move(3, 1), cancel(COMING), end(COMING, 3), move(3, 1))
+    later = applied(BEGUN, move(3, 1), cancel(COMING), end(COMING, 3, 8), move(3, 1))
     assert "another move" in refusal(later, end(3, COMING))
     assert "does not come" in refusal(later, cancel(COMING))
     assert "another move" in refusal(applied(BEGUN, move(3, 1)), end(3, 0))
+
+
+def test_a_late_end_does_not_count_for_a_move_that_was_taken_back_twice() -> None:
+    """The group may have followed the map in between, so that the leaving member votes again."""
+    again = applied(BEGUN, move(3, 1), cancel(COMING), cancel(3))
+    assert parts(again) == parts(applied(BEGUN, move(3, 1)))
+    assert "was taken back since" in refusal(again, end(3, COMING))
+    assert parts(applied(again, end(3, COMING, again.epoch))) == ({4, 2, COMING}, (), 0)
+
+
+def test_a_late_end_does_not_count_for_a_second_try_to_shrink() -> None:
+    again = applied(BEGUN, move(3, 0), cancel(0), end(0, 3, 8), move(3, 0))
+    assert "was taken back since" in refusal(again, end(3, 0))
 
 
 def test_a_group_grows_and_shrinks() -> None:

@@ -172,16 +172,18 @@ class ChangeAccessResponse(_message.Message):
     def __init__(self, epoch: _Optional[int] = ..., is_outdated: bool = ...) -> None: ...
 
 class EndMoveRequest(_message.Message):
-    __slots__ = ("partition_id", "old_member_id", "new_member_id", "is_passed_on")
+    __slots__ = ("partition_id", "old_member_id", "new_member_id", "is_passed_on", "cancelled_at")
     PARTITION_ID_FIELD_NUMBER: _ClassVar[int]
     OLD_MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     NEW_MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     IS_PASSED_ON_FIELD_NUMBER: _ClassVar[int]
+    CANCELLED_AT_FIELD_NUMBER: _ClassVar[int]
     partition_id: int
     old_member_id: int
     new_member_id: int
     is_passed_on: bool
-    def __init__(self, partition_id: _Optional[int] = ..., old_member_id: _Optional[int] = ..., new_member_id: _Optional[int] = ..., is_passed_on: bool = ...) -> None: ...
+    cancelled_at: int
+    def __init__(self, partition_id: _Optional[int] = ..., old_member_id: _Optional[int] = ..., new_member_id: _Optional[int] = ..., is_passed_on: bool = ..., cancelled_at: _Optional[int] = ...) -> None: ...
 
 class EndMoveResponse(_message.Message):
     __slots__ = ()
