@@ -122,7 +122,9 @@ class Injector:
         ):
             unsound |= suspects
         sound = [name for name in machines if name not in unsound]
-        count = self._random.randint(majority, len(sound)) if self._names else len(sound)
+        # The map may count a node that has not heard of its place yet: then fewer are sound here.
+        least = min(majority, len(sound))
+        count = self._random.randint(least, len(sound)) if self._names else len(sound)
         if cluster.needs_everybody:
             count = len(sound)
         chosen = set(self._random.sample(sound, count))
