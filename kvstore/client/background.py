@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, Final, TypeVar
 
-from kvstore.client.handover import Call, Handover
+from kvstore.client.handover import Handover
 from kvstore.client.process import cut_off, tell_in_child
 from kvstore.client.scan import AsyncScan, next_of
 from kvstore.errors import ClientClosed, Unavailable
@@ -41,8 +41,11 @@ class Background:
         """The loop's: it has every descriptor that the loop waits for."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._handover: Handover | None = None
+        self._open: Handover | None = None
+        """The same while it takes calls."""
         self._stop: asyncio.Event | None = None
         self._thread: threading.Thread | None = None
+        self._thread_id: int | None = None
         self.process = object()
         """Stands for this process: another one in the child of a fork."""
 
@@ -63,18 +66,12 @@ class Background:
 
     def ask(self, begin: Callable[[], asyncio.Future[T]]) -> T:
         """The result of what `begin` begins on the loop. This costs less than `run`."""
-        if threading.current_thread() is self._thread:
+        if threading.get_ident() == self._thread_id:
             raise RuntimeError("Client must not be called from its own thread; use AsyncClient")
-        handover, call = self._hand_over(begin)
-        try:
-            handover.wait(call)
-        except BaseException:  # whatever a signal handler raises
-            handover.cancel(call)
-            raise
-        try:
-            result: T = call.result()
-        except asyncio.CancelledError as problem:
-            raise ClientClosed("the client was closed during the call") from problem
+        with self._lock:
+            handover = self._open or self._start()
+            call = handover.begin(begin)
+        result: T = handover.result(call)
         return result
 
     def behind_callers(self, function: Callable[[], object]) -> None:
@@ -108,13 +105,15 @@ class Background:
         finally:
             if self.process is process:
                 # Not waited for: a generator may be collected on any thread.
-                with contextlib.suppress(ClientClosed):
-                    self._hand_over(lambda: asyncio.ensure_future(source.aclose()))
+                with self._lock:
+                    if self._open is not None:
+                        self._open.begin(lambda: asyncio.ensure_future(source.aclose()))
 
     def close(self, last: Coroutine[Any, Any, None]) -> None:
         """Runs `last` on the loop, then ends it and its thread."""
         with self._lock:
             first, self._closed = not self._closed, True
+            self._open = self._thread_id = None
         loop, stop, thread = self._loop, self._stop, self._thread
         if not first or loop is None or stop is None or thread is None or self._handover is None:
             last.close()
@@ -131,30 +130,26 @@ class Background:
             loop.call_soon_threadsafe(stop.set)
             thread.join(_CLOSE_TIMEOUT_S)
 
-    def _hand_over(self, begin: Callable[[], asyncio.Future[Any]]) -> tuple[Handover, Call]:
-        with self._lock:
-            if self._closed:
-                raise ClientClosed("the client is closed; nothing was done")
-            try:
-                handover = self._started()
-            except OSError as problem:
-                raise Unavailable(f"{problem.strerror}; nothing was done") from problem
-            return handover, handover.begin(begin)
-
-    def _started(self) -> Handover:
-        """Raises OSError, and may be asked again, where the process has too many open files."""
-        if self._handover is None:
+    def _start(self) -> Handover:
+        """Starts the loop and its thread. Raises Unavailable if the process has too many open
+        files, and may be called again then."""
+        if self._closed:
+            raise ClientClosed("the client is closed; nothing was done")
+        try:
             loop, self._selector = _new_loop()
-            loop.set_exception_handler(_quiet)
-            self._stop = asyncio.Event()
-            handover = Handover(loop)
-            self._thread = threading.Thread(
-                target=_work, args=(loop, self._stop, handover), name="kvstore-client", daemon=True
-            )
-            self._thread.start()
-            self._loop = loop
-            self._handover = handover
-        return self._handover
+        except OSError as problem:
+            raise Unavailable(f"{problem.strerror}; nothing was done") from problem
+        loop.set_exception_handler(_quiet)
+        self._stop = asyncio.Event()
+        handover = Handover(loop)
+        self._thread = threading.Thread(
+            target=_work, args=(loop, self._stop, handover), name="kvstore-client", daemon=True
+        )
+        self._thread.start()
+        self._thread_id = self._thread.ident
+        self._loop = loop
+        self._handover = self._open = handover
+        return handover
 
 
 def _work(loop: asyncio.AbstractEventLoop, stop: asyncio.Event, handover: Handover) -> None:

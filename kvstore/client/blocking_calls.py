@@ -139,6 +139,12 @@ class BlockingCalls:
         while self._connections:
             self._connections.popitem()[1].close()
 
+    def get(self, key: bytes, timeout_s: float | None) -> bytes | None:
+        """The stored record of `key`, by a linearizable read. Raises AskLoop."""
+        _, deadline_s = self.begun(timeout_s)
+        self.routing.limits.check_key(key)
+        return self._record(key, deadline_s)
+
     # --- as Core
 
     def begun(self, timeout_s: float | None) -> tuple[BlockingCalls, float]:
@@ -166,6 +172,9 @@ class BlockingCalls:
 
     async def read(self, key: bytes, deadline_s: float) -> bytes | None:
         """See Dispatcher."""
+        return self._record(key, deadline_s)
+
+    def _record(self, key: bytes, deadline_s: float) -> bytes | None:
         if self._is_alone():
             try:
                 return self._read(key, deadline_s)
@@ -173,7 +182,7 @@ class BlockingCalls:
                 pass
             finally:
                 self._end_turn()
-        return self._background.ask(lambda: self._dispatcher.read(key, deadline_s))
+        return self._background.ask(partial(self._dispatcher.read, key, deadline_s))
 
     async def write(
         self,
@@ -192,7 +201,7 @@ class BlockingCalls:
             finally:
                 self._end_turn()
         return self._background.ask(
-            lambda: self._dispatcher.write(code, key, argument, deadline_s, receipts)
+            partial(self._dispatcher.write, code, key, argument, deadline_s, receipts)
         )
 
     # --- a thread that calls alone

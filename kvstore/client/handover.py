@@ -11,7 +11,7 @@ these answers. If threads do not call again soon, nobody waits for them.
 
 from __future__ import annotations
 
-from asyncio import AbstractEventLoop, CancelledError, Future, TimerHandle
+from asyncio import AbstractEventLoop, Future, TimerHandle
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,6 +19,8 @@ from functools import partial
 from threading import Lock
 from time import monotonic
 from typing import Any, Final
+
+from kvstore.errors import ClientClosed
 
 LOOK_S: Final = 0.002
 """The event loop waits so long for a thread to wake the next one, which an interrupted one does not
@@ -41,14 +43,6 @@ class Call:
         self.arrived = Lock()
         """Held until there is a result."""
         self.arrived.acquire()
-
-    def result(self) -> Any:
-        """Raises what came of it instead, or CancelledError."""
-        if self.problem is not None:
-            raise self.problem
-        if self.future is None:
-            raise CancelledError
-        return self.future.result()
 
 
 class Handover:
@@ -84,8 +78,21 @@ class Handover:
             self._call_loop()
         return call
 
-    def wait(self, call: Call) -> None:
-        """Returns when `call` is done."""
+    def result(self, call: Call) -> Any:
+        """Waits for `call`; returns or raises what came of it. An interruption cancels it."""
+        try:
+            self._wait(call)
+        except BaseException:  # whatever a signal handler raises
+            with suppress(RuntimeError):  # the event loop has ended
+                self._loop.call_soon_threadsafe(self._cancel, call)
+            raise
+        if call.problem is not None:
+            raise call.problem
+        if call.future is None or call.future.cancelled():
+            raise ClientClosed("the client was closed during the call")
+        return call.future.result()
+
+    def _wait(self, call: Call) -> None:
         try:
             call.arrived.acquire()
         finally:
@@ -93,11 +100,6 @@ class Handover:
                 self._is_waking = False
                 if self._begun and not self._are_prompt:
                     self._call_loop()  # else with its next call
-
-    def cancel(self, call: Call) -> None:
-        """Nobody waits for `call` any more."""
-        with suppress(RuntimeError):  # it has ended
-            self._loop.call_soon_threadsafe(self._cancel, call)
 
     def end(self) -> None:
         """The event loop is over: nobody waits for it any more."""

@@ -82,11 +82,7 @@ class Client(ThreadedClient[V]):
         The read sees every write that was acknowledged before it, unless `consistency` asks for
         less.
         """
-        if (known := self._known(key, consistency)) is not None:
-            return known[0]
-        return self._do(
-            lambda client: client.get(key, consistency=consistency, timeout_s=timeout_s)
-        )
+        return self._get(key, consistency, timeout_s)
 
     def get_record(
         self,

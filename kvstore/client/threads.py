@@ -17,7 +17,7 @@ from kvstore.client.async_client import AsyncClient
 from kvstore.client.background import Background
 from kvstore.client.blocking_calls import AskLoop, BlockingCalls
 from kvstore.client.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, Core
-from kvstore.client.levels import Level
+from kvstore.client.levels import Consistency, Level
 from kvstore.client.lock import Lock
 from kvstore.client.scan import AsyncScan
 from kvstore.client.transaction import AsyncTransaction, Tries
@@ -37,6 +37,7 @@ E = TypeVar("E", bound="bytes | tuple[bytes, Any]")
 T = TypeVar("T")
 
 WAIT_STEP_S: Final = 1.0
+_LINEARIZABLE: Final = Consistency.LINEARIZABLE
 
 
 class ThreadedClient(Generic[V]):
@@ -172,14 +173,23 @@ class ThreadedClient(Generic[V]):
                 raise InvariantViolation("a blocking call waits for the event loop")
         return self._background.run(job(self._client))
 
-    def _known(self, key: bytes | str, consistency: Level) -> tuple[V | None] | None:
-        """The value of `key`, if the near cache may give it: in this thread, without a switch."""
-        client = self._client
-        near = client._core.near_cache
-        if near is None:
-            return None
-        entry = near.find_from_thread(client._full(key), consistency)
-        return None if entry is None else (client._as_value(key, entry[0]),)
+    def _get(self, key: bytes | str, consistency: Level, timeout_s: float | None) -> V | None:
+        """See AsyncClient.get. The usual cases need no coroutine: threads wait for each other's
+        work, so each step here delays all of them."""
+        client, calls = self._client, self._calls
+        if calls is not None and consistency is _LINEARIZABLE:
+            full: bytes = key if type(key) is client._exact else client._full(key)  # type: ignore[assignment]
+            try:
+                record = calls.get(full, timeout_s)
+            except AskLoop:
+                pass
+            else:
+                return None if record is None else client._value_of(key, record)
+        elif (near := client._core.near_cache) is not None:
+            entry = near.find_from_thread(client._full(key), consistency)
+            if entry is not None:
+                return client._as_value(key, entry[0])
+        return self._do(lambda each: each.get(key, consistency=consistency, timeout_s=timeout_s))
 
     def _sharing(self, client: AsyncClient[Any]) -> Any:
         """One for `client`, which uses the connections of this one's."""

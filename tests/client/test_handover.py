@@ -33,9 +33,7 @@ class Loop:
 
     def ask(self) -> int:
         """Asks as a thread of a client does; returns the answer."""
-        call = self.handover.begin(self._begin)
-        self.handover.wait(call)
-        result: int = call.result()
+        result: int = self.handover.result(self.handover.begin(self._begin))
         return result
 
     def answer(self, futures: list[asyncio.Future[int]]) -> None:
@@ -126,13 +124,14 @@ def test_calls_go_together_while_threads_wake_each_other(
     now_s = 0.0
     monkeypatch.setattr(handover, "monotonic", lambda: now_s)
     loop, future, next_call = Mock(), Mock(), Mock()
+    future.cancelled.return_value = False
     between = Handover(loop)
     calls = [between.begin(lambda: future) for _ in range(threads)]
     between.take()
     for answered in future.add_done_callback.call_args_list:
         answered.args[0](future)
     for call in calls[:-2]:
-        between.wait(call)
+        between.result(call)
         between.begin(next_call)
         now_s += handover.LOOK_S / 2
         _delay_s, look = loop.call_later.call_args.args
