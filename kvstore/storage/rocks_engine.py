@@ -53,9 +53,13 @@ from kvstore.errors import (
 from kvstore.storage.engine import EnginePage, EngineStopped, WriteBatch
 from kvstore.storage.rocks_errors import Recovery, opening_error, operating_error
 
-MEMTABLE_BYTES: Final = 32 << 20
-"""Four of them are merged at once into all of a level that they touch, be they large or small."""
-MEMTABLES_MAX: Final = 3
+FLUSH_BYTES: Final = 32 << 20
+"""Four flushes are merged at once into all of a level that they touch, be they large or small."""
+MEMTABLES_PER_FLUSH: Final = 4
+"""An insert into a small memtable misses the processor's cache less often, and takes half the time.
+Each further one costs reads another look."""
+MEMTABLE_BYTES: Final = FLUSH_BYTES // MEMTABLES_PER_FLUSH
+MEMTABLES_MAX: Final = 3 * MEMTABLES_PER_FLUSH
 BLOCK_CACHE_BYTES: Final = 32 << 20
 
 _FOLDER_MODE: Final = 0o700
@@ -151,7 +155,7 @@ class RocksEngine:
     def __init__(self, path: str, *, read_only: bool = False) -> None:
         self._path = path
         self._closed = False
-        self._recovery = Recovery(path, MEMTABLE_BYTES, _write_table)
+        self._recovery = Recovery(path, FLUSH_BYTES, _write_table)
         # An engine is open as long as there is an iterator.
         self._views: WeakSet[RocksView] = WeakSet()
         options = _options()
@@ -400,6 +404,9 @@ def _bound_memory(options: Options) -> None:
     options.set_block_based_table_factory(table)
     options.set_write_buffer_size(MEMTABLE_BYTES)
     options.set_max_write_buffer_number(MEMTABLES_MAX)
+    options.set_min_write_buffer_number_to_merge(MEMTABLES_PER_FLUSH)
+    # One write of large values can fill a memtable many times over: it does not wait for others.
+    options.set_db_write_buffer_size(FLUSH_BYTES)
     # Before each write comes a read that mostly finds nothing in the memtables.
     options.set_memtable_prefix_bloom_ratio(_MEMTABLE_BLOOM_RATIO)
     options.set_memtable_whole_key_filtering(True)

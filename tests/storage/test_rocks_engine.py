@@ -7,6 +7,7 @@ import os
 import resource
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, suppress
 from functools import partial
@@ -309,6 +310,7 @@ def test_a_write_that_would_stall_is_refused_and_can_be_made_again(
     """Tiny memtables: they are full faster than they can be flushed."""
     monkeypatch.setattr(rocks_engine, "MEMTABLE_BYTES", 1 << 16)
     monkeypatch.setattr(rocks_engine, "MEMTABLES_MAX", 2)
+    monkeypatch.setattr(rocks_engine, "MEMTABLES_PER_FLUSH", 1)
     engine = RocksEngine(str(tmp_path / "engine"))
     value = os.urandom(1 << 15)
     refused = None
@@ -330,13 +332,25 @@ def test_a_write_that_would_stall_is_refused_and_can_be_made_again(
     engine.close()
 
 
+def test_a_write_as_large_as_a_flush_is_flushed_without_waiting_for_more(tmp_path: Path) -> None:
+    engine = RocksEngine(str(tmp_path / "engine"))
+    put_all(engine, {b"large": bytes(rocks_engine.FLUSH_BYTES)})
+    put_all(engine, {b"small": b""})
+    deadline_s = time.monotonic() + 30
+    while not engine.number("live-sst-files-size"):
+        assert time.monotonic() < deadline_s
+        time.sleep(0.01)
+    engine.close()
+
+
 def test_options_are_in_force_again_after_reopening(folder: Path) -> None:
     engine = RocksEngine(str(folder))
     engine.close()
     newest = max(folder.glob("OPTIONS-*")).read_text()
     for option in (
         f"write_buffer_size={MEMTABLE_BYTES}",
-        "max_write_buffer_number=3",
+        "max_write_buffer_number=12",
+        "min_write_buffer_number_to_merge=4",
         "level0_slowdown_writes_trigger=32",
         "level0_stop_writes_trigger=64",
         "filter_policy=bloomfilter",
