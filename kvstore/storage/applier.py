@@ -5,43 +5,37 @@ Data, sessions, applied index and the group's configuration as of it are in the 
 crash they fit together, and replay goes on after the applied index.
 
 Puts and deletes are by far the most frequent, and many keys may end at once: those need only the
-head of the record that they replace. A partition that does anything else in a round takes the
-longer way, by `changes`.
+head of the record that they replace (`simple_writes`). A partition that does anything else in a
+round takes the longer way, by `changes`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from struct import Struct
 from typing import Final, Protocol
 
 from kvstore.cluster.ids import Index
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.command import BODY_AT, HEAD_KINDS, Command, OperationKind, decode_command
-from kvstore.codec.events import events_of_command
+from kvstore.codec.command import HEAD_KINDS, Command, decode_command
 from kvstore.codec.record import HEADER, HEADER_BYTES, RECORD_FORMAT
-from kvstore.codec.results import REVISIONS_AT, CommandOutcome, encode_refusal, encode_results
+from kvstore.codec.results import CommandOutcome, encode_refusal
 from kvstore.codec.scrub import is_mark
 from kvstore.errors import CorruptionError, InvariantViolation
 from kvstore.storage.changes import PartitionChanges
 from kvstore.storage.engine import Engine, WriteBatch
-from kvstore.storage.expiry import expiry_key
-from kvstore.storage.heads import ABSENT, Head, HeadCache, head_of, parts_of, rewritten
+from kvstore.storage.heads import HeadCache, head_of
 from kvstore.storage.history import HistoryChanges
 from kvstore.storage.holds import meets_hold
 from kvstore.storage.partition_state import PartitionState
 from kvstore.storage.position import encode_position
+from kvstore.storage.simple_writes import SimpleWrites
 
 RoundWork = Sequence[tuple[PartitionState, Sequence[Entry]]]
 """Each partition at most once, with its committed entries in order."""
 
 READ_AT_ONCE: Final = 256
 """Records in one read: their values come along, and may be large."""
-
-_PUT: Final = int(OperationKind.PUT)
-_EXPIRE: Final = int(OperationKind.EXPIRE)
-_U64: Final = Struct("<Q")
 
 
 class _Way(Protocol):
@@ -124,7 +118,7 @@ def _apply(engine: Engine, parts: list[_Part], heads: HeadCache) -> list[list[by
         if part.is_simple:
             if state.history.head is not None:
                 history = HistoryChanges(state.history, batch)
-            way = _SimpleWrites(batch, part, heads.young)
+            way = SimpleWrites(batch, state, part.engine_keys, heads.young)
         else:
             history = HistoryChanges(state.history, batch)
             way = PartitionChanges(state, history)
@@ -254,59 +248,3 @@ def _advance(part: _Part, way: _Way) -> None:
     if isinstance(way, PartitionChanges):
         for expiry_ms in way.expiries():
             state.expiries.note(expiry_ms)
-
-
-class _SimpleWrites:
-    """Applies HEAD_KINDS straight into the batch, by the heads of the records they replace."""
-
-    __slots__ = ("_batch", "_engine_keys", "_known", "_state", "clock_ms", "revision")
-
-    def __init__(self, batch: WriteBatch, part: _Part, known: dict[bytes, Head]) -> None:
-        """`known` is changed for what follows."""
-        state = part.state
-        self._batch = batch
-        self._engine_keys = part.engine_keys
-        self._known = known
-        self._state = state
-        self.revision = state.revision
-        self.clock_ms = state.clock_ms
-
-    def apply(self, command: Command, index: Index) -> bytes:
-        """Does `command`, which has nothing but HEAD_KINDS."""
-        if command.is_timed:
-            self.clock_ms = max(self.clock_ms, command.clock_ms)
-        put, delete, pack = self._batch.put, self._batch.delete, HEADER.pack
-        known, revision, kinds = self._known, self.revision, command.kinds
-        revisions: list[int] = []
-        for place, key in enumerate(self._engine_keys[index - self._state.applied_index - 1]):
-            kind, value = kinds[place], command.arguments[place]
-            if kind == _PUT:
-                revision += 1
-                version, create_revision, expiry_ms, known[key] = rewritten(known[key], revision)
-                put(key, pack(RECORD_FORMAT, version, create_revision, revision, 0) + value)
-                revisions.append(revision)
-            else:
-                version, _, expiry_ms = parts_of(known[key])
-                is_early = kind == _EXPIRE and (
-                    # It was given another lifetime since, or is gone.
-                    expiry_ms != _U64.unpack(value)[0] or expiry_ms > self.clock_ms
-                )
-                if is_early or not version:
-                    revisions.append(0)
-                    continue
-                revision += 1
-                known[key] = ABSENT
-                delete(key)
-                revisions.append(revision)
-            if expiry_ms:
-                delete(expiry_key(self._state.expiries.prefix, expiry_ms, command.keys[place]))
-        self.revision = revision
-        return encode_results(revisions)
-
-    def events(self, command: Command, data: bytes, result: bytes) -> bytes:
-        """See _Way."""
-        return events_of_command(result[REVISIONS_AT:], data[BODY_AT:])
-
-    def write(self, batch: WriteBatch) -> list[bytes]:
-        """Nothing is left to be written."""
-        return []
