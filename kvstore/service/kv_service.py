@@ -61,9 +61,7 @@ class KVService:
             raise InvalidArgument(
                 f"partition_ids, kinds and bodies must be parallel, up to {SECTIONS_MAX} long"
             )
-        response = pb.BatchResponse()
-        if count:
-            response = await self._answer(request, count, context)
+        response = await self._answer(request, count, context) if count else pb.BatchResponse()
         newer = view.newer_map(request.map_epoch)
         if newer is not None:
             response.map.CopyFrom(newer)
