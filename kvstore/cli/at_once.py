@@ -1,26 +1,37 @@
 """`kvstore get KEY`, `put KEY VALUE`, `delete KEY` and `health`, without loading the client.
 
-That takes a fifth of the time. All that is out of the ordinary goes the usual way: other options,
-encryption, tokens, a client file, or a node that does not answer at once.
+That takes a fifth of the time. A put may have a lifetime, and its value may come from standard
+input. All that is out of the ordinary goes the usual way: other options, encryption, tokens, a
+client file, or a node that does not answer at once.
 """
 
 from __future__ import annotations
 
+import io
 import os
 import re
+import sys
 from collections.abc import Sequence
 from typing import Final
 
 from kvstore.cli.exits import ExitCode, no_such_key
 from kvstore.cli.printing import reporting_change, say, write_json, write_line, write_value
 from kvstore.client import short_call
-from kvstore.client.short_call import DELETE, PUT, Node, NotDone
+from kvstore.client.short_call import CHANGE, DELETE, PUT, Node, NotDone
 from kvstore.codec.text import to_json
 
 _ENDPOINTS: Final = "KVSTORE_ENDPOINTS"
 _OUTPUT: Final = "KVSTORE_OUTPUT"
 _TIMEOUT: Final = "KVSTORE_TIMEOUT"
-_OPTIONS: Final = {"--endpoints": _ENDPOINTS, "--output": _OUTPUT, "--timeout": _TIMEOUT}
+_TTL: Final = "--ttl"
+_OPTIONS: Final = {
+    "--endpoints": _ENDPOINTS,
+    "--output": _OUTPUT,
+    "--timeout": _TIMEOUT,
+    _TTL: _TTL,
+}
+"""The settings that options stand for."""
+_UNITS_MS: Final = {"": 1000, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _WORDS: Final = {"get": (2,), "put": (3,), "delete": (2,), "health": (1, 2)}
 """Commands, and of how many words they consist."""
 _OF_NODES: Final = frozenset(
@@ -31,6 +42,8 @@ _OF_NODES: Final = frozenset(
 _KEY_BYTES_MAX: Final = 4096
 _VALUE_BYTES_MAX: Final = 1 << 20
 """The client asks for the cluster's own limits, and says what breaks them."""
+INPUT_BYTES_MAX: Final = 16 << 20
+"""No cluster takes larger values, so reading more from standard input is pointless."""
 _ENDPOINT: Final = re.compile(r"\s*\[?([^\s\[\]]+)\]?:(\d{1,5})\s*")
 _HISTORY: Final = ("version", "create_revision", "mod_revision", "expiry_ms")
 
@@ -46,6 +59,7 @@ def run_at_once(argv: Sequence[str]) -> int:
     command, *arguments = _words(argv, settings)
     if re.fullmatch(r"[1-9]\d{0,2}s?", settings.get(_TIMEOUT, "")):
         del settings[_TIMEOUT]  # it is more than this takes
+    lifetime_ms = _lifetime_ms(command, settings.pop(_TTL, None))
     endpoints = settings.pop(_ENDPOINTS, "") or "127.0.0.1:7001"
     found = [_ENDPOINT.fullmatch(each) for each in endpoints.split(",")]
     nodes = [(each[1], int(each[2])) for each in found if each]
@@ -56,19 +70,14 @@ def run_at_once(argv: Sequence[str]) -> int:
         raise NotDone("there is a client file")
     if command == "health":
         return _health(arguments[0] if arguments else endpoints.split(",")[0].strip())
-    key, *value = map(os.fsencode, arguments)
-    if not 1 <= len(key) <= _KEY_BYTES_MAX or any(len(each) > _VALUE_BYTES_MAX for each in value):
+    key = os.fsencode(arguments[0])
+    if not 1 <= len(key) <= _KEY_BYTES_MAX:
         raise NotDone("it may be refused")
     if command == "get":
         return _get(nodes, key, in_json=output == "json")
-    revision = short_call.write(nodes, PUT if value else DELETE, key, *value)
-    with reporting_change():
-        if output == "json":
-            result = {"revision": revision} if value else {"deleted": revision > 0}
-            write_json({"key": to_json(key), **result})
-        elif value:
-            write_line(str(revision))
-    return ExitCode.DONE if revision else no_such_key(key)
+    if command == "delete":
+        return _delete(nodes, key, in_json=output == "json")
+    return _put(nodes, key, arguments[1], lifetime_ms, in_json=output == "json")
 
 
 def _words(argv: Sequence[str], settings: dict[str, str]) -> list[str]:
@@ -77,9 +86,10 @@ def _words(argv: Sequence[str], settings: dict[str, str]) -> list[str]:
     rest = iter(argv)
     for word in rest:
         name, equals, text = word.partition("=")
-        if name in _OPTIONS:
+        is_input = word == "-" and len(words) == 2
+        if name in _OPTIONS and (name != _TTL or words):
             settings[_OPTIONS[name]] = text if equals else next(rest, "")
-        elif word.startswith("-") or (words and words[0] not in _WORDS):
+        elif (word.startswith("-") and not is_input) or (words and words[0] not in _WORDS):
             break
         else:
             words.append(word)
@@ -108,6 +118,48 @@ def _get(nodes: Sequence[Node], key: bytes, *, in_json: bool) -> int:
     else:
         write_value(value)
     return ExitCode.DONE
+
+
+def _put(nodes: Sequence[Node], key: bytes, typed: str, lifetime_ms: int, *, in_json: bool) -> int:
+    value = _standard_input() if typed == "-" else os.fsencode(typed)
+    if len(value) > _VALUE_BYTES_MAX:
+        raise NotDone("it may be refused")
+    if lifetime_ms:
+        revision = short_call.write(nodes, CHANGE, key, short_call.expiring_put(value, lifetime_ms))
+    else:
+        revision = short_call.write(nodes, PUT, key, value)
+    with reporting_change():
+        if in_json:
+            write_json({"key": to_json(key), "revision": revision})
+        else:
+            write_line(str(revision))
+    return ExitCode.DONE
+
+
+def _delete(nodes: Sequence[Node], key: bytes, *, in_json: bool) -> int:
+    is_deleted = short_call.write(nodes, DELETE, key) > 0
+    if in_json:
+        with reporting_change():
+            write_json({"key": to_json(key), "deleted": is_deleted})
+    return ExitCode.DONE if is_deleted else no_such_key(key)
+
+
+def _lifetime_ms(command: str, typed: str | None) -> int:
+    """The value of --ttl; 0 without one. Raises NotDone unless it is a usual one, of a put."""
+    if typed is None:
+        return 0
+    found = re.fullmatch("([0-9]{1,9})([smhd]?)", typed)
+    lifetime_ms = int(found[1]) * _UNITS_MS[found[2]] if found else 0
+    if command != "put" or not 0 < lifetime_ms <= 365 * _UNITS_MS["d"]:
+        raise NotDone("the usual way reads this lifetime")
+    return lifetime_ms
+
+
+def _standard_input() -> bytes:
+    """Reads a value. If the command goes the usual way after all, that reads the same one."""
+    data = sys.stdin.buffer.read(INPUT_BYTES_MAX + 1)
+    sys.stdin = io.TextIOWrapper(io.BytesIO(data))
+    return data
 
 
 def client_file() -> str:

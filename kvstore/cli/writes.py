@@ -8,6 +8,7 @@ from dataclasses import fields
 from typing import Any, Final
 
 from kvstore.cli.answers import Receipts, add_receipt_option
+from kvstore.cli.at_once import INPUT_BYTES_MAX
 from kvstore.cli.exits import ExitCode, no_such_key
 from kvstore.cli.parser import Parser, duration, from_argument, whole
 from kvstore.cli.printing import reporting_change
@@ -26,8 +27,6 @@ from kvstore.operations import (
 )
 from kvstore.operations.operation import Write
 
-# No cluster takes larger values, so reading more is pointless.
-_INPUT_BYTES_MAX: Final = 16 << 20
 _RESULTS: Final[dict[type, str]] = {
     Put: "revision",
     Delete: "deleted",
@@ -200,9 +199,9 @@ def _add_previous(parser: Parser) -> None:
 
 def _standard_input(options: Options) -> bytes:
     need_standard_input(options)
-    data = sys.stdin.buffer.read(_INPUT_BYTES_MAX + 1)
-    if len(data) > _INPUT_BYTES_MAX:
+    data = sys.stdin.buffer.read(INPUT_BYTES_MAX + 1)
+    if len(data) > INPUT_BYTES_MAX:
         raise InvalidArgument(
-            f"standard input has more than {_INPUT_BYTES_MAX} bytes, the largest value there is"
+            f"standard input has more than {INPUT_BYTES_MAX} bytes, the largest value there is"
         )
     return data

@@ -24,9 +24,11 @@ PATIENCE_S: Final = 1.0
 """A node that takes longer may be paused or cut off. The client asks others, too."""
 _MAP_PATIENCE_S: Final = 0.25
 
-# As in kvstore/codec: command.py, results.py, record.py and byteslist.py, which take long to load.
+# As in kvstore/codec: command, change, results, record and byteslist, which take long to load.
 _COMMAND: Final = Struct("<BBHI16sQQQQ")
+_TIMED: Final = 1
 _KNOWS_HOLDS: Final = 2
+_PUT_WITH_LIFETIME: Final = b"\x01\x08"
 _RESULT: Final = Struct("<BBBIQ")
 _REFUSAL: Final = Struct("<BBQ")
 _RECORD: Final = Struct("<BQQQQ")
@@ -34,6 +36,7 @@ _LIST_OF_ONE: Final = Struct("<II")
 _ABSENT: Final = 0xFFFFFFFF
 PUT: Final = 1
 DELETE: Final = 2
+CHANGE: Final = 3
 _WRITE: Final = 1
 _READ: Final = 2
 _OK: Final = b"\x01"
@@ -76,13 +79,18 @@ def serves(node: Node) -> bool:
         raise NotDone(str(problem)) from problem
 
 
-def write(nodes: Sequence[Node], kind: int, key: bytes, value: bytes = b"") -> int:
-    """Puts or deletes, and gives the revision; 0: there was no such key. Raises NotDone."""
+def expiring_put(value: bytes, lifetime_ms: int) -> bytes:
+    """The argument of a CHANGE that puts `value` with a lifetime."""
+    return _PUT_WITH_LIFETIME + lifetime_ms.to_bytes(8, "little") + value
+
+
+def write(nodes: Sequence[Node], kind: int, key: bytes, argument: bytes = b"") -> int:
+    """Writes `key`, and gives the revision; 0: there was none to delete. Raises NotDone."""
     identity: bytes | None = None
     try:
         with closing(_Call(nodes, key)) as call:
             identity = os.urandom(16)
-            return call.write(identity, kind, value)
+            return call.write(identity, kind, argument)
     except _FAILURES as problem:
         raise NotDone(str(problem), identity) from problem
 
@@ -136,18 +144,23 @@ class _Call:
         value = answer[_LIST_OF_ONE.size + _RECORD.size :]
         return value, version, created, modified, expiry_ms
 
-    def write(self, identity: bytes, kind: int, value: bytes) -> int:
+    def write(self, identity: bytes, kind: int, argument: bytes) -> int:
         """See the function."""
         opened_after = 0
         flags = _KNOWS_HOLDS if next(_fields(self._map, 8), 0) else 0
-        operation = bytes((kind,)) + _list_of(self._key) + _list_of(value)
+        flags |= _TIMED if kind == CHANGE else 0
+        operation = bytes((kind,)) + _list_of(self._key) + _list_of(argument)
         for _ in range(2):
             head = _COMMAND.pack(3, flags, 0, 1, identity, 1, 1, opened_after, 0)
             result = self._ask(_WRITE, head + operation)
             if result[:2] == b"\x02\x01":  # the partition has forgotten older sessions than that
                 opened_after = _REFUSAL.unpack(result)[2]
                 continue
-            return int(_RESULT.unpack(result)[4])  # a refusal has another length
+            # This raises for any other refusal, which is shorter.
+            _format, _outcome, has_extras, _count, revision = _RESULT.unpack_from(result)
+            if has_extras and not revision:
+                raise NotDone("a transaction holds the key")
+            return int(revision)
         raise NotDone("the partition does not take it")
 
     def _ask(self, kind: int, body: bytes) -> bytes:

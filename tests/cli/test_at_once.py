@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import sys
 from typing import Any
@@ -12,7 +13,7 @@ from kvstore.cli import at_once, words
 from kvstore.cli.at_once import run_at_once
 from kvstore.client import short_call
 from kvstore.client.short_call import NotDone
-from kvstore.codec import command, limits, record
+from kvstore.codec import change, command, limits, record
 from kvstore.local import LocalCluster
 from kvstore.net.http2.blocking import BlockingConnection
 from tests.conftest import Command
@@ -39,6 +40,10 @@ def test_both_ways_print_the_same(
     assert without_revisions(short) == without_revisions(usual)
 
 
+def give_input(monkeypatch: pytest.MonkeyPatch, data: bytes) -> None:
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
+
+
 def without_revisions(done: list[tuple[int, bytes, str]]) -> list[Any]:
     """Writes of the same keys have different ones."""
     found: list[Any] = []
@@ -52,8 +57,22 @@ def without_revisions(done: list[tuple[int, bytes, str]]) -> list[Any]:
 
 
 @process
+@pytest.mark.parametrize(("ttl", "seconds"), [("90", 90), ("15m", 900), ("7d", 604_800)])
+def test_a_put_takes_a_lifetime_and_standard_input(
+    at_cluster: Command, monkeypatch: pytest.MonkeyPatch, ttl: str, seconds: int
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(words, "run", None)  # nobody may call it
+        give_input(monkeypatch, b"\0\xff\n")
+        assert at_cluster("put", "at-once/ttl", "-", "--ttl", ttl).code == 0
+    assert at_cluster("get", "at-once/ttl").out == b"\0\xff\n"
+    assert seconds - 30 < float(at_cluster("ttl", "at-once/ttl").out) <= seconds
+
+
+@process
+@pytest.mark.parametrize("options", [[], ["--ttl", "1h"]], ids=["plain", "expiring"])
 def test_a_write_whose_answer_is_lost_takes_effect_once(
-    at_cluster: Command, monkeypatch: pytest.MonkeyPatch
+    at_cluster: Command, monkeypatch: pytest.MonkeyPatch, options: list[str]
 ) -> None:
     call = BlockingConnection.call
 
@@ -64,9 +83,21 @@ def test_a_write_whose_answer_is_lost_takes_effect_once(
         return answer
 
     monkeypatch.setattr(BlockingConnection, "call", lossy)
-    assert at_cluster("put", "at-once/lost", "1").code == 0
-    found = json.loads(at_cluster("get", "at-once/lost", "--output", "json").out)
-    assert found["version"] == 1
+    key = f"at-once/lost/{len(options)}"
+    give_input(monkeypatch, b"1")
+    assert at_cluster("put", key, "-", *options).code == 0
+    found = json.loads(at_cluster("get", key, "--output", "json").out)
+    assert (found["version"], found["value"]) == (1, "1")
+
+
+@process
+def test_input_that_is_too_large_for_the_short_way_is_stored_whole(
+    at_cluster: Command, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    value = bytes(range(256)) * 1000
+    give_input(monkeypatch, value)
+    assert at_cluster("put", "at-once/large", "-").code == 0
+    assert at_cluster("get", "at-once/large").out == value
 
 
 @process
@@ -102,8 +133,13 @@ def test_a_container_asks_its_own_node_whether_it_serves(
         ["get"],
         ["get", "a", "b"],
         ["get", "a", "--receipt"],
-        ["put", "a", "-"],
-        ["put", "a", "1", "--ttl", "5"],
+        ["put", "-", "1"],
+        ["put", "a", "1", "--ttl", "1.5"],
+        ["put", "a", "1", "--ttl", "0"],
+        ["put", "a", "1", "--ttl", "999999d"],
+        ["put", "a", "1", "--ttl"],
+        ["--ttl", "5", "put", "a", "1"],
+        ["get", "a", "--ttl", "5"],
         ["--endpoints", "nowhere", "get", "a"],
         ["get", "a", "--output", "table"],
         ["get", "a", "--timeout", "soon"],
@@ -143,6 +179,10 @@ def test_formats_and_limits_are_those_of_the_client() -> None:
     assert short_call._RECORD.format == record.HEADER.format
     assert command.OperationKind.PUT == short_call.PUT
     assert command.OperationKind.DELETE == short_call.DELETE
+    assert command.OperationKind.CHANGE == short_call.CHANGE
+    assert command._TIMED == short_call._TIMED
+    expiring = change.Change(change.Action.PUT, b"value", lifetime_ms=90_000)
+    assert change.encode_change(expiring) == short_call.expiring_put(b"value", 90_000)
     assert command._KNOWS_HOLDS == short_call._KNOWS_HOLDS
     assert limits.KEY_BYTES_MAX == at_once._KEY_BYTES_MAX
     assert limits.VALUE_BYTES_MAX_DEFAULT == at_once._VALUE_BYTES_MAX
