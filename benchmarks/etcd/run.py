@@ -20,6 +20,7 @@ from benchmarks.clients import ClientProcess, Measured, measure
 from benchmarks.etcd.build import build, etcd_version, missing_packages
 from benchmarks.etcd.cases import CASES, CONNECTIONS, Case, Size, etcd_line, of_etcd, of_kvstore
 from benchmarks.etcd.cluster import EtcdCluster
+from benchmarks.floor import floor_us
 from benchmarks.local import pids, put_keys
 from benchmarks.machine import facts
 from benchmarks.report import Pairs, facts_table, markdown_table, write
@@ -57,6 +58,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
             case.name: compare(case, size, program, Path(scratch) / case.name, given.pairs)
             for case in cases
         }
+        floor = floor_us(Path(scratch), size.keys, size.value_bytes)
+        about |= {f"bare {what}": f"{took_us:.1f} µs" for what, took_us in floor.items()}
     write(given.name, {"about": about, "cases": found}, page(about, cases, found))
 
 

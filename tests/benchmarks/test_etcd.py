@@ -10,6 +10,7 @@ import pytest
 from benchmarks.etcd import build, run
 from benchmarks.etcd.cases import CASES, Size, etcd_line
 from benchmarks.etcd.run import FIELDS, chosen, main, page
+from benchmarks.floor import floor_us
 from benchmarks.report import Pairs
 
 SIZE = Size(10.0, 2.0, 10_000, 256)
@@ -43,6 +44,13 @@ def test_both_have_the_same_buckets_and_keys() -> None:
     source = (Path(build.__file__).with_name("load.go")).read_text()
     assert "const bucketBits = 7" in source
     assert 'Sprintf("bench/%08d", number)' in source
+
+
+@pytest.mark.process
+def test_the_floor_is_measured_beside_both(tmp_path: Path) -> None:
+    echo_us, sync_us, engine_us = floor_us(tmp_path, keys=100, value_bytes=256).values()
+    assert 0 < engine_us < echo_us
+    assert sync_us > 0
 
 
 def test_the_page_has_medians_of_both_and_of_the_ratios() -> None:
