@@ -22,7 +22,7 @@ from kvstore.codec.host_messages import StateChunk
 from kvstore.net.http2.calls import ClientLink, MessageStream
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.status import Code
-from kvstore.net.wire.peer import Introduction, encode_round, round_head
+from kvstore.net.wire.peer import Introduction, encode_round
 from kvstore.security.tls import Credentials
 from kvstore.service.peer_service import REFUSED_FOR_GOOD, ROUNDS
 from kvstore.system.environment import GroupMessage
@@ -66,9 +66,6 @@ class PeerStream:
         """Its addresses, to be tried in turn."""
         self._address = ways[0]
         self._introduce = introduce
-        self._introduction: Introduction | None = None
-        self._head = b""
-        """Of rounds with that introduction."""
         self._on_refused = on_refused
         self._random = random
         self._queue: list[GroupMessage] = []
@@ -175,10 +172,8 @@ class PeerStream:
             self._has_round and link is not None and stream is not None and not link.outflow.is_full
         ):
             introduction = self._introduce(self._to)
-            if introduction is not self._introduction:
-                self._introduction = introduction
-                self._head = round_head(self._me, self._to, introduction)
-            stream.write(encode_round(self._head, self._take()).SerializeToString())
+            round_ = encode_round(self._me, self._to, introduction, self._take())
+            stream.write(round_.SerializeToString())
 
     def _take(self) -> list[GroupMessage]:
         """Takes the messages of the next round: the whole queue, if it fits."""

@@ -30,7 +30,7 @@ from kvstore.codec.byteslist import CodecError, checksum
 from kvstore.codec.host_messages import StateAck, StateChunk
 from kvstore.codec.state_transfer import RECORD_BYTES_MAX, encode_records
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
-from kvstore.net.wire.peer import Introduction, decode_round, encode_round, round_head
+from kvstore.net.wire.peer import Introduction, decode_round, encode_round
 from kvstore.proof.simulation.memory_engine import MemoryEngine
 from kvstore.replica.replica import Replica
 from kvstore.replica.space import SpaceWatch
@@ -214,9 +214,7 @@ class Fuzzer:
         messages: list[GroupMessage] = [(group, self._next_chunk(group)) for _ in range(2)]
         for _, message in messages:
             cast("Any", message).checksum &= (1 << 32) - 1
-        return self._damaged(
-            encode_round(round_head(LEADER, ME, INTRODUCTION), messages).SerializeToString()
-        )
+        return self._damaged(encode_round(LEADER, ME, INTRODUCTION, messages).SerializeToString())
 
     def _damaged(self, data: bytes) -> bytes:
         random = self._random

@@ -18,7 +18,7 @@ from kvstore.cluster.ids import META_GROUP, ReplicaId, group_of
 from kvstore.codec.command import ORDER, OperationKind, encode_command
 from kvstore.codec.history import HistoryOrder, encode_order
 from kvstore.commitlog.commit_log import Position, Record
-from kvstore.net.wire.peer import Introduction, encode_round, round_head
+from kvstore.net.wire.peer import Introduction, encode_round
 from kvstore.replica.log_pipeline import AppendLog
 from kvstore.replica.requests import ReadRequest, Status
 from tests.replica.world import LONG_TICKS, Answers, World
@@ -66,7 +66,7 @@ def measure(batch: Callable[[World, int], Answers], partitions: int) -> Costs:
 
     def count_bytes(sender: ReplicaId, to: ReplicaId, messages: tuple[object, ...]) -> None:
         nonlocal sent
-        sent += encode_round(round_head(sender, to, SAID), messages).ByteSize()  # type: ignore[arg-type]
+        sent += encode_round(sender, to, SAID, messages).ByteSize()  # type: ignore[arg-type]
         deliver(sender, to, messages)  # type: ignore[arg-type]
 
     def totals() -> list[int]:

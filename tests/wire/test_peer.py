@@ -36,18 +36,11 @@ from kvstore.codec.host_messages import (
     TracedEntry,
 )
 from kvstore.generated.cluster.v1 import peer_pb2
-from kvstore.net.wire.peer import (
-    Introduction,
-    decode_introduction,
-    decode_round,
-    encode_round,
-    round_head,
-)
+from kvstore.net.wire.peer import Introduction, decode_introduction, decode_round, encode_round
 from kvstore.system.environment import GroupMessage, PeerMessage
 
 ME, PEER = ReplicaId(1), ReplicaId(2)
 SAID = Introduction("cluster", (1 << 64) - 1, 7, "10.0.0.1:7001")
-HEAD = round_head(ME, PEER, SAID)
 INDEX = st.integers(0, (1 << 63) - 8).map(Index)
 HASH = st.none() | st.integers(0, (1 << 64) - 1)
 TERM = st.integers(0, (1 << 64) - 1).map(Term)
@@ -159,7 +152,7 @@ def _is_rare(message: GroupMessage) -> bool:
 def test_a_round_comes_back_as_it_went_the_common_messages_first(
     messages: list[GroupMessage],
 ) -> None:
-    sent = encode_round(HEAD, messages).SerializeToString()
+    sent = encode_round(ME, PEER, SAID, messages).SerializeToString()
     received = peer_pb2.Round.FromString(sent)
     assert decode_round(received) == sorted(messages, key=_is_rare)
     assert decode_introduction(received) == SAID
@@ -169,7 +162,7 @@ def test_a_round_comes_back_as_it_went_the_common_messages_first(
 def test_half_a_row_of_a_question_or_its_answer_is_refused(
     kind: type[LeadershipQuestion | LeadershipAnswer],
 ) -> None:
-    received = encode_round(HEAD, [(META_GROUP, kind(ME, PEER, [1, 2, 3, 4, 5]))])
+    received = encode_round(ME, PEER, SAID, [(META_GROUP, kind(ME, PEER, [1, 2, 3, 4, 5]))])
     with pytest.raises(CodecError, match="4 numbers each, not 5 in all"):
         decode_round(received)
 
@@ -202,7 +195,7 @@ BEAT = HeartbeatRequest(ME, PEER, Term(3), Index(4), 9, True)
     ],
 )
 def test_lists_that_do_not_fit_together_are_refused(column: str, sentence: str) -> None:
-    received = encode_round(HEAD, [(GroupId(1), APPEND), (GroupId(2), BEAT)])
+    received = encode_round(ME, PEER, SAID, [(GroupId(1), APPEND), (GroupId(2), BEAT)])
     values = getattr(received.common, column)
     values.append(values[-1])
     with pytest.raises(CodecError, match=sentence):
@@ -210,7 +203,7 @@ def test_lists_that_do_not_fit_together_are_refused(column: str, sentence: str) 
 
 
 def test_entries_that_are_not_there_and_such_of_no_message_are_refused() -> None:
-    received = encode_round(HEAD, [(GroupId(1), APPEND)])
+    received = encode_round(ME, PEER, SAID, [(GroupId(1), APPEND)])
     received.common.numbers[6] = 2
     with pytest.raises(CodecError, match="an append has 2 entries; 1 are left"):
         decode_round(received)
@@ -221,14 +214,14 @@ def test_entries_that_are_not_there_and_such_of_no_message_are_refused() -> None
 
 @pytest.mark.parametrize("column", ["entry_terms", "entry_kinds"])
 def test_terms_and_kinds_of_no_entry_are_refused(column: str) -> None:
-    received = encode_round(HEAD, [(GroupId(2), BEAT)])
+    received = encode_round(ME, PEER, SAID, [(GroupId(2), BEAT)])
     getattr(received.common, column).append(1)
     with pytest.raises(CodecError, match="0 entries have"):
         decode_round(received)
 
 
 def test_an_entry_of_an_unknown_kind_is_refused() -> None:
-    received = encode_round(HEAD, [(GroupId(1), APPEND)])
+    received = encode_round(ME, PEER, SAID, [(GroupId(1), APPEND)])
     received.common.entry_kinds[0] = 77
     with pytest.raises(CodecError, match="entry kind 77 is not known here"):
         decode_round(received)
@@ -243,7 +236,7 @@ def test_messages_of_groups_that_nobody_moved_to_have_the_bytes_of_f8b6424() -> 
         (META_GROUP, LeadershipQuestion(ME, PEER, [1, 3, 9, 5])),
     ]
     said = Introduction("cluster", 5, 7, "10.0.0.1:7001")
-    assert encode_round(round_head(ME, PEER, said), messages).SerializeToString().hex() == (
+    assert encode_round(ME, PEER, said, messages).SerializeToString().hex() == (
         "080110021a07636c7573746572220a08021001180320042802220910129a0104010309052a21090500000000"
         "0000001107000000000000001a0d31302e302e302e313a3730303132190a0e03010305020401050203040901"
         "001201031a0100220165"
@@ -252,7 +245,7 @@ def test_messages_of_groups_that_nobody_moved_to_have_the_bytes_of_f8b6424() -> 
 
 def test_traced_entries_travel_where_nodes_of_f8b6424_pass_over_them() -> None:
     traced = TracedEntry(ME, PEER, Index(7), Term(3), bytes(range(24)))
-    sent = encode_round(HEAD, [(GroupId(1), traced), (GroupId(1), BEAT)])
+    sent = encode_round(ME, PEER, SAID, [(GroupId(1), traced), (GroupId(1), BEAT)])
     assert not sent.messages, "they refuse kinds that they do not know"
     received = peer_pb2.Round.FromString(sent.SerializeToString())
     assert decode_round(received) == [(GroupId(1), BEAT), (GroupId(1), traced)]
@@ -263,7 +256,7 @@ MOVED = AppendResponse(member_of(ME, 7), PEER, Term(3), True, Index(5))
 
 @pytest.mark.parametrize("stays", [[0, 1], [1, 7, 0], [0, 7, 0, 1]])
 def test_stays_that_belong_to_no_message_are_refused(stays: list[int]) -> None:
-    received = encode_round(HEAD, [(GroupId(1), MOVED)])
+    received = encode_round(ME, PEER, SAID, [(GroupId(1), MOVED)])
     del received.common.stays[:]
     received.common.stays.extend(stays)
     with pytest.raises(CodecError, match="do not fit to 1 messages"):
@@ -272,7 +265,7 @@ def test_stays_that_belong_to_no_message_are_refused(stays: list[int]) -> None:
 
 def test_a_message_with_half_of_its_stays_is_refused() -> None:
     vote = VoteResponse(member_of(ME, 7), PEER, Term(3), granted=True)
-    received = encode_round(HEAD, [(GroupId(1), vote)])
+    received = encode_round(ME, PEER, SAID, [(GroupId(1), vote)])
     del received.messages[0].stays[1:]
     with pytest.raises(CodecError, match="not two"):
         decode_round(received)

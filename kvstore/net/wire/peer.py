@@ -75,27 +75,22 @@ class Introduction:
     """A random number of its process: two may have the same data. 0: it does not say."""
 
 
-def round_head(sender: ReplicaId, to: ReplicaId, introduction: Introduction) -> bytes:
-    """All that the rounds from `sender` to `to` have in common, encoded."""
-    return pb.Round(
-        sender_replica_id=sender,
-        receiver_replica_id=to,
-        cluster_id=introduction.cluster,
-        introduction=pb.Introduction(
-            life=introduction.life,
-            receiver_life=introduction.receiver_life,
-            address=introduction.address,
-            level=introduction.level,
-            process=introduction.process,
-        ),
-    ).SerializeToString()
-
-
-def encode_round(head: bytes, messages: Iterable[GroupMessage]) -> pb.Round:
-    """The round that carries `messages`. To parse its `head` is faster than to set those fields."""
+def encode_round(
+    sender: ReplicaId, to: ReplicaId, introduction: Introduction, messages: Iterable[GroupMessage]
+) -> pb.Round:
+    """The round that carries `messages` from `sender` to `to`."""
     # Everything is put in its place at once: what is made apart is copied there, payloads and all.
-    encoded = pb.Round.FromString(head)
+    encoded = pb.Round(
+        sender_replica_id=sender, receiver_replica_id=to, cluster_id=introduction.cluster
+    )
+    said = encoded.introduction
+    said.life = introduction.life
+    said.receiver_life = introduction.receiver_life
+    said.address = introduction.address
+    said.level = introduction.level
+    said.process = introduction.process
     common = CommonRows()
+    add = encoded.messages.add
     for group, message in messages:
         if common.add(group, message):
             continue
@@ -105,7 +100,7 @@ def encode_round(head: bytes, messages: Iterable[GroupMessage]) -> pb.Round:
                 group_id=group, index=message.index, term=message.term, span=message.span
             )
         else:
-            _ENCODERS[type(message)](encoded.messages.add, group, message)
+            _ENCODERS[type(message)](add, group, message)
             if message.sender | message.to > REPLICA_MAX:
                 encoded.messages[-1].stays.extend((stay_of(message.sender), stay_of(message.to)))
     common.put_into(encoded)

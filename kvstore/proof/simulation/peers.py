@@ -10,7 +10,7 @@ from xxhash import xxh3_64_intdigest
 
 from kvstore.cluster.ids import ReplicaId
 from kvstore.net.status import CallFailed
-from kvstore.net.wire.peer import Introduction, encode_round, round_head
+from kvstore.net.wire.peer import Introduction, encode_round
 from kvstore.proof.simulation.network import Network
 from kvstore.proof.simulation.process_loop import ProcessLoop
 from kvstore.proof.simulation.rpc import SimulatedServer
@@ -119,7 +119,7 @@ class SimulatedLinks:
                 greeting[0] is introduction or greeting[0] == introduction
             ):
                 return greeting[1:]
-        data = encode_round(round_head(self._me, to, introduction), messages).SerializeToString()
+        data = encode_round(self._me, to, introduction, messages).SerializeToString()
         digest = xxh3_64_intdigest(data)
         if not messages:
             self._greetings[to] = (introduction, data, digest)
