@@ -31,10 +31,15 @@ _FOR_THREADS: Final = {
     "AsyncClient": ("Client", "self._sharing({})"),
 }
 """What a method gives, what the one for threads gives, and how that is made of the first."""
-_OWN_WAYS: Final = {"get": "return self._get(key, consistency, timeout_s)"}
-"""The bodies of methods that threads.py has a shorter way for."""
+_FIRST: Final = {
+    "get": "if self._calls is not None and consistency is _LINEARIZABLE:\n"
+    "    return self._calls.get(self._client, key, timeout_s)\n"
+    "if (known := self._known(key, consistency)) is not None:\n"
+    "    return known[0]\n"
+}
+"""What a method tries before it asks the client."""
 _ON_ONE_KEY: Final = frozenset(
-    ("get_record", "put", "delete", "increment", "append", "touch", "apply")
+    ("get", "get_record", "put", "delete", "increment", "append", "touch", "apply")
 )
 """Methods that the calling thread may run itself."""
 _WORDS: Final = ((r"\bawait ", ""), (r"\basync (with|for)\b", r"\1"), ("aclosing", "closing"))
@@ -56,6 +61,7 @@ def render() -> str:
             "from kvstore.client.threads import Transaction",
             *_imports(trees),
             *dict.fromkeys(_type_variables(trees)),
+            "_LINEARIZABLE = Consistency.LINEARIZABLE",
             *_for_threads(
                 "Client(ThreadedClient[V])", "self._client", _class(reader), _class(client)
             ),
@@ -127,7 +133,7 @@ def _method(method: Function, held: str) -> str:
         if "_sharing" in maker:  # which cannot name the type that it gives
             gives = ast.unparse(method.returns or ast.Constant(None))
             body = f"view: {gives} = {maker.format(asked)}\nreturn view"
-        body = _OWN_WAYS.get(method.name, body)
+        body = _FIRST.get(method.name, "") + body
         method.body = [ast.Expr(ast.Constant(text)), *ast.parse(body).body]
     return ast.unparse(method).replace("async def ", "def ", 1)
 

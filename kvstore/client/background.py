@@ -11,6 +11,7 @@ import selectors
 import socket
 import threading
 from collections.abc import Callable, Coroutine, Generator
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from kvstore.client.handover import Handover
@@ -35,17 +36,15 @@ class Background:
         tell_in_child(self, Background._on_fork)
 
     def _begin(self) -> None:
-        # Taken again by the thread that has it when a scan is collected at that moment.
+        # Taken again by the thread that has it when the client is collected at that moment.
         self._lock = threading.RLock()
         self._selector: selectors.BaseSelector | None = None
         """The loop's: it has every descriptor that the loop waits for."""
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._handover: Handover | None = None
-        self._open: Handover | None = None
-        """The same while it takes calls."""
+        self.handover: Handover | None = None
+        """None: the loop was not started."""
         self._stop: asyncio.Event | None = None
         self._thread: threading.Thread | None = None
-        self._thread_id: int | None = None
         self.process = object()
         """Stands for this process: another one in the child of a fork."""
 
@@ -59,25 +58,16 @@ class Background:
     def run(self, job: Coroutine[Any, Any, T]) -> T:
         """The result of `job`, run on the loop; cancels it when the caller is interrupted."""
         try:
-            return self.ask(lambda: asyncio.get_running_loop().create_task(job))
+            result: T = (self.handover or self.start()).ask(partial(asyncio.create_task, job))
         except (ClientClosed, Unavailable, RuntimeError):
             job.close()  # it may not have begun
             raise
-
-    def ask(self, begin: Callable[[], asyncio.Future[T]]) -> T:
-        """The result of what `begin` begins on the loop. This costs less than `run`."""
-        if threading.get_ident() == self._thread_id:
-            raise RuntimeError("Client must not be called from its own thread; use AsyncClient")
-        with self._lock:
-            handover = self._open or self._start()
-            call = handover.begin(begin)
-        result: T = handover.result(call)
         return result
 
     def behind_callers(self, function: Callable[[], object]) -> None:
         """Has the loop, which asks for it, call `function` behind the callers that it has woken."""
-        if self._handover is not None:
-            self._handover.behind_callers(function)
+        if self.handover is not None:
+            self.handover.behind_callers(function)
 
     def call(self, function: Callable[[], object]) -> None:
         """Has the loop call `function` soon, if it runs. Nobody waits for that."""
@@ -103,22 +93,20 @@ class Background:
                 more = len(step) == SCAN_STEP
                 yield from step
         finally:
-            if self.process is process:
+            if self.process is process and self.handover is not None:
                 # Not waited for: a generator may be collected on any thread.
-                with self._lock:
-                    if self._open is not None:
-                        self._open.begin(lambda: asyncio.ensure_future(source.aclose()))
+                with contextlib.suppress(ClientClosed):
+                    self.handover.begin(lambda: asyncio.ensure_future(source.aclose()))
 
     def close(self, last: Coroutine[Any, Any, None]) -> None:
         """Runs `last` on the loop, then ends it and its thread."""
         with self._lock:
             first, self._closed = not self._closed, True
-            self._open = self._thread_id = None
         loop, stop, thread = self._loop, self._stop, self._thread
-        if not first or loop is None or stop is None or thread is None or self._handover is None:
+        if not first or loop is None or stop is None or thread is None or self.handover is None:
             last.close()
             return
-        loop.call_soon_threadsafe(self._handover.take)
+        self.handover.close()
         ending = asyncio.run_coroutine_threadsafe(last, loop)
         if threading.current_thread() is thread:
             # A client that nobody has closed was collected there: it cannot wait for itself.
@@ -130,26 +118,28 @@ class Background:
             loop.call_soon_threadsafe(stop.set)
             thread.join(_CLOSE_TIMEOUT_S)
 
-    def _start(self) -> Handover:
-        """Starts the loop and its thread. Raises Unavailable if the process has too many open
-        files, and may be called again then."""
-        if self._closed:
-            raise ClientClosed("the client is closed; nothing was done")
-        try:
-            loop, self._selector = _new_loop()
-        except OSError as problem:
-            raise Unavailable(f"{problem.strerror}; nothing was done") from problem
-        loop.set_exception_handler(_quiet)
-        self._stop = asyncio.Event()
-        handover = Handover(loop)
-        self._thread = threading.Thread(
-            target=_work, args=(loop, self._stop, handover), name="kvstore-client", daemon=True
-        )
-        self._thread.start()
-        self._thread_id = self._thread.ident
-        self._loop = loop
-        self._handover = self._open = handover
-        return handover
+    def start(self) -> Handover:
+        """Starts the loop and its thread, unless they run. Raises Unavailable if the process has
+        too many open files, and may be called again then."""
+        with self._lock:
+            if self.handover is not None:
+                return self.handover
+            if self._closed:
+                raise ClientClosed("the client is closed; nothing was done")
+            try:
+                loop, self._selector = _new_loop()
+            except OSError as problem:
+                raise Unavailable(f"{problem.strerror}; nothing was done") from problem
+            loop.set_exception_handler(_quiet)
+            self._stop = asyncio.Event()
+            handover = Handover(loop)
+            self._thread = threading.Thread(
+                target=_work, args=(loop, self._stop, handover), name="kvstore-client", daemon=True
+            )
+            self._thread.start()
+            handover.loop_thread = self._thread.ident
+            self._loop, self.handover = loop, handover
+            return handover
 
 
 def _work(loop: asyncio.AbstractEventLoop, stop: asyncio.Event, handover: Handover) -> None:

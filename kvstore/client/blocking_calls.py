@@ -8,6 +8,8 @@ That wakes two threads, which takes as long as a third of a get. So a thread tha
 at a socket of its own instead. This only works in the usual case; all others are left to the real
 dispatcher. A write that got no answer goes there under its stamp, so it takes effect once. An
 exception may come at any moment, as by Ctrl-C: whatever it interrupts is not used again.
+
+This module is compiled, so arguments that break a rule get as far as their checks only as Any.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from __future__ import annotations
 import socket
 import time
 from asyncio import Future
+from collections.abc import Callable
 from functools import partial
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Final
@@ -24,8 +27,9 @@ from google.protobuf.message import DecodeError
 from kvstore.client.channel import BATCH
 from kvstore.client.operations import Section, WriteSection
 from kvstore.client.outcomes import Verdict, closed, judge
-from kvstore.client.process import cut_off, tell_in_child
+from kvstore.client.process import cut_off
 from kvstore.client.reads import ReadSection
+from kvstore.client.view import V
 from kvstore.client.write_queue import Session
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId
@@ -40,6 +44,7 @@ from kvstore.net.status import CallFailed
 from kvstore.security.tls import objection_to_node
 
 if TYPE_CHECKING:
+    from kvstore.client.async_client import AsyncClient
     from kvstore.client.background import Background
     from kvstore.client.core import Core
     from kvstore.client.levels import Receipt
@@ -96,7 +101,6 @@ class BlockingCalls:
         self._is_off = core.tls is not None and core.tls.files.is_optional
         """All goes by the event loop, which tries both."""
         self._begin()
-        tell_in_child(self, BlockingCalls._on_fork)
 
     def _begin(self) -> None:
         self._turn = Lock()
@@ -104,7 +108,8 @@ class BlockingCalls:
         self._sessions: dict[PartitionId, Session] = {}
         """Without that of a write that is under way."""
 
-    def _on_fork(self) -> None:
+    def on_fork(self) -> None:
+        """Leaves connections and sessions to the parent."""
         cut_off([each.fileno() for each in self._connections.values() if each.fileno() >= 0])
         self._drop_connections()
         self._begin()
@@ -139,24 +144,32 @@ class BlockingCalls:
         while self._connections:
             self._connections.popitem()[1].close()
 
-    def get(self, key: bytes, timeout_s: float | None) -> bytes | None:
-        """The stored record of `key`, by a linearizable read. Raises AskLoop."""
-        _, deadline_s = self.begun(timeout_s)
-        self.routing.limits.check_key(key)
-        return self._record(key, deadline_s)
+    def get(self, client: AsyncClient[V], key: Any, timeout_s: Any) -> V | None:
+        """The same as a linearizable `client.get`, without its coroutines. Threads run one after
+        the other, so each step of one delays all."""
+        full: Any = key if type(key) is client._exact else client._full(key)
+        try:
+            _, deadline_s = self.begun(timeout_s)
+        except AskLoop:
+            return self._background.run(client.get(key, timeout_s=timeout_s))
+        self.routing.limits.check_key(full)
+        record = self._record(full, deadline_s)
+        return None if record is None else client._value_of(key, record)
 
     # --- as Core
 
-    def begun(self, timeout_s: float | None) -> tuple[BlockingCalls, float]:
+    def begun(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
         """See Core."""
         dispatcher = self._core.dispatcher
         if dispatcher is None or not dispatcher.is_started:
             raise AskLoop
         self._dispatcher = dispatcher
         self.routing = dispatcher.routing
-        return self, time.monotonic() + self._core.patience_s(timeout_s)
+        core = self._core
+        patience_s = core.timeout_s if timeout_s is None else core.patience_s(timeout_s)
+        return self, time.monotonic() + patience_s
 
-    async def begin(self, timeout_s: float | None) -> tuple[BlockingCalls, float]:
+    async def begin(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
         """See Core."""
         return self.begun(timeout_s)
 
@@ -168,7 +181,7 @@ class BlockingCalls:
 
     async def ask(self, *question: Any) -> Any:
         """See Dispatcher."""
-        return self._background.ask(lambda: self._dispatcher.ask(*question))
+        return self._ask_loop(partial(self._dispatcher.ask, *question))
 
     async def read(self, key: bytes, deadline_s: float) -> bytes | None:
         """See Dispatcher."""
@@ -182,7 +195,8 @@ class BlockingCalls:
                 pass
             finally:
                 self._end_turn()
-        return self._background.ask(partial(self._dispatcher.read, key, deadline_s))
+        record: bytes | None = self._ask_loop(partial(self._dispatcher.read, key, deadline_s))
+        return record
 
     async def write(
         self,
@@ -200,9 +214,13 @@ class BlockingCalls:
                 pass
             finally:
                 self._end_turn()
-        return self._background.ask(
+        return self._ask_loop(
             partial(self._dispatcher.write, code, key, argument, deadline_s, receipts)
         )
+
+    def _ask_loop(self, begin: Callable[[], Future[Any]]) -> Any:
+        background = self._background
+        return (background.handover or background.start()).ask(begin)
 
     # --- a thread that calls alone
 
@@ -256,7 +274,7 @@ class BlockingCalls:
             return section.futures[0]
 
         try:
-            return self._background.ask(again)
+            return self._ask_loop(again)
         except ClientClosed:
             raise closed(doubt) from None
 

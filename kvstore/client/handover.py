@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from threading import Lock
+from threading import Lock, RLock, get_ident
 from time import monotonic
 from typing import Any, Final
 
@@ -50,6 +50,11 @@ class Handover:
 
     def __init__(self, loop: AbstractEventLoop) -> None:
         self._loop = loop
+        self.loop_thread: int | None = None
+        """The identity of the thread that runs `loop`."""
+        # Taken again by the thread that has it when a scan is collected at that moment.
+        self._lock = RLock()
+        self._is_closed = False
         self._begun: deque[Call] = deque()
         """The event loop has not seen them yet."""
         self._done: deque[Call] = deque()
@@ -70,10 +75,19 @@ class Handover:
 
     # --- threads
 
+    def ask(self, begin: Callable[[], Future[Any]]) -> Any:
+        """Has the event loop call `begin`, and waits for the result of that."""
+        if get_ident() == self.loop_thread:
+            raise RuntimeError("Client must not be called from its own thread; use AsyncClient")
+        return self.result(self.begin(begin))
+
     def begin(self, begin: Callable[[], Future[Any]]) -> Call:
-        """Has the event loop call `begin`."""
+        """Has the event loop call `begin`. Raises ClientClosed."""
         call = Call(begin)
-        self._begun.append(call)
+        with self._lock:
+            if self._is_closed:
+                raise ClientClosed("the client is closed; nothing was done")
+            self._begun.append(call)
         if not self._done:
             self._call_loop()
         return call
@@ -101,8 +115,15 @@ class Handover:
                 if self._begun and not self._are_prompt:
                     self._call_loop()  # else with its next call
 
+    def close(self) -> None:
+        """Takes no further calls. The event loop begins the others before whatever comes next."""
+        with self._lock:
+            self._is_closed = True
+        self._loop.call_soon_threadsafe(self.take)
+
     def end(self) -> None:
         """The event loop is over: nobody waits for it any more."""
+        self.loop_thread = None  # another thread may get its number
         self._done += self._begun
         self._begun.clear()
         while self._wake_next():

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from kvstore.client.waiting import Until
 R = TypeVar("R")
 T = TypeVar("T")
+_LINEARIZABLE = Consistency.LINEARIZABLE
 
 
 class Client(ThreadedClient[V]):
@@ -82,7 +83,13 @@ class Client(ThreadedClient[V]):
         The read sees every write that was acknowledged before it, unless `consistency` asks for
         less.
         """
-        return self._get(key, consistency, timeout_s)
+        if self._calls is not None and consistency is _LINEARIZABLE:
+            return self._calls.get(self._client, key, timeout_s)
+        if (known := self._known(key, consistency)) is not None:
+            return known[0]
+        return self._do(
+            lambda client: client.get(key, consistency=consistency, timeout_s=timeout_s)
+        )
 
     def get_record(
         self,

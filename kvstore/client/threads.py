@@ -17,8 +17,9 @@ from kvstore.client.async_client import AsyncClient
 from kvstore.client.background import Background
 from kvstore.client.blocking_calls import AskLoop, BlockingCalls
 from kvstore.client.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, Core
-from kvstore.client.levels import Consistency, Level
+from kvstore.client.levels import Level
 from kvstore.client.lock import Lock
+from kvstore.client.process import tell_in_child
 from kvstore.client.scan import AsyncScan
 from kvstore.client.transaction import AsyncTransaction, Tries
 from kvstore.client.view import ByKey, V
@@ -37,7 +38,6 @@ E = TypeVar("E", bound="bytes | tuple[bytes, Any]")
 T = TypeVar("T")
 
 WAIT_STEP_S: Final = 1.0
-_LINEARIZABLE: Final = Consistency.LINEARIZABLE
 
 
 class ThreadedClient(Generic[V]):
@@ -93,8 +93,13 @@ class ThreadedClient(Generic[V]):
         self._finalizer = weakref.finalize(
             self, _shut_down, self._background, self._client, self._calls
         )
+        tell_in_child(self, ThreadedClient._on_fork)
         if traces is not None:
             traces._follow_thread(self)
+
+    def _on_fork(self) -> None:
+        if self._calls is not None:
+            self._calls.on_fork()
 
     def __repr__(self) -> str:
         return repr(self._client).replace("AsyncClient", "Client", 1)
@@ -173,23 +178,14 @@ class ThreadedClient(Generic[V]):
                 raise InvariantViolation("a blocking call waits for the event loop")
         return self._background.run(job(self._client))
 
-    def _get(self, key: bytes | str, consistency: Level, timeout_s: float | None) -> V | None:
-        """See AsyncClient.get. The usual cases need no coroutine: threads wait for each other's
-        work, so each step here delays all of them."""
-        client, calls = self._client, self._calls
-        if calls is not None and consistency is _LINEARIZABLE:
-            full: bytes = key if type(key) is client._exact else client._full(key)  # type: ignore[assignment]
-            try:
-                record = calls.get(full, timeout_s)
-            except AskLoop:
-                pass
-            else:
-                return None if record is None else client._value_of(key, record)
-        elif (near := client._core.near_cache) is not None:
-            entry = near.find_from_thread(client._full(key), consistency)
-            if entry is not None:
-                return client._as_value(key, entry[0])
-        return self._do(lambda each: each.get(key, consistency=consistency, timeout_s=timeout_s))
+    def _known(self, key: bytes | str, consistency: Level) -> tuple[V | None] | None:
+        """The value of `key`, if the near cache may give it: in this thread, without a switch."""
+        client = self._client
+        near = client._core.near_cache
+        if near is None:
+            return None
+        entry = near.find_from_thread(client._full(key), consistency)
+        return None if entry is None else (client._as_value(key, entry[0]),)
 
     def _sharing(self, client: AsyncClient[Any]) -> Any:
         """One for `client`, which uses the connections of this one's."""

@@ -33,7 +33,7 @@ class Loop:
 
     def ask(self) -> int:
         """Asks as a thread of a client does; returns the answer."""
-        result: int = self.handover.result(self.handover.begin(self._begin))
+        result: int = self.handover.ask(self._begin)
         return result
 
     def answer(self, futures: list[asyncio.Future[int]]) -> None:
