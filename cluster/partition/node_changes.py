@@ -242,7 +242,8 @@ def last_copy(state: ClusterMap, replica: ReplicaId) -> str:
     """
     voters = len(state.voters)
     if replica in state.voters and not _outvote(voters):
-        return f"the cluster has {voters} nodes: without this one there is no majority"
+        kind = "nodes" if voters == len(state.nodes) else "nodes that vote"
+        return f"the cluster has {voters} {kind}: without this one there is no majority"
     for partition in state.partitions_of(replica):
         info = state.partitions[partition]
         old = (*info.settled, *map(replica_of, info.leaving))

@@ -9,9 +9,9 @@ from typing import Final
 
 from kvstore.client.channel import STATUS, OpenChannel, ask_nodes
 from kvstore.client.status import Leaders, leaders_in
-from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, group_of
+from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, group_of, replica_of
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
-from kvstore.cluster.partition.meta import ReplaceReplica, last_copy
+from kvstore.cluster.partition.meta import ReplaceReplica, SetMetaVoters, last_copy
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
@@ -130,6 +130,7 @@ class RejoinService:
         """Whether, in each group, enough others have what has been committed."""
         reason = last_copy(cluster_map, node.replica)
         if reason:
+            await self._take_back_vote(cluster_map, node.replica)
             raise never(
                 f"{reason}. Nothing was touched. Look closer with `kvstore inspect DATA_DIR` on"
                 f" {node.node_id}, and with `kvstore status`"
@@ -149,6 +150,17 @@ class RejoinService:
             # A voter that is being replaced has given up its data, too.
             if status.is_changing_members or 2 * len(others) <= len(voters):
                 raise Unavailable(f"{name} is being given other members")
+
+    async def _take_back_vote(self, cluster_map: ClusterMap, replica: ReplicaId) -> None:
+        """If only the map calls `replica` a voter, the meta group does not need it, and without
+        data it never gets its vote. Then this corrects the map, and has the node ask again."""
+        if not cluster_map.level or replica not in cluster_map.voters:
+            return
+        voters = sorted(map(replica_of, self._view.host.replicas[META_GROUP].voters))
+        if set(voters) <= set(cluster_map.members) - {replica}:
+            command = SetMetaVoters(tuple(voters))
+            await self._calls.propose(command, lambda _newest: True)
+            raise Unavailable("the meta group is being given other members")
 
     async def _ask_leaders(self, cluster_map: ClusterMap, but: NodeInfo) -> Leaders:
         """The status of each group by its leader, if that answers."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -22,7 +23,7 @@ from kvstore.service.handlers import with_status
 from kvstore.service.meta_calls import MetaCalls
 from kvstore.service.node_view import NodeView
 from kvstore.service.rejoin import REJOIN, RejoinService
-from tests.partition.maps import map_of
+from tests.partition.maps import levelled, map_of
 
 LIVES = {ReplicaId(1): 11, ReplicaId(2): 22, ReplicaId(3): 33}
 
@@ -45,7 +46,9 @@ class Leader:
         self.is_leader = True
         self.leader: ReplicaId | None = ReplicaId(1)
         self.silence = {ReplicaId(2): 100, ReplicaId(3): 0}
-        self.voters: dict[int, list[int]] = {group: [1, 2, 3] for group in range(3)}
+        self.voters = set(LIVES)
+        """Of its own replica of the meta group."""
+        self.led_voters: dict[int, list[int]] = {group: [1, 2, 3] for group in range(3)}
         self.changing: set[int] = set()
         self.proposed = 0
         self.passed_on: list[pb.RejoinRequest] = []
@@ -91,7 +94,7 @@ class Leader:
                     voter_ids=voters,
                     is_changing_members=group in self.changing,
                 )
-                for group, voters in self.voters.items()
+                for group, voters in self.led_voters.items()
             ]
         )
 
@@ -175,10 +178,21 @@ async def test_the_last_copy_stays(cluster_map: ClusterMap, reason: str) -> None
     assert leader.proposed == 0
 
 
+async def test_a_node_that_was_only_about_to_vote_is_not_needed() -> None:
+    """The map has made it the only voter, and it lost its data before the group followed."""
+    leader = Leader(replace(levelled(THREE_NODES), meta_voters=(ReplicaId(2),)))
+    leader.voters, leader.led_voters[META_GROUP] = {ReplicaId(1)}, [1]
+    request = asks(level=1)
+    assert await leader.asked(request) == "UNAVAILABLE: the meta group is being given other members"
+    assert await leader.asked(request) == 4
+    assert leader.map is not None
+    assert leader.map.voters == (1,)
+
+
 async def test_a_group_without_a_leader_is_waited_for() -> None:
     for group, name in ((0, "the meta group"), (2, "partition 1")):
         leader = Leader()
-        del leader.voters[group]
+        del leader.led_voters[group]
         assert await leader.asked() == f"UNAVAILABLE: {name} has no leader"
 
 
@@ -187,7 +201,7 @@ async def test_a_group_whose_voters_are_not_yet_those_of_the_map_is_waited_for(
     voters: list[int], is_changing: bool
 ) -> None:
     leader = Leader()
-    leader.voters[1] = voters
+    leader.led_voters[1] = voters
     leader.changing = {1} if is_changing else set()
     assert await leader.asked() == "UNAVAILABLE: partition 0 is being given other members"
     assert leader.proposed == 0
