@@ -98,7 +98,12 @@ class Cluster:
 
     def add_node(self) -> SimulatedNode:
         """A new node, which joins when it is started. Some have the names of removed ones."""
-        removed = [name for name, node in self.machines.items() if node.state is State.LOST]
+        removed = [
+            name
+            for name, node in self.machines.items()
+            # Another node may have taken its address in a swap.
+            if node.state is State.LOST and self.machine_at(node.home) in (name, _NOBODY)
+        ]
         removed = [
             name
             for name in removed
