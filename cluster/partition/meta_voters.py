@@ -22,7 +22,8 @@ def next_voters(outlook: Outlook) -> SetMetaVoters | None:
     the group sooner.
 
     The group does not grow while its majority would then depend on the newcomer. The newcomer
-    takes the place of the voter that does not answer instead.
+    takes the place of the voter that does not answer instead. When the group shrinks, such a voter
+    goes first, even before one that is drained.
     """
     group, voters = outlook.groups.get(META_GROUP), set(outlook.map.voters)
     if group is None:
@@ -37,8 +38,10 @@ def next_voters(outlook: Outlook) -> SetMetaVoters | None:
     usable = len(voters - draining) + len(spare)
     size = next((size for size in _SIZES if usable >= size), len(voters - draining))
     ready = {replica_of(member) for member in group.ready}
-    if len(voters) < size and not gone and 2 * len(voters & ready) <= len(voters) + 1:
-        gone = voters - ready
+    needs_newcomer = len(voters) < size and not gone and 2 * len(voters & ready) <= len(voters) + 1
+    is_too_large = len(voters) > size and size in _SIZES and not missed
+    if needs_newcomer or is_too_large:
+        gone = voters - ready or gone
 
     def crowd(replica: ReplicaId, others: set[ReplicaId]) -> int:
         return sum(outlook.zones[other] == outlook.zones[replica] for other in others)

@@ -70,6 +70,17 @@ def test_a_newcomer_replaces_a_silent_voter_before_the_group_grows() -> None:
     assert changes == [(1, 3, newcomers[0])]
 
 
+def test_a_silent_voter_goes_first_when_the_group_shrinks() -> None:
+    """Four voters of which one is dead can spare none. The five could spare one."""
+    cluster = settled(elastic(5))
+    cluster.fail(4, silent_s=21)
+    cluster.drain(ReplicaId(1))
+    cluster.commands.clear()
+    cluster.rest()
+    changes = [each.voters for each in cluster.commands if isinstance(each, SetMetaVoters)]
+    assert changes == [(1, 2, 3, 5), (2, 3, 5)]
+
+
 def test_one_that_dies_before_it_votes_gives_its_place_to_another() -> None:
     """Else the group would wait for it, and never change again."""
     cluster = settled(elastic(5, 1))
