@@ -179,15 +179,28 @@ class Cluster:
 
     def may_lose_another(self, name: str) -> bool:
         """Whether one more node may lose its data, so that a majority stays."""
-        unsound, members = self.unsound(), self.member_names
+        unsound = self.unsound()
         gone = {*unsound, name}
         return (
             not self.needs_everybody
             and name not in unsound
-            and name in members
-            and 2 * len(gone & members) < len(members)
+            and name in self.member_names
+            and _is_majority_left(self.member_names, gone)
+            and _is_majority_left(self._staying_names, gone)
             and self.can_vote_without(gone)
         )
+
+    def may_drain(self, name: str) -> bool:
+        """Whether the nodes that stay keep a majority, even if all damage so far shows."""
+        unsound = self.unsound()
+        return not self.rebuilding or _is_majority_left(self._staying_names - {name}, unsound)
+
+    @property
+    def _staying_names(self) -> frozenset[str]:
+        """The members that vote in the end, or may: those that nobody drains."""
+        nodes = () if self.map is None else self.map.nodes
+        staying = self.member_names - {node.node_id for node in nodes if node.is_draining}
+        return frozenset(name for name in staying if not self.operator.is_about_to_drain(name))
 
     @property
     def needs_everybody(self) -> bool:

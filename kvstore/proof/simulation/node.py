@@ -355,11 +355,7 @@ class SimulatedNode(Machine):
         be the last copy. Whether the next life may begin."""
         self.note("refuse", type(problem).__name__)
         self.say("refuse", str(problem))
-        # A drain may have left the meta group with two voters since the damage was done.
-        has_voted = all(self.name in voters for voters in self._cluster.electorates)
-        is_last_copy = isinstance(problem, ConfigurationError) and (
-            "last copy" in str(problem) or (has_voted and "there is no majority" in str(problem))
-        )
+        is_last_copy = isinstance(problem, ConfigurationError) and "last copy" in str(problem)
         if isinstance(problem, CorruptionError) and (
             self.is_rotten or was_named(self.damage, problem) or self._has_no_log_yet()
         ):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -37,6 +38,12 @@ class Operator(Machine):
         """By node: what was asked for first is done first."""
         self.doing: Final[dict[str, None]] = {}
         """The nodes that are being removed."""
+        self._drains: Final[Counter[str]] = Counter()
+        """By node: drains that were asked for, and are not decided yet."""
+
+    def is_about_to_drain(self, name: str) -> bool:
+        """Whether the map may soon say that a node is drained."""
+        return name in self.doing or self._drains[name] > 0
 
     def caller(self) -> Caller:
         """See Machine."""
@@ -52,7 +59,8 @@ class Operator(Machine):
 
     def drain(self, node: SimulatedNode) -> None:
         """`kvstore node drain`."""
-        self._spawn(lambda client: self._reshape(client, "drain", node.name))
+        self._drains[node.name] += 1
+        self._spawn(lambda client: self._drain(client, node.name))
 
     def undrain(self, node: SimulatedNode) -> None:
         """`kvstore node undrain`."""
@@ -117,6 +125,10 @@ class Operator(Machine):
                 except KVStoreError as problem:
                     self.say("no answer", f"{change} {name}: {problem}")
                 await asyncio.sleep(_PAUSE_S)
+
+    async def _drain(self, client: AsyncClient, name: str) -> None:
+        await self._reshape(client, "drain", name)
+        self._drains[name] -= 1
 
     async def _remove(self, client: AsyncClient, node: SimulatedNode, *, is_dead: bool) -> None:
         loop = asyncio.get_running_loop()

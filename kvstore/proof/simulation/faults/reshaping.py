@@ -49,7 +49,7 @@ def die(scene: Scene) -> Undo | None:
 def drain(scene: Scene) -> Undo | None:
     """A node is drained; later it may hold partitions again."""
     node = _a_member(scene)
-    if node is None:
+    if node is None or not scene.cluster.may_drain(node.name):
         return None
     operator = scene.cluster.operator
     operator.drain(node)
@@ -63,7 +63,7 @@ def drain(scene: Scene) -> Undo | None:
 def remove(scene: Scene) -> Undo | None:
     """A node is drained and removed. It is started again, and has to be refused."""
     node = _a_member(scene)
-    if node is None:
+    if node is None or not scene.cluster.may_drain(node.name):
         return None
     scene.cluster.operator.remove(node, is_dead=False)
     _strike_soon(scene, node)
