@@ -1,23 +1,30 @@
 """Looks for the other nodes while a majority is out of reach: asks all that it knows where the rest
-is. Their addresses may have changed while this node was away."""
+is. Their addresses may have changed while this node was away.
+
+The leader of the meta group also asks where silent nodes are. A node that was away may not know
+this leader yet. It then tells its new address only to others, and they do not record it.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import structlog
 
 from kvstore.client.channel import GET_MAP, OpenChannel, ask_nodes
-from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.levels import ELASTIC
-from kvstore.generated.kvstore.v1 import admin_pb2
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.generated.kvstore.v1 import admin_pb2, map_pb2
 from kvstore.node.peers import Peers
 from kvstore.replica.host import Host
 
 _REMIND_ROUNDS: Final = 20
 """It logs so often that nobody answers."""
+_SILENT_ROUNDS: Final = 4
+"""The leader asks for silent nodes once in so many rounds: most of them are just down."""
 
 _log: Final = structlog.get_logger("kvstore.node")
 
@@ -46,22 +53,51 @@ class AddressSearch:
         heard = sum(map(self._host.contacts.is_heard, cluster_map.voters))
         if 2 * heard > len(cluster_map.voters):
             self._failures = 0
-            return
-        self._task = asyncio.get_running_loop().create_task(self._ask(cluster_map.cluster_id))
+            silent = self._silent_if_leading(cluster_map)
+            if not silent:
+                return
+            asking = self._ask_for_silent(cluster_map.cluster_id, silent)
+        else:
+            asking = self._ask_for_all(cluster_map.cluster_id)
+        self._task = asyncio.get_running_loop().create_task(asking)
 
     def close(self) -> None:
         """Asks no more."""
         if self._task is not None:
             self._task.cancel()
 
-    async def _ask(self, cluster_id: str) -> None:
+    def _silent_if_leading(self, cluster_map: ClusterMap) -> dict[ReplicaId, str]:
+        """The nodes that the leader should ask for now, with their addresses in the map."""
+        host = self._host
+        is_time = host.ticks % (_SILENT_ROUNDS * host.config.election_ticks_max) == 0
+        if not is_time or not host.replicas[META_GROUP].is_leader:
+            return {}
+        is_heard = host.contacts.is_heard
+        return {
+            node.replica: node.address for node in cluster_map.nodes if not is_heard(node.replica)
+        }
+
+    async def _ask_for_silent(self, cluster_id: str, silent: Mapping[ReplicaId, str]) -> None:
+        others = [
+            address
+            for replica, address in self._peers.addresses().items()
+            if replica not in silent and address != self._peers.own_address
+        ]
+        for each in await self._maps(cluster_id, others):
+            said = {ReplicaId(node.replica_id): node.address for node in each.nodes}
+            # Most answers only repeat the map, and must not replace the one that knows better.
+            self._peers.learn({key: at for key, at in said.items() if silent.get(key, at) != at})
+
+    async def _maps(self, cluster_id: str, addresses: list[str]) -> list[map_pb2.ClusterMap]:
+        """The maps of the nodes at `addresses`, with the addresses that they use now."""
+        request = admin_pb2.GetMapRequest(with_current_addresses=True)
+        answers = await ask_nodes(self._open_channel, addresses, GET_MAP, request)
+        return [each.map for each in answers if each and each.map.cluster_id == cluster_id]
+
+    async def _ask_for_all(self, cluster_id: str) -> None:
         known_at = dict.fromkeys((*self._peers.tried(), *self._named))
         tried = [address for address in known_at if address != self._peers.own_address]
-        request = admin_pb2.GetMapRequest(with_current_addresses=True)
-        answers = await ask_nodes(self._open_channel, tried, GET_MAP, request)
-        known = [
-            each.map for each in answers if each is not None and each.map.cluster_id == cluster_id
-        ]
+        known = await self._maps(cluster_id, tried)
         for each in known:
             self._peers.learn({ReplicaId(node.replica_id): node.address for node in each.nodes})
         if known:

@@ -8,30 +8,35 @@ from typing import Any, cast
 from structlog.testing import capture_logs
 
 from kvstore.cluster.addresses import AddressBook
-from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.generated.kvstore.v1 import admin_pb2, map_pb2
 from kvstore.net.status import CallFailed, Code
 from kvstore.node.search import AddressSearch
 from tests.support.turns import settled
 
-ONE, TWO, THREE = map(ReplicaId, (1, 2, 3))
+ONE, TWO, THREE, FOUR = map(ReplicaId, (1, 2, 3, 4))
 PERIOD_TICKS = 24
 
 
 class Lost:
     """Node n1 of three, at level 1, which knows the others where they were."""
 
-    def __init__(self, answers: dict[str, map_pb2.ClusterMap]) -> None:
+    def __init__(self, answers: dict[str, map_pb2.ClusterMap], *, leads: bool = False) -> None:
+        """One that `leads` the meta group also knows a fourth node, which does not vote."""
         self.heard = {ONE}
         self.asked: list[str] = []
         self._answers = answers
         self._ticks = 0
-        addresses = {ONE: "a:1", TWO: "b:1", THREE: "c:1"}
+        addresses = {ONE: "a:1", TWO: "b:1", THREE: "c:1"} | ({FOUR: "d:1"} if leads else {})
         self.book = AddressBook(ONE, addresses, {})
         self.own_address = "a:1"
-        cluster_map = SimpleNamespace(cluster_id="c", level=1, voters=(ONE, TWO, THREE))
+        nodes = [SimpleNamespace(replica=each, address=at) for each, at in addresses.items()]
+        cluster_map = SimpleNamespace(
+            cluster_id="c", level=1, voters=(ONE, TWO, THREE), nodes=nodes
+        )
         self._host = SimpleNamespace(
             ticks=0,
+            replicas={META_GROUP: SimpleNamespace(is_leader=leads)},
             meta=SimpleNamespace(map=cluster_map),
             config=SimpleNamespace(election_ticks_max=PERIOD_TICKS),
             contacts=SimpleNamespace(is_heard=self.heard.__contains__),
@@ -42,6 +47,9 @@ class Lost:
 
     def tried(self) -> list[str]:
         return [address for ways in self.book.ways().values() for address in ways]
+
+    def addresses(self) -> dict[ReplicaId, str]:
+        return self.book.current()
 
     def learn(self, addresses: dict[ReplicaId, str]) -> None:
         for replica, address in addresses.items():
@@ -92,6 +100,18 @@ async def test_a_node_that_hears_a_majority_asks_nobody() -> None:
     node.heard.add(TWO)
     await node.tick(4 * PERIOD_TICKS)
     assert node.asked == []
+
+
+async def test_the_leader_asks_the_others_where_a_silent_node_is() -> None:
+    """That node may not know the leader yet, and has told its new address only to n2."""
+    node = Lost({"b:1": a_map("c", n4="new:4"), "c:1": a_map("c", n4="d:1")}, leads=True)
+    node.heard |= {TWO, THREE}
+    await node.tick(4 * PERIOD_TICKS)
+    assert sorted(node.asked) == ["b:1", "c:1"]
+    assert node.book.ways()[FOUR] == ("new:4", "d:1")
+    node.heard.add(FOUR)
+    await node.tick(4 * PERIOD_TICKS)
+    assert len(node.asked) == 2
 
 
 async def test_a_node_that_finds_nobody_says_where_it_has_looked() -> None:
