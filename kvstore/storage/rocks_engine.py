@@ -66,6 +66,7 @@ _FOLDER_MODE: Final = 0o700
 _BLOOM_BITS_PER_KEY: Final = 10
 _METADATA_BLOCK_BYTES: Final = 4096
 _MEMTABLE_BLOOM_RATIO: Final = 0.025
+_ARENA_BLOCK_BYTES: Final = 512 << 10
 _TABLE_FILE_BYTES: Final = 32 << 20
 _LEVEL_BASE_BYTES: Final = 128 << 20
 _OPEN_FILES_MAX: Final = 1000
@@ -403,6 +404,8 @@ def _bound_memory(options: Options) -> None:
     table.set_data_block_index_type(DataBlockIndexType.binary_and_hash())
     options.set_block_based_table_factory(table)
     options.set_write_buffer_size(MEMTABLE_BYTES)
+    # A memtable counts a block at once, which the node reports as data.
+    options.set_arena_block_size(_ARENA_BLOCK_BYTES)
     options.set_max_write_buffer_number(MEMTABLES_MAX)
     options.set_min_write_buffer_number_to_merge(MEMTABLES_PER_FLUSH)
     # One write of large values can fill a memtable many times over: it does not wait for others.
