@@ -90,7 +90,7 @@ class Services:
         admin.show(reshaping.shape)
         self.move_ends = MoveEnds(admin.calls)
         self._cleanup.push_async_callback(self.move_ends.close)
-        joining = JoinService(view, admin.calls, self._levels)
+        joining = JoinService(view, admin.calls, self._levels, self._peers.met)
         access = AccessService(view, admin.calls, self._levels)
         metrics = MetricsCalls(self._sources)
         return admin.handler(joining, reshaping, self.move_ends, access, metrics)

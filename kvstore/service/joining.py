@@ -19,6 +19,7 @@ from kvstore.cluster.partition.meta import AddNode
 from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
+from kvstore.net.wire.peer import Introduction
 from kvstore.service.handlers import Context
 from kvstore.service.meta_calls import MetaCalls, never, require_release
 from kvstore.service.node_view import NodeView
@@ -79,9 +80,15 @@ class JoinService:
     """Decides whom the cluster takes in."""
 
     def __init__(
-        self, view: NodeView, calls: MetaCalls, levels: Callable[[], Mapping[ReplicaId, int]]
+        self,
+        view: NodeView,
+        calls: MetaCalls,
+        levels: Callable[[], Mapping[ReplicaId, int]],
+        met: Mapping[ReplicaId, Introduction],
     ) -> None:
-        """`levels`: the feature levels that the nodes have announced which this one has met."""
+        """`levels`: the feature levels that the nodes have announced which this one has met.
+        `met`: their latest introductions."""
+        self._met = met
         self._view = view
         self._calls = calls
         self._levels = levels
@@ -119,6 +126,10 @@ class JoinService:
             raise never(f"it has {NODES_MAX} nodes, and that is the limit")
         for node in cluster_map.nodes:
             if node.address == request.address and not self._is_silent(node):
+                said = self._met.get(node.replica)
+                if said is None or said.address != node.address:
+                    # It may have moved, and left its address to the newcomer.
+                    raise Unavailable(f"node {node.node_id} has yet to say where it is now")
                 raise never(f"node {node.node_id} is reached at {node.address}: use another port")
 
     def _taken(self, namesake: NodeInfo) -> str:

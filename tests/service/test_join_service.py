@@ -12,6 +12,7 @@ from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.cluster.partition.meta import AddNode
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.wire.peer import Introduction
 from kvstore.service.joining import JoinService
 from tests.partition.maps import levelled, map_of
 from tests.service.meta_leader import MetaLeader, asked
@@ -30,7 +31,8 @@ class Leader(MetaLeader):
     def __init__(self, cluster_map: ClusterMap | None = None, **levels: int) -> None:
         super().__init__(cluster_map or levelled(map_of(3, 2)))
         announced = {ReplicaId(int(name[1:])): level for name, level in levels.items()}
-        self.service = JoinService(self.view, self.calls, lambda: announced)
+        self.met = {node.replica: Introduction("c", 1, 1, node.address) for node in self.map.nodes}
+        self.service = JoinService(self.view, self.calls, lambda: announced, self.met)
 
     async def asked(self, **other: Any) -> Any:
         """The new replica id, or how the call ended."""
@@ -67,6 +69,14 @@ async def test_two_nodes_that_run_do_not_share_an_address() -> None:
     assert f"node n2 is reached at {address}" in await leader.asked(address=address)
     leader.silent.add(2)
     assert await leader.asked(address=address) == 4
+
+
+@pytest.mark.parametrize("announced", ["", "elsewhere:1"])
+async def test_a_newcomer_waits_for_the_address_of_a_node_that_has_moved(announced: str) -> None:
+    leader = Leader()
+    leader.met[ReplicaId(2)] = Introduction("c", 1, 1, announced)
+    said = await leader.asked(address=leader.map.nodes[1].address)
+    assert said == "UNAVAILABLE: node n2 has yet to say where it is now"
 
 
 async def test_an_older_release_does_not_join_a_newer_cluster() -> None:
