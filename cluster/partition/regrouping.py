@@ -54,3 +54,16 @@ def membership_step(
     voters = staying | set(leaving[: max(0, len(wanted.voters) - len(staying))])
     step = Members(voters, ((missing - ready) | wanted.learners) - voters)
     return None if step == members else step
+
+
+def meta_step(members: Members, wanted: Members, lags: Mapping[MemberId, int]) -> Members | None:
+    """The same for the meta group, whose members may have died just before they were chosen.
+
+    A member that lacks nothing has acknowledged the map that names it, so it was alive afterwards.
+    That must be so for each new voter, and for a majority of all who vote after the step.
+    """
+    step = membership_step(members, wanted, lags, lag_max=0)
+    if step is None or step.voters == members.voters:
+        return step
+    alive = sum(lags.get(voter) == 0 for voter in step.voters)
+    return step if 2 * alive > len(step.voters) else None

@@ -13,7 +13,7 @@ import structlog
 
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import META_GROUP, MemberId, ReplicaId, member_of, partition_of, replica_of
-from kvstore.cluster.partition.regrouping import Members, membership_step
+from kvstore.cluster.partition.regrouping import Members, membership_step, meta_step
 from kvstore.cluster.raft.configuration import MembershipChange
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
@@ -56,10 +56,11 @@ class Regrouping:
             return
         if not self._may_follow(replica):
             return
-        # The meta group's learners caught up long ago, and may have died since. One that lacks
-        # nothing has acknowledged the map that names it, so it was alive after it was chosen.
-        lag_max = 0 if replica.group == META_GROUP else self._host.config.promotion_lag_max
-        step = membership_step(present, wanted, heard_lags(self._host, replica), lag_max)
+        lags = heard_lags(self._host, replica)
+        if replica.group == META_GROUP:
+            step = meta_step(present, wanted, lags)
+        else:
+            step = membership_step(present, wanted, lags, self._host.config.promotion_lag_max)
         if step is None:
             return
         try:

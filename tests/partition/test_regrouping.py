@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.cluster.ids import MemberId, ReplicaId, member_of
-from kvstore.cluster.partition.regrouping import Members, membership_step
+from kvstore.cluster.partition.regrouping import Members, membership_step, meta_step
 
 LAG_MAX = 10
 
@@ -93,6 +93,14 @@ def test_in_the_meta_group_some_vote_and_the_others_learn(
         assert step is None
     else:
         assert step == members(next_voters, next_learners)
+
+
+def test_the_meta_group_shrinks_only_if_a_majority_of_the_rest_has_the_newest_map() -> None:
+    """4 and 5 were heard lately, but may have died before that map."""
+    present, wanted = members({1, 2, 3, 4, 5}), members({1, 2, 4, 5}, {3})
+    lags = {member(number): lag for number, lag in {1: 0, 2: 0, 3: 0, 4: 1, 5: 1}.items()}
+    assert meta_step(present, wanted, lags) is None
+    assert meta_step(present, wanted, lags | {member(4): 0}) == wanted
 
 
 def test_a_node_that_returns_has_to_learn_again() -> None:
