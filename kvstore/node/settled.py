@@ -87,6 +87,8 @@ async def has_moved(
     if found is not None and _is_of(found, me, cluster_map):
         _check_process(settings, known, found, earliest_s, uptime_s())
         return False
+    if cluster_map is not None:
+        level = max(level, cluster_map.level)  # a full disk may have kept it out of IDENTITY
     if level >= ELASTIC or await _has_risen(settings, cluster_map, open_channel):
         return True
     there = "nobody answers" if found is None else f"node {found.node_id} answers"

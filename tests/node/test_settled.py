@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, cast
 
 import pytest
@@ -103,6 +103,7 @@ class Start:
 
     address: str = "10.0.0.9:7400"
     level: int = LEVEL
+    map_level: int = 0
     others_level: int = 0
     nodes: int = 3
     asked: list[str] = field(default_factory=list)
@@ -116,7 +117,7 @@ class Start:
             return cast("Channel", way)
 
         changed = settings(initial_nodes=NODES.replace("10.0.0.2:7400", self.address))
-        cluster_map = map_of(self.nodes, replication_factor=1)
+        cluster_map = replace(map_of(self.nodes, replication_factor=1), level=self.map_level)
         try:
             return await has_moved(
                 changed, N2, cluster_map, self.level, "10.0.0.2:7400", lambda: 1.0, open_channel
@@ -150,6 +151,10 @@ async def test_a_node_may_have_another_name_for_the_address_that_leads_to_it() -
     start = Start("b.example:7400")
     assert not await start.has_moved(answers(2))
     assert start.asked == ["10.0.0.2:7400"]
+
+
+async def test_a_node_may_move_although_its_disk_had_no_room_to_record_the_level() -> None:
+    assert await Start(level=0, map_level=LEVEL).has_moved(silence)
 
 
 async def test_a_node_that_is_slow_to_answer_itself_is_asked_again() -> None:
