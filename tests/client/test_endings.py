@@ -80,7 +80,8 @@ async def test_a_short_deadline_is_kept_among_long_ones(cluster: FakeCluster) ->
         cluster.nodes[1].always = fake.hang
         slow = [asyncio.create_task(kv.get(f"key-{i}", timeout_s=60)) for i in range(10)]
         with pytest.raises(DeadlineExceeded):
-            await kv.get("key-1", timeout_s=0.03)
+            # As a task, it begins behind them and shares their call.
+            await asyncio.create_task(kv.get("key-1", timeout_s=0.03))
         assert not any(task.done() for task in slow)
         cluster.nodes[1].release.set()
         await asyncio.gather(*slow)
