@@ -47,7 +47,7 @@ class Leader:
         self.leader: ReplicaId | None = ReplicaId(1)
         self.silence = {ReplicaId(2): 100, ReplicaId(3): 0}
         self.voters = set(LIVES)
-        """Of its own replica of the meta group."""
+        """The voters that its own replica of the meta group knows."""
         self.led_voters: dict[int, list[int]] = {group: [1, 2, 3] for group in range(3)}
         self.changing: set[int] = set()
         self.proposed = 0
