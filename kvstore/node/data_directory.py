@@ -16,7 +16,7 @@ random token. It is on stable storage before the node says anything to others.
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from random import Random
 from typing import Final
@@ -43,6 +43,7 @@ ENGINE_FOLDER: Final = "engine"
 SET_ASIDE_FOLDER: Final = "set-aside"
 
 _LOCK_BYTES_MAX: Final = 64
+_PEERS_MAX: Final = 64
 _MAY_STAND_IN_A_NEW_ONE: Final = frozenset(
     {LOCK_NAME, IDENTITY_NAME + UNFINISHED, "lost+found", ".DS_Store"}
 )
@@ -155,6 +156,11 @@ class DataDirectory:
         return self._identity.level
 
     @property
+    def peers(self) -> tuple[str, ...]:
+        """The addresses of other nodes, as far as they were recorded."""
+        return self._identity.peers
+
+    @property
     def rebuilds(self) -> int:
         """How often in a row damaged data were given up here."""
         return self._identity.rebuilds
@@ -202,13 +208,17 @@ class DataDirectory:
         if protection_us != self._identity.protection_us:
             self._record(replace(self._identity, protection_us=protection_us))
 
-    def record_level(self, level: int) -> None:
-        """Records the feature level of the cluster, so that releases that do not know it refuse the
-        directory. A full disk is no reason to stop: the same again tries again. Raises
-        ConfigurationError when it cannot be written for another reason."""
-        if level <= self._identity.level:
+    def record_cluster(self, level: int, peers: Iterable[str] = ()) -> None:
+        """Records the cluster's feature level, so that releases that do not know it refuse the
+        directory. Records the addresses of `peers`, too.
+
+        A full disk is no reason to stop: the same again tries again. Raises ConfigurationError
+        when it cannot be written for another reason.
+        """
+        level = max(level, self._identity.level)
+        identity = replace(self._identity, level=level, peers=tuple(sorted(peers)[:_PEERS_MAX]))
+        if identity == self._identity:
             return
-        identity = replace(self._identity, level=level)
         try:
             write_file(self._files, self.path, IDENTITY_NAME, encode_identity(identity))
         except OSError as problem:

@@ -40,6 +40,8 @@ class Identity:
     """For how long it may have promised to protect a leader (cluster/raft/lease.py)."""
     level: int = 0
     """The feature level (cluster/levels.py) of what may stand in the data."""
+    peers: tuple[str, ...] = ()
+    """Addresses of nodes that its settings do not name. It asks them if its map is damaged."""
 
     @property
     def format(self) -> int:
@@ -84,6 +86,8 @@ def encode_identity(identity: Identity) -> bytes:
         fields["rebuilds"] = identity.rebuilds
     if identity.protection_us:
         fields["protection_us"] = identity.protection_us
+    if identity.peers:
+        fields["peers"] = identity.peers
     return seal(fields)
 
 
@@ -107,6 +111,7 @@ def decode_identity(data: bytes) -> Identity:
             fields.get("rebuilds", 0),
             fields.get("protection_us", 0),
             max(0, found - _FORMAT),
+            tuple(fields.get("peers", ())),
         )
     except KeyError as problem:
         raise Damaged(f"it has no {problem}") from problem

@@ -29,7 +29,7 @@ from kvstore.node.search import AddressSearch
 from kvstore.node.services import Services
 from kvstore.node.settings import NodeSettings
 from kvstore.node.settled import check_alone, has_moved, passed_over
-from kvstore.node.standing import Standing, find_standing, life_over
+from kvstore.node.standing import Standing, find_standing, life_over, record_cluster
 from kvstore.node.storage import Storage
 from kvstore.replica.admission import AdmissionLimits
 from kvstore.replica.census import Census
@@ -317,7 +317,7 @@ class Node:
         self._compare_settings(cluster_map)
         self._kept_lives.follow_map(cluster_map)
         self._directory.record_identity(cluster_map.cluster_id, self._standing.me)
-        self._directory.record_level(cluster_map.level)
+        record_cluster(self._settings, self._directory, cluster_map)
         to_replay = self._holdings.follow(cluster_map)
         _log.info(
             "map applied",
@@ -370,7 +370,7 @@ class Node:
             self._rebuild_watch.tick()
             self._services.doorkeeper.tick()
             if self.host.ticks % _RECORD_TICKS == 0 and self.host.meta.map is not None:
-                self._directory.record_level(self.host.meta.map.level)
+                record_cluster(self._settings, self._directory, self.host.meta.map)
         if self.host.ticks % _READY_CHECK_TICKS == 0:
             serving = not self._stopping and self._view.serves()
             if serving != self._serving:

@@ -14,6 +14,8 @@ from typing import Final
 import structlog
 
 from kvstore.cluster.ids import MemberId, NodeId, ReplicaId, member_of
+from kvstore.cluster.levels import ELASTIC
+from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.placement import natural_order
 from kvstore.errors import ConfigurationError, LifeOver
 from kvstore.node.data_directory import DataDirectory
@@ -86,6 +88,17 @@ async def find_standing(settings: NodeSettings, directory: DataDirectory, seams:
     return Standing(me, founders, initial, has_data)
 
 
+def record_cluster(
+    settings: NodeSettings, directory: DataDirectory, cluster_map: ClusterMap
+) -> None:
+    """Keeps outside the engine what a start needs even if the map is damaged: the cluster's level,
+    and whom to ask for a new place. The nodes in the settings may all have moved or left."""
+    peers: set[str] = set()
+    if cluster_map.level >= ELASTIC:
+        peers = {node.address for node in cluster_map.nodes if node.node_id != settings.node_id}
+    directory.record_cluster(cluster_map.level, peers.difference(settings.other_addresses))
+
+
 def life_over(reason: str, directory: DataDirectory, folder: Path) -> LifeOver:
     """What to say when others know this node by other data than those in `folder`."""
     if directory.cluster_id is None:
@@ -121,10 +134,10 @@ async def _begin_life(
     question: Question,
     reason: str,
 ) -> None:
+    known = dict.fromkeys((*settings.other_addresses, *directory.peers))
+    endpoints = [address for address in known if address != settings.advertised_address]
     try:
-        place = await ask_for_place(
-            question, settings.other_addresses, seams.open_channel, seams.random
-        )
+        place = await ask_for_place(question, endpoints, seams.open_channel, seams.random)
     except ConfigurationError as refusal:
         raise ConfigurationError(
             f"node {settings.node_id} cannot use the data in {settings.data_dir} ({reason}), and"

@@ -43,8 +43,8 @@ async def ask_for_place(
     """Asks until there is an answer; raises ConfigurationError when it is no."""
     if not endpoints:
         raise ConfigurationError(
-            "there is no other node that could have this one's data: what is here may be the last"
-            " copy"
+            "it knows no other node that could have its data: what is here may be the last copy."
+            " If the cluster has other nodes, name one with --join in place of --initial-nodes"
         )
     request = pb.RejoinRequest(
         node_id=question.node_id,

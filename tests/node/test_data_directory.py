@@ -291,10 +291,10 @@ def test_the_format_rises_with_the_clusters_level() -> None:
     """Releases that do not know the level refuse a format that they do not know."""
     files = made()
     directory = opened(files)
-    directory.record_level(0)
+    directory.record_cluster(0)
     assert b'"format": 2' in files.contents(IDENTITY)
-    directory.record_level(1)
-    directory.record_level(0)
+    directory.record_cluster(1)
+    directory.record_cluster(0)
     directory.close()
     assert b'"format": 3' in files.contents(IDENTITY)
     assert decode_identity(files.contents(IDENTITY)) == replace(NEW, level=1)

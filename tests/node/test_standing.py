@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -19,8 +20,9 @@ from kvstore.node.data_directory import DataDirectory
 from kvstore.node.seams import Seams
 from kvstore.node.settings import NodeSettings
 from kvstore.node.settings_sources import load_settings
-from kvstore.node.standing import Standing, find_standing, life_over
+from kvstore.node.standing import Standing, find_standing, life_over, record_cluster
 from kvstore.proof.simulation.disk import MemoryFileSystem
+from tests.partition.maps import map_of
 from tests.service.test_rejoin import PLACE, Answer, Nodes, fails
 
 N2 = NodeId("n2")
@@ -190,6 +192,30 @@ async def test_who_has_damaged_data_gives_them_up_for_a_new_life() -> None:
     assert directory.damage is None
     assert not start.files.exists(f"{PATH}/log"), "set aside"
     assert start.files.exists(f"{PATH}/set-aside/log")
+
+
+async def test_a_damaged_founder_asks_the_nodes_that_joined_it() -> None:
+    start = Start(nodes="n2=b")
+    directory = start.open()
+    directory.record_identity("the cluster", ReplicaId(1))
+    record_cluster(start.settings, directory, replace(map_of(), level=LEVEL))
+    directory.mark_damaged(DAMAGE)
+    directory.close()
+    start.files.crash()
+    start.others.answers = {"10.0.0.3:7400": [place]}
+    assert (await start.standing()).me == 4
+
+
+@pytest.mark.parametrize(("level", "peers"), [(0, ()), (LEVEL, ("10.0.0.3:7400",))])
+def test_only_peers_that_the_settings_do_not_name_are_recorded(
+    level: int, peers: tuple[str, ...]
+) -> None:
+    """The file of a cluster that never changes stays as it is."""
+    start = Start()
+    start.settings = start.settings.model_copy(update={"join": ("10.0.0.1:7400",)})
+    directory = start.open()
+    record_cluster(start.settings, directory, replace(map_of(), level=level))
+    assert directory.peers == peers
 
 
 async def test_damage_comes_before_what_the_settings_say_of_the_replica() -> None:
