@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Iterator
+from collections.abc import Iterable
 from typing import Final
 
 from kvstore.cluster.ids import (
     META_GROUP,
-    GroupId,
     NodeId,
-    PartitionId,
     ReplicaId,
-    group_of,
-    replica_of,
 )
-from kvstore.cluster.levels import ELASTIC
-from kvstore.cluster.partition.map import ClusterMap, PartitionInfo
+from kvstore.cluster.partition.map import ClusterMap
 from kvstore.proof.simulation.checkers.checker import Observers
 from kvstore.proof.simulation.copied import CopiedNode
 from kvstore.proof.simulation.kernel import NS_PER_S, Kernel
@@ -26,8 +21,7 @@ from kvstore.proof.simulation.operator import Operator
 from kvstore.proof.simulation.reasons import Leadership
 from kvstore.proof.simulation.rpc import SimulatedServer
 from kvstore.proof.simulation.shape import PORT, Shape
-from kvstore.replica.replica import Replica
-from kvstore.storage.meta_machine import MetaMachine
+from kvstore.proof.simulation.soundness import Soundness
 from kvstore.storage.sessions import SESSIONS_MAX
 
 _NOBODY: Final = "nobody"
@@ -54,15 +48,9 @@ class Cluster:
         """That a partition keeps."""
         self.jumps: Final[list[tuple[int, float]]] = []
         """When clocks of nodes went ahead, and by how many seconds."""
-        self.rebuilding: Final[dict[str, ReplicaId]] = {}
-        """The nodes whose data are lost or damaged, until they are rebuilt: who they were."""
-        self.given_up: set[PartitionId] = set()
-        """Partitions without a majority, in the end."""
         self.map: ClusterMap | None = None
         """The newest that any node has known, whether it is up or not."""
-        self.electorates: list[frozenset[str]] = [frozenset(shape.settings)]
-        """The nodes that may vote in the meta group now: those of the map, and before them those of
-        earlier ones, until the group has followed."""
+        self.soundness: Final = Soundness(self)
         self.operator: Final = Operator(self)
         self.machines: Final[dict[str, SimulatedNode]] = {}
         """All nodes there ever were, by name."""
@@ -80,10 +68,11 @@ class Cluster:
     @property
     def nodes(self) -> list[SimulatedNode]:
         """Those that are up and run; one that is paused is not at rest."""
-        return [node for node in self._up if node.state is State.RUNNING]
+        return [node for node in self.up if node.state is State.RUNNING]
 
     @property
-    def _up(self) -> list[SimulatedNode]:
+    def up(self) -> list[SimulatedNode]:
+        """Those that are up, also if they are paused."""
         return [node for node in self.machines.values() if node.is_up]
 
     @property
@@ -142,17 +131,7 @@ class Cluster:
         if cluster_map is None or (self.map and cluster_map.epoch <= self.map.epoch):
             return
         self.map = cluster_map
-        voters = frozenset(self.name_of(cluster_map, voter) for voter in cluster_map.voters)
-        if voters != self.electorates[-1]:
-            self.electorates.append(voters)
-
-    def see_voters(self, meta: Replica) -> None:
-        """A replica of the meta group has had a round."""
-        core = meta.core
-        if meta.is_leader and not core.is_changing_members and self.map is not None:
-            names = {self.name_of(self.map, replica_of(each)) for each in core.configuration.voters}
-            if names == self.electorates[-1]:
-                self.electorates = self.electorates[-1:]
+        self.soundness.follow(cluster_map)
 
     # What is known of it from outside
 
@@ -160,64 +139,13 @@ class Cluster:
         """The nodes that lead something but the meta group, as they believe."""
         return [
             node.name
-            for node in self._up
+            for node in self.up
             if any(
                 replica.is_leader
                 for group, replica in node.host.replicas.items()
                 if group != META_GROUP
             )
         ]
-
-    def unsound(self) -> dict[str, None]:
-        """The nodes without data that count: lost, damaged or not yet rebuilt."""
-        for name in list(self.rebuilding):
-            if self._is_rebuilt(self.machines[name]):
-                del self.rebuilding[name]
-                self.kernel.note("rebuilt", name)
-        lost = [name for name, node in self.machines.items() if node.state is State.LOST]
-        return dict.fromkeys((*lost, *self.rebuilding))
-
-    def may_lose_another(self, name: str) -> bool:
-        """Whether one more node may lose its data, so that a majority stays."""
-        unsound = self.unsound()
-        gone = {*unsound, name}
-        return (
-            not self.needs_everybody
-            and name not in unsound
-            and name in self.member_names
-            and _is_majority_left(self.member_names, gone)
-            and _is_majority_left(self._staying_names, gone)
-            and self.can_vote_without(gone)
-        )
-
-    def may_drain(self, name: str) -> bool:
-        """Whether the nodes that stay keep a majority, even if all damage so far shows."""
-        unsound = self.unsound()
-        return not self.rebuilding or _is_majority_left(self._staying_names - {name}, unsound)
-
-    @property
-    def _staying_names(self) -> frozenset[str]:
-        """The members that vote in the end, or may: those that nobody drains."""
-        nodes = () if self.map is None else self.map.nodes
-        staying = self.member_names - {node.node_id for node in nodes if node.is_draining}
-        return frozenset(name for name in staying if not self.operator.is_about_to_drain(name))
-
-    @property
-    def needs_everybody(self) -> bool:
-        """Whether users cannot be made yet: first, all nodes have to say that they know of them."""
-        level = 0 if self.map is None else self.map.level
-        return self.shape.is_guarded and level < ELASTIC
-
-    @property
-    def member_names(self) -> frozenset[str]:
-        """The nodes of the newest map."""
-        if self.map is None:
-            return frozenset(self.shape.settings)
-        return frozenset(node.node_id for node in self.map.nodes)
-
-    def can_vote_without(self, gone: Container[str]) -> bool:
-        """Whether majorities of the meta group are left."""
-        return all(_is_majority_left(names, gone) for names in self.electorates)
 
     def is_removed(self, node: SimulatedNode) -> bool:
         """Whether an operator had `node` removed."""
@@ -228,143 +156,12 @@ class Cluster:
             and self.map.has_replaced(node.replica_id)
         )
 
-    def can_do_without(self, name: str) -> bool:
-        """Whether all that one more node has is on majorities of others, too."""
-        cluster_map = self.newest_map()
-        if cluster_map is None:
-            return False
-        gone = {*self.unsound(), name}
-        groups = [
-            [self.name_of(cluster_map, replica) for replica in replicas]
-            for info in cluster_map.partitions
-            for replicas in _electorates(info)
-        ]
-        return self.can_vote_without(gone) and all(
-            _is_majority_left(names, gone) for names in groups if name in names
-        )
-
-    def can_be_rebuilt(self, name: str) -> bool:
-        """Whether, in the end, majorities have all that the node has had, so that it must be."""
-        cluster_map = self.newest_map()
-        info = None if cluster_map is None else cluster_map.node(NodeId(name))
-        if cluster_map is None or info is None or self.machines[name].state is State.LOST:
-            return False
-        return self.given_up.isdisjoint(cluster_map.partitions_of(info.replica))
-
-    def expect_rebuilding(self, name: str) -> None:
-        """From now on the node has no data that count, until it has a place and all data again."""
-        self.machines[name].is_expendable = self.can_do_without(name)
-        self.rebuilding[name] = self.machines[name].replica_id
-
-    def do_all_know(self, name: str) -> bool:
-        """Whether all other nodes know, whatever happens, by which data this one is known."""
-        me = self.machines[name].replica_id
-        others = [node for each, node in self.machines.items() if each != name]
-        for node in others:
-            engine = node.engine.after_crash()
-            engine.is_watched = True
-            cluster_map = MetaMachine(engine).map
-            info = None if cluster_map is None else cluster_map.replica(me)
-            if node.state is not State.LOST and (info is None or not info.life):
-                return False
-        return True
-
     def newest_map(self) -> ClusterMap | None:
         """That any node that is up knows."""
-        maps = [node.host.meta.map for node in self._up]
+        maps = [node.host.meta.map for node in self.up]
         return max(
             (each for each in maps if each is not None), key=lambda each: each.epoch, default=None
         )
-
-    @staticmethod
-    def name_of(cluster_map: ClusterMap, replica: ReplicaId) -> str:
-        """The node that has it."""
-        info = cluster_map.replica(replica)
-        return "" if info is None else info.node_id
-
-    def _is_rebuilt(self, node: SimulatedNode) -> bool:
-        """Whether a new life of `node` has its vote in all groups that the map gives it, by the
-        word of their leaders."""
-        cluster_map = self.newest_map()
-        info = None if cluster_map is None else cluster_map.node(NodeId(node.name))
-        if info is None or cluster_map is None or not node.is_up or node.is_rotten:
-            return False
-        if node.damage is not None and node.damage.is_in(node.engine):
-            return False
-        if info.replica != node.replica_id:
-            return False
-        was = self.rebuilding[node.name]
-        if was == node.replica_id:
-            return True  # what was damaged was never needed again, and is gone
-        groups = {
-            group_of(each.partition): each.replicas
-            for each in cluster_map.partitions
-            if each.partition not in self.given_up
-        } | {META_GROUP: cluster_map.voters}
-        return all(
-            self._has_replaced(cluster_map, self._voters(group), info.replica, replicas)
-            for group, replicas in groups.items()
-        )
-
-    @staticmethod
-    def _has_replaced(
-        cluster_map: ClusterMap,
-        voters: frozenset[ReplicaId],
-        replica: ReplicaId,
-        wanted: Iterable[ReplicaId],
-    ) -> bool:
-        """Whether a group needs nobody who is gone, and `replica` votes in it, unless that is to
-        leave."""
-        is_settled = bool(voters) and all(cluster_map.replica(each) for each in voters)
-        return is_settled and (replica in voters or replica not in wanted)
-
-    def _voters(self, group: GroupId) -> frozenset[ReplicaId]:
-        """Those of a group, by its leader; none while it is not settled."""
-        led = [
-            node.host.replicas[group].core
-            for node in self._up
-            if group in node.host.replicas and node.host.replicas[group].is_leader
-        ]
-        core = max(led, key=lambda each: each.term, default=None)
-        if core is None or core.is_changing_members:
-            return frozenset()
-        return frozenset(map(replica_of, core.configuration.voters))
-
-    def served_partitions(
-        self, cluster_map: ClusterMap, healthy: Iterable[str]
-    ) -> list[PartitionId]:
-        """The partitions of which a majority of replicas is on `healthy` nodes that have data."""
-        there = {name for name in healthy if name not in self.unsound()}
-
-        def has_majority(replicas: Iterable[ReplicaId]) -> bool:
-            found = [self.name_of(cluster_map, each) in there for each in replicas]
-            return 2 * sum(found) > len(found)
-
-        served = [
-            info.partition
-            for info in cluster_map.partitions
-            if all(map(has_majority, _electorates(info)))
-        ]
-        self.given_up = {info.partition for info in cluster_map.partitions} - set(served)
-        return served
-
-    def moving(self, healthy: Iterable[str]) -> list[PartitionId]:
-        """The partitions that move, though nothing keeps them from coming to an end: all that they
-        move between are `healthy` and have data."""
-        cluster_map = self.newest_map()
-        if cluster_map is None:
-            return []
-        there = set(healthy) - self.unsound().keys()
-        holders = {
-            info.partition: tuple(map(replica_of, info.holders))
-            for info in cluster_map.partitions
-            if info.is_moving and info.partition not in self.given_up
-        }
-        return [
-            partition
-            for partition, replicas in holders.items()
-            if there.issuperset(self.name_of(cluster_map, each) for each in replicas)
-        ]
 
     def on_exit(self, node: SimulatedNode) -> None:
         """A node's process has ended by itself: its service manager starts it again."""
@@ -385,15 +182,3 @@ class Cluster:
         """See Directory."""
         node = self.machines.get(machine) or self.copies.get(machine)
         return node.server if node is not None and node.loop is not None else None
-
-
-def _is_majority_left(names: Collection[str], gone: Container[str]) -> bool:
-    return 2 * sum(name not in gone for name in names) > len(names)
-
-
-def _electorates(info: PartitionInfo) -> Iterator[list[ReplicaId]]:
-    """Those that may vote for a partition. While it moves, its group may be the old one, the new
-    one, or need majorities of both."""
-    leaving = [replica_of(member) for member in info.leaving]
-    yield [*info.replicas]
-    yield [*info.settled, *leaving]

@@ -46,7 +46,7 @@ class Keeper(Machine):
 
     def caller(self) -> Caller:
         """See Machine. The certificates of nodes are with him."""
-        node = min(self._cluster.member_names, default=None)
+        node = min(self._cluster.soundness.member_names, default=None)
         return Caller(f"{self.name}:1", node=node)
 
     def start(self) -> None:
@@ -61,7 +61,8 @@ class Keeper(Machine):
         nodes = [node for node in self._cluster.nodes if node.name in healthy]
         newest = max((node.host.meta.access.epoch for node in nodes), default=0)
         others = self._cluster.machines.keys() - {node.name for node in nodes}
-        if self._cluster.can_vote_without(others | self._cluster.unsound().keys()):
+        soundness = self._cluster.soundness
+        if soundness.can_vote_without(others | soundness.unsound().keys()):
             for node in nodes:
                 if node.host.meta.access.epoch < newest:
                     yield f"the newest users on {node.name}"

@@ -363,7 +363,7 @@ class SimulatedNode(Machine):
         self.has_failed_to_begin = self.may_fail or is_want_of_room(problem)
         gives_up = self.is_rotten or self.rejoins or self.damage is not None
         # A partition may have come to have fewer replicas since.
-        is_expendable = self.is_expendable and self._cluster.can_do_without(self.name)
+        is_expendable = self.is_expendable and self._cluster.soundness.can_do_without(self.name)
         if isinstance(problem, ConfigurationError) and self._cluster.is_removed(self):
             self.lose("removed")
         elif gives_up and is_last_copy and not is_expendable:
@@ -391,15 +391,16 @@ class SimulatedNode(Machine):
             return
         if not may_stop(self, problem):
             raise Violation("nodes go on", f"{self.name}: {problem!r}") from problem
-        if isinstance(problem, CorruptionError) and self.name not in self._cluster.rebuilding:
+        soundness = self._cluster.soundness
+        if isinstance(problem, CorruptionError) and self.name not in soundness.rebuilding:
             # Named for a damage that was written over meanwhile: it has given up its life all the
             # same.
-            self._cluster.expect_rebuilding(self.name)
+            soundness.expect_rebuilding(self.name)
 
     def _has_no_log_yet(self) -> bool:
         """Whether a new life had begun when its log could not: to the next start that is a log that
         is gone, and it asks for another life."""
-        is_new = not self.replica_id or self.name in self._cluster.rebuilding
+        is_new = not self.replica_id or self.name in self._cluster.soundness.rebuilding
         return self.has_failed_to_begin and is_new
 
     # Its world
@@ -496,8 +497,8 @@ class SimulatedNode(Machine):
         if host.meta.map is not self._map:
             self._map = host.meta.map
             self._cluster.follow(self._map)
-        if len(self._cluster.electorates) > 1:
-            self._cluster.see_voters(host.replicas[META_GROUP])
+        if len(self._cluster.soundness.electorates) > 1:
+            self._cluster.soundness.see_voters(host.replicas[META_GROUP])
         # Whoever takes another role says or persists something, if not at once.
         done = (host.messages_sent, host.pipeline.syncs, len(host.replicas))
         if done != self._done:

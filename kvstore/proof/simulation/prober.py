@@ -52,7 +52,7 @@ class Prober(SimulatedClient):
         partitions = len(cluster_map.partitions)
         # Clients are not told who is leaving.
         whole = self._cluster.newest_map() or cluster_map
-        served = frozenset(self._cluster.served_partitions(whole, self._healthy))
+        served = frozenset(self._cluster.soundness.served_partitions(whole, self._healthy))
 
         def is_served(key: bytes) -> bool:
             return partition_of_hash(key_hash(key), partitions) in served

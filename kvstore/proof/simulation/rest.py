@@ -45,9 +45,9 @@ class Rest:
 
     def _unrest(self, cluster_map: ClusterMap, shape: Shape) -> Iterator[str]:
         cluster = self._cluster
-        there = set(self._healthy) - cluster.unsound().keys()
+        there = set(self._healthy) - cluster.soundness.unsound().keys()
         for info in cluster_map.partitions:
-            if info.is_moving and info.partition not in cluster.given_up:
+            if info.is_moving and info.partition not in cluster.soundness.given_up:
                 yield f"{info} moves"
         reasons = tuple(
             filter(None, (shape.waiting, *(node.waiting for node in shape.nodes.values())))
@@ -86,7 +86,7 @@ class Rest:
         wanted = cluster_map.settings.replication_factor
         return (
             len(missed) > 1
-            or bool(self._cluster.given_up)
+            or bool(self._cluster.soundness.given_up)
             or sum(node.node_id in there for node in active) < wanted
         )
 
@@ -114,7 +114,7 @@ class Rest:
             if (
                 node.host.replicas[META_GROUP].is_leader
                 and set(voters) != set(cluster_map.voters)
-                and self._cluster.electorates[-1] <= there
+                and self._cluster.soundness.electorates[-1] <= there
             ):
                 yield "the meta group has other voters than the map says"
             for group, replica in node.host.replicas.items():

@@ -91,6 +91,7 @@ class Run:
         self._see_that_all_are_rebuilt()
         if self.shape.is_elastic:
             self._see_that_it_rests(healthy)
+            self._see_that_all_are_rebuilt()  # also those that a move has held up
         kernel.run_until(kernel.now_ns + self._timeouts_ns(_REST_TIMEOUTS))
         # A scrub or a heartbeat may have something written at this very moment.
         kernel.run_until(kernel.now_ns + self._timeouts_ns(1), self._is_nothing_written)
@@ -119,7 +120,7 @@ class Run:
             yield from self.upgrade.left(healthy)
             yield from self.keeper.left(healthy)
             if not self.shape.is_elastic:  # there, one move follows another
-                moving = self.cluster.moving(healthy)
+                moving = self.cluster.soundness.moving(healthy)
                 yield from (f"the move of partition {each}" for each in moving)
 
         # Asked after every event: the first that is left says enough.
@@ -183,11 +184,13 @@ class Run:
 
     def _not_rebuilt(self) -> list[str]:
         """The nodes whose data were lost, or are known to be damaged, and are not all back."""
-        machines = self.cluster.machines
+        machines, soundness = self.cluster.machines, self.cluster.soundness
         return [
             f"{name} rebuilt"
-            for name in self.cluster.unsound()
-            if self.cluster.can_be_rebuilt(name) and not machines[name].is_damaged_in_silence
+            for name in soundness.unsound()
+            if soundness.can_be_rebuilt(name)
+            and not machines[name].is_damaged_in_silence
+            and not (self.shape.is_elastic and soundness.is_held_up(name))
         ]
 
     def _is_nothing_written(self) -> bool:

@@ -52,6 +52,7 @@ class Upgrade:
     def left(self, healthy: list[str]) -> list[str]:
         """The things that must happen yet. The level rises once all nodes are there with data."""
         cluster_map = self._cluster.newest_map()
-        everybody = self._cluster.member_names <= set(healthy) - self._cluster.unsound().keys()
+        soundness = self._cluster.soundness
+        everybody = soundness.member_names <= set(healthy) - soundness.unsound().keys()
         has_risen = cluster_map is not None and cluster_map.level == LEVEL
         return [f"level {LEVEL}"] if everybody and not has_risen else []

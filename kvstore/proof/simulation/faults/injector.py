@@ -112,24 +112,24 @@ class Injector:
         return healthy
 
     def _choose_healthy(self) -> list[str]:
-        cluster, unsound = self._cluster, self._cluster.unsound()
+        cluster, soundness = self._cluster, self._cluster.soundness
+        unsound = soundness.unsound()
         machines = {name: node for name, node in cluster.machines.items() if node.is_member}
         majority = len(machines) // 2 + 1
         # A scrub that is under way may still name a node whose damage was put right.
         suspects = {name: None for name, node in machines.items() if node.damage is not None}
-        if len(machines) - len(unsound | suspects) >= majority and cluster.can_vote_without(
-            unsound | suspects
-        ):
-            unsound |= suspects
+        doubtful = unsound | suspects
+        if len(machines) - len(doubtful) >= majority and soundness.can_vote_without(doubtful):
+            unsound = doubtful
         sound = [name for name in machines if name not in unsound]
         # The map may count a node that has not heard of its place yet: then fewer are sound here.
         least = min(majority, len(sound))
         count = self._random.randint(least, len(sound)) if self._names else len(sound)
-        if cluster.needs_everybody:
+        if soundness.needs_everybody:
             count = len(sound)
         chosen = set(self._random.sample(sound, count))
         for name in sound:
-            if not cluster.can_vote_without(machines.keys() - chosen):
+            if not soundness.can_vote_without(machines.keys() - chosen):
                 chosen.add(name)
         # Whoever can be rebuilt has to be.
         return [

@@ -90,12 +90,12 @@ def bit_rot(scene: Scene) -> Undo | None:
     """In the engine, or in the log where it can be told from a torn write: in segments that others
     follow."""
     node = scene.a_node(State.RUNNING, State.PAUSED, State.DOWN)
-    if node is None or not scene.cluster.may_lose_another(node.name):
+    if node is None or not scene.cluster.soundness.may_lose_another(node.name):
         return None
     if scene.random.random() < _IN_ENGINE:
         if not node.engine.rot(scene.random.randrange(1 << 16)):
             return None
-        scene.cluster.expect_rebuilding(node.name)
+        scene.cluster.soundness.expect_rebuilding(node.name)
         node.is_rotten = True
         return no_end
     folder = f"{node.settings.data_dir}/log"
@@ -106,7 +106,7 @@ def bit_rot(scene: Scene) -> Undo | None:
         return None
     path = f"{folder}/{scene.random.choice(segments[:-1])}"
     offset = scene.random.randrange(len(node.files.contents(path)))
-    scene.cluster.expect_rebuilding(node.name)
+    scene.cluster.soundness.expect_rebuilding(node.name)
     node.files.rot(path, offset, 1 << scene.random.randrange(8))
     node.is_rotten = True
     return no_end
@@ -120,7 +120,7 @@ def silent_damage(scene: Scene) -> Undo | None:
         node is None
         or not node.is_up
         or not node.settings.scrub_bytes_per_s
-        or not scene.cluster.may_lose_another(node.name)
+        or not scene.cluster.soundness.may_lose_another(node.name)
     ):
         return None
     groups = [
@@ -135,7 +135,7 @@ def silent_damage(scene: Scene) -> Undo | None:
     node.damage = SilentDamage.inflict(node.engine, scene.random.choice(groups), scene.random)
     if node.damage is None:
         return None
-    scene.cluster.expect_rebuilding(node.name)
+    scene.cluster.soundness.expect_rebuilding(node.name)
     return no_end
 
 

@@ -43,7 +43,7 @@ def _draw(scene: Scene, cluster_map: ClusterMap) -> MetaCommand | None:
         return CancelMove(info.partition, info.coming) if is_cancelled else None
     command = _a_move(random, cluster_map, info)
     # Where data are lost, those that are left are needed.
-    return None if command and not command.new and scene.cluster.unsound() else command
+    return None if command and not command.new and scene.cluster.soundness.unsound() else command
 
 
 def _a_move(random: Random, cluster_map: ClusterMap, info: PartitionInfo) -> Move | None:

@@ -61,10 +61,10 @@ def wipe(scene: Scene) -> Undo | None:
     given a new place. Some do not come back."""
     node = scene.a_node(State.RUNNING, State.PAUSED, State.DOWN)
     cluster = scene.cluster
-    if node is None or not cluster.may_lose_another(node.name):
+    if node is None or not cluster.soundness.may_lose_another(node.name):
         return None
-    all_know = cluster.do_all_know(node.name)
-    cluster.expect_rebuilding(node.name)
+    all_know = cluster.soundness.do_all_know(node.name)
+    cluster.soundness.expect_rebuilding(node.name)
     if scene.random.random() < _GONE_FOR_GOOD:
         node.lose("wiped")
         return no_end

@@ -37,9 +37,9 @@ def join(scene: Scene) -> Undo | None:
 def die(scene: Scene) -> Undo | None:
     """A machine is gone for good: others take over what it held."""
     node = _a_member(scene, State.RUNNING, State.PAUSED, State.DOWN)
-    if node is None or not scene.cluster.may_lose_another(node.name):
+    if node is None or not scene.cluster.soundness.may_lose_another(node.name):
         return None
-    if not scene.cluster.can_do_without(node.name):
+    if not scene.cluster.soundness.can_do_without(node.name):
         return None
     node.lose("died")
     return no_end
@@ -49,7 +49,7 @@ def die(scene: Scene) -> Undo | None:
 def drain(scene: Scene) -> Undo | None:
     """A node is drained; later it may hold partitions again."""
     node = _a_member(scene)
-    if node is None or not scene.cluster.may_drain(node.name):
+    if node is None or not scene.cluster.soundness.may_drain(node.name):
         return None
     operator = scene.cluster.operator
     operator.drain(node)
@@ -63,7 +63,7 @@ def drain(scene: Scene) -> Undo | None:
 def remove(scene: Scene) -> Undo | None:
     """A node is drained and removed. It is started again, and has to be refused."""
     node = _a_member(scene)
-    if node is None or not scene.cluster.may_drain(node.name):
+    if node is None or not scene.cluster.soundness.may_drain(node.name):
         return None
     scene.cluster.operator.remove(node, is_dead=False)
     _strike_soon(scene, node)

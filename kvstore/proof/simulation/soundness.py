@@ -1,0 +1,266 @@
+"""Whose data count, and which majorities are left: what faults may do, and what must heal."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Container, Iterable, Iterator
+from typing import TYPE_CHECKING, Final
+
+from kvstore.cluster.ids import (
+    META_GROUP,
+    GroupId,
+    NodeId,
+    PartitionId,
+    ReplicaId,
+    group_of,
+    replica_of,
+)
+from kvstore.cluster.levels import ELASTIC
+from kvstore.cluster.partition.map import ClusterMap, PartitionInfo
+from kvstore.proof.simulation.machine import State
+from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.replica.replica import Replica
+from kvstore.storage.meta_machine import MetaMachine
+
+if TYPE_CHECKING:
+    from kvstore.proof.simulation.cluster import Cluster
+
+
+class Soundness:
+    """See the module. It sees all nodes from outside."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self.rebuilding: Final[dict[str, ReplicaId]] = {}
+        """The nodes whose data are lost or damaged, until they are rebuilt: who they were."""
+        self.given_up: set[PartitionId] = set()
+        """Partitions without a majority, in the end."""
+        self.electorates: list[frozenset[str]] = [frozenset(cluster.shape.settings)]
+        """The nodes that may vote in the meta group now: those of the map, and before them those of
+        earlier ones, until the group has followed."""
+
+    def follow(self, cluster_map: ClusterMap) -> None:
+        """There is a newer map."""
+        voters = frozenset(_name_of(cluster_map, voter) for voter in cluster_map.voters)
+        if voters != self.electorates[-1]:
+            self.electorates.append(voters)
+
+    def see_voters(self, meta: Replica) -> None:
+        """A replica of the meta group has had a round."""
+        core = meta.core
+        if meta.is_leader and not core.is_changing_members and self._cluster.map is not None:
+            names = {
+                _name_of(self._cluster.map, replica_of(each)) for each in core.configuration.voters
+            }
+            if names == self.electorates[-1]:
+                self.electorates = self.electorates[-1:]
+
+    def unsound(self) -> dict[str, None]:
+        """The nodes without data that count: lost, damaged or not yet rebuilt."""
+        for name in list(self.rebuilding):
+            if self._is_rebuilt(self._cluster.machines[name]):
+                del self.rebuilding[name]
+                self._cluster.kernel.note("rebuilt", name)
+        lost = [name for name, node in self._cluster.machines.items() if node.state is State.LOST]
+        return dict.fromkeys((*lost, *self.rebuilding))
+
+    def may_lose_another(self, name: str) -> bool:
+        """Whether one more node may lose its data, so that a majority stays."""
+        unsound = self.unsound()
+        gone = {*unsound, name}
+        return (
+            not self.needs_everybody
+            and name not in unsound
+            and name in self.member_names
+            and _is_majority_left(self.member_names, gone)
+            and _is_majority_left(self._staying_names, gone)
+            and self.can_vote_without(gone)
+        )
+
+    def may_drain(self, name: str) -> bool:
+        """Whether the nodes that stay keep a majority, even if all damage so far shows."""
+        unsound = self.unsound()
+        return not self.rebuilding or _is_majority_left(self._staying_names - {name}, unsound)
+
+    @property
+    def _staying_names(self) -> frozenset[str]:
+        """The members that vote in the end, or may: those that nobody drains."""
+        nodes = () if self._cluster.map is None else self._cluster.map.nodes
+        staying = self.member_names - {node.node_id for node in nodes if node.is_draining}
+        return frozenset(
+            name for name in staying if not self._cluster.operator.is_about_to_drain(name)
+        )
+
+    @property
+    def needs_everybody(self) -> bool:
+        """Whether users cannot be made yet: first, all nodes have to say that they know of them."""
+        level = 0 if self._cluster.map is None else self._cluster.map.level
+        return self._cluster.shape.is_guarded and level < ELASTIC
+
+    @property
+    def member_names(self) -> frozenset[str]:
+        """The nodes of the newest map."""
+        if self._cluster.map is None:
+            return frozenset(self._cluster.shape.settings)
+        return frozenset(node.node_id for node in self._cluster.map.nodes)
+
+    def can_vote_without(self, gone: Container[str]) -> bool:
+        """Whether majorities of the meta group are left."""
+        return all(_is_majority_left(names, gone) for names in self.electorates)
+
+    def can_do_without(self, name: str) -> bool:
+        """Whether all that one more node has is on majorities of others, too."""
+        cluster_map = self._cluster.newest_map()
+        if cluster_map is None:
+            return False
+        gone = {*self.unsound(), name}
+        groups = [
+            [_name_of(cluster_map, replica) for replica in replicas]
+            for info in cluster_map.partitions
+            for replicas in _electorates(info)
+        ]
+        return self.can_vote_without(gone) and all(
+            _is_majority_left(names, gone) for names in groups if name in names
+        )
+
+    def can_be_rebuilt(self, name: str) -> bool:
+        """Whether, in the end, majorities have all that the node has had, so that it must be."""
+        cluster_map = self._cluster.newest_map()
+        info = None if cluster_map is None else cluster_map.node(NodeId(name))
+        if cluster_map is None or info is None or self._cluster.machines[name].state is State.LOST:
+            return False
+        return self.given_up.isdisjoint(cluster_map.partitions_of(info.replica))
+
+    def is_held_up(self, name: str) -> bool:
+        """Whether the node's earlier life votes in a partition that moves to a node that is down.
+
+        The planner takes such a move back only once it calls that node silent.
+        """
+        cluster_map = self._cluster.newest_map()
+        if cluster_map is None:
+            return False
+        up = {node.replica_id for node in self._cluster.up}
+        return any(
+            self.rebuilding[name] in self._voters(group_of(info.partition))
+            for info in cluster_map.partitions
+            if info.coming and replica_of(info.coming) not in up
+        )
+
+    def expect_rebuilding(self, name: str) -> None:
+        """From now on the node has no data that count, until it has a place and all data again."""
+        self._cluster.machines[name].is_expendable = self.can_do_without(name)
+        self.rebuilding[name] = self._cluster.machines[name].replica_id
+
+    def do_all_know(self, name: str) -> bool:
+        """Whether all other nodes know, whatever happens, by which data this one is known."""
+        me = self._cluster.machines[name].replica_id
+        others = [node for each, node in self._cluster.machines.items() if each != name]
+        for node in others:
+            engine = node.engine.after_crash()
+            engine.is_watched = True
+            cluster_map = MetaMachine(engine).map
+            info = None if cluster_map is None else cluster_map.replica(me)
+            if node.state is not State.LOST and (info is None or not info.life):
+                return False
+        return True
+
+    def _is_rebuilt(self, node: SimulatedNode) -> bool:
+        """Whether a new life of `node` has its vote in all groups that the map gives it, by the
+        word of their leaders."""
+        cluster_map = self._cluster.newest_map()
+        info = None if cluster_map is None else cluster_map.node(NodeId(node.name))
+        if info is None or cluster_map is None or not node.is_up or node.is_rotten:
+            return False
+        if node.damage is not None and node.damage.is_in(node.engine):
+            return False
+        if info.replica != node.replica_id:
+            return False
+        was = self.rebuilding[node.name]
+        if was == node.replica_id:
+            return True  # what was damaged was never needed again, and is gone
+        groups = {
+            group_of(each.partition): each.replicas
+            for each in cluster_map.partitions
+            if each.partition not in self.given_up
+        } | {META_GROUP: cluster_map.voters}
+        return all(
+            self._has_replaced(cluster_map, self._voters(group), info.replica, replicas)
+            for group, replicas in groups.items()
+        )
+
+    @staticmethod
+    def _has_replaced(
+        cluster_map: ClusterMap,
+        voters: frozenset[ReplicaId],
+        replica: ReplicaId,
+        wanted: Iterable[ReplicaId],
+    ) -> bool:
+        """Whether a group needs nobody who is gone, and `replica` votes in it, unless that is to
+        leave."""
+        is_settled = bool(voters) and all(cluster_map.replica(each) for each in voters)
+        return is_settled and (replica in voters or replica not in wanted)
+
+    def _voters(self, group: GroupId) -> frozenset[ReplicaId]:
+        """Those of a group, by its leader; none while it is not settled."""
+        led = [
+            node.host.replicas[group].core
+            for node in self._cluster.up
+            if group in node.host.replicas and node.host.replicas[group].is_leader
+        ]
+        core = max(led, key=lambda each: each.term, default=None)
+        if core is None or core.is_changing_members:
+            return frozenset()
+        return frozenset(map(replica_of, core.configuration.voters))
+
+    def served_partitions(
+        self, cluster_map: ClusterMap, healthy: Iterable[str]
+    ) -> list[PartitionId]:
+        """The partitions of which a majority of replicas is on `healthy` nodes that have data."""
+        there = {name for name in healthy if name not in self.unsound()}
+
+        def has_majority(replicas: Iterable[ReplicaId]) -> bool:
+            found = [_name_of(cluster_map, each) in there for each in replicas]
+            return 2 * sum(found) > len(found)
+
+        served = [
+            info.partition
+            for info in cluster_map.partitions
+            if all(map(has_majority, _electorates(info)))
+        ]
+        self.given_up = {info.partition for info in cluster_map.partitions} - set(served)
+        return served
+
+    def moving(self, healthy: Iterable[str]) -> list[PartitionId]:
+        """The partitions that move, though nothing keeps them from coming to an end: all that they
+        move between are `healthy` and have data."""
+        cluster_map = self._cluster.newest_map()
+        if cluster_map is None:
+            return []
+        there = set(healthy) - self.unsound().keys()
+        holders = {
+            info.partition: tuple(map(replica_of, info.holders))
+            for info in cluster_map.partitions
+            if info.is_moving and info.partition not in self.given_up
+        }
+        return [
+            partition
+            for partition, replicas in holders.items()
+            if there.issuperset(_name_of(cluster_map, each) for each in replicas)
+        ]
+
+
+def _name_of(cluster_map: ClusterMap, replica: ReplicaId) -> str:
+    """The node that has it."""
+    info = cluster_map.replica(replica)
+    return "" if info is None else info.node_id
+
+
+def _is_majority_left(names: Collection[str], gone: Container[str]) -> bool:
+    return 2 * sum(name not in gone for name in names) > len(names)
+
+
+def _electorates(info: PartitionInfo) -> Iterator[list[ReplicaId]]:
+    """Those that may vote for a partition. While it moves, its group may be the old one, the new
+    one, or need majorities of both."""
+    leaving = [replica_of(member) for member in info.leaving]
+    yield [*info.replicas]
+    yield [*info.settled, *leaving]
