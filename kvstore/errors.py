@@ -127,6 +127,14 @@ class ConditionFailed(KVStoreError):
         """Of the key now; 0: there is no such key."""
 
 
+def condition_failed(what: str, revision: int) -> ConditionFailed:
+    """The error for a write of `what`, whose key has `revision`."""
+    now = f"has revision {revision}" if revision else "does not exist"
+    return ConditionFailed(
+        f"{what}: the condition does not hold, the key {now}; nothing was changed", revision
+    )
+
+
 class Fenced(KVStoreError):
     """A later holder of the lock has written here: nothing was applied, nor will it be."""
 

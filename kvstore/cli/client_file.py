@@ -5,13 +5,10 @@ from __future__ import annotations
 import os
 from collections.abc import Collection
 from pathlib import Path
-from typing import Final
 
-from kvstore.cli.at_once import client_file
+from kvstore.cli.short_settings import VARIABLE, client_file
 from kvstore.errors import ConfigurationError
 from kvstore.system.machine import with_home
-
-VARIABLE: Final = "KVSTORE_CLIENT_CONFIG"
 
 
 def read_client_file(names: Collection[str]) -> tuple[Path, dict[str, str]]:

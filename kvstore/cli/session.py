@@ -12,9 +12,10 @@ from pathlib import Path
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
-from kvstore.cli.client_file import VARIABLE, read_client_file
+from kvstore.cli.client_file import read_client_file
 from kvstore.cli.parser import duration
 from kvstore.cli.printing import say, write_json, write_line, write_table, write_value
+from kvstore.cli.short_settings import VARIABLE
 from kvstore.cluster.ids import META_GROUP, GroupId, partition_of
 from kvstore.codec.text import to_json
 from kvstore.errors import ConfigurationError, InvalidArgument, Unavailable

@@ -41,7 +41,7 @@ from kvstore.net.http2.blocking import REQUEST_BYTES_MAX, BlockingConnection, No
 from kvstore.net.http2.calls import status_in
 from kvstore.net.http2.headers import decode, request_block
 from kvstore.net.status import CallFailed
-from kvstore.security.tls import objection_to_node
+from kvstore.security.tls_contexts import encrypted_to_node
 
 if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient
@@ -324,13 +324,8 @@ class BlockingCalls:
 
     def _secured(self, connected: socket.socket) -> socket.socket:
         """Encrypts a connection as the event loop does."""
-        if self._core.tls is None:
-            return connected
-        encrypted = self._core.tls.calling().wrap_socket(connected)
-        if refusal := objection_to_node(encrypted):
-            encrypted.close()
-            raise ConnectionError(refusal)
-        return encrypted
+        tls = self._core.tls
+        return connected if tls is None else encrypted_to_node(tls.calling(), connected)
 
     def _connection_to(self, address: str) -> BlockingConnection:
         """A connection to where the event loop has one, too."""

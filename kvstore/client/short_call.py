@@ -1,4 +1,4 @@
-"""One read or write over a blocking socket, for programs that do nothing else.
+"""A few reads or one write over blocking sockets, for programs that do nothing else.
 
 `kvstore get KEY` would take most of its time to load asyncio, Protocol Buffers and the client. This
 module needs none of them: it asks a node for the cluster map, and the leader of the key's partition
@@ -12,39 +12,43 @@ under the same one, so that it takes effect once.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
-from struct import Struct, error
-from typing import Any, Final
+from socket import socket
+from struct import error
+from typing import Final
 
+from kvstore.client import short_wire as wire
+from kvstore.client.short_wire import Change, Found, field, fields, list_of, varint
 from kvstore.codec.routing import key_hash
-from kvstore.net.http2.blocking import BlockingConnection, NoAnswer
+from kvstore.errors import condition_failed
+from kvstore.net.http2.blocking import BlockingConnection, NoAnswer, plain
 
 PATIENCE_S: Final = 1.0
 """A node that takes longer may be paused or cut off. The client asks others, too."""
 _MAP_PATIENCE_S: Final = 0.25
 
-# As in kvstore/codec: command, change, results, record and byteslist, which take long to load.
-_COMMAND: Final = Struct("<BBHI16sQQQQ")
-_TIMED: Final = 1
-_KNOWS_HOLDS: Final = 2
-_PUT_WITH_LIFETIME: Final = b"\x01\x08"
-_RESULT: Final = Struct("<BBBIQ")
-_REFUSAL: Final = Struct("<BBQ")
-_RECORD: Final = Struct("<BQQQQ")
-_LIST_OF_ONE: Final = Struct("<II")
-_ABSENT: Final = 0xFFFFFFFF
-PUT: Final = 1
-DELETE: Final = 2
-CHANGE: Final = 3
+_CHECK: Final = "/grpc.health.v1.Health/Check"
+_SERVING: Final = b"\x08\x01"
+_GET_MAP: Final = "/kvstore.v1.Admin/GetMap"
+_BATCH: Final = "/kvstore.v1.KV/Batch"
 _WRITE: Final = 1
 _READ: Final = 2
 _OK: Final = b"\x01"
 
 Node = tuple[str, int]
 """Host and port."""
-Found = tuple[bytes, int, int, int, int]
-"""Value, version, create revision, revision of the last write, expiry."""
+
+
+class Door:
+    """The way into a cluster: nodes to ask first, what encrypts a connection, and who calls."""
+
+    def __init__(
+        self, nodes: Sequence[Node], secure: Callable[[socket], socket] = plain, token: str = ""
+    ) -> None:
+        self.nodes = nodes
+        self.secure = secure
+        self.token = token
 
 
 class NotDone(Exception):
@@ -60,198 +64,147 @@ _FAILURES: Final = (NotDone, NoAnswer, OSError, ValueError, LookupError, StopIte
 """What may come of a node that is down, or speaks otherwise than expected."""
 
 
-def get(nodes: Sequence[Node], key: bytes) -> Found | None:
-    """The record of `key`; None: there is no such key. It asks the first of `nodes` that runs.
-    Raises NotDone."""
+def get(door: Door, keys: Sequence[bytes]) -> dict[bytes, Found]:
+    """The records of those of `keys` that exist. Raises NotDone."""
     try:
-        with closing(_Call(nodes, key)) as call:
-            return call.get()
+        with closing(_Calls(door)) as calls:
+            return calls.get(keys)
     except _FAILURES as problem:
         raise NotDone(str(problem)) from problem
 
 
-def serves(node: Node) -> bool:
-    """Whether `node` says that it serves. Raises NotDone if it does not answer."""
-    try:
-        with closing(BlockingConnection(node, _MAP_PATIENCE_S)) as connection:
-            return connection.call(_CHECK, b"", PATIENCE_S) == _SERVING
-    except _FAILURES as problem:
-        raise NotDone(str(problem)) from problem
+def write(door: Door, key: bytes, change: Change) -> tuple[int, Found | None]:
+    """Writes `key`. Raises ConditionFailed or NotDone.
 
-
-def expiring_put(value: bytes, lifetime_ms: int) -> bytes:
-    """The argument of a CHANGE that puts `value` with a lifetime."""
-    return _PUT_WITH_LIFETIME + lifetime_ms.to_bytes(8, "little") + value
-
-
-def write(nodes: Sequence[Node], kind: int, key: bytes, argument: bytes = b"") -> int:
-    """Writes `key`, and gives the revision; 0: there was none to delete. Raises NotDone."""
+    Returns the revision, which is 0 if there was no key to delete, and the previous record if
+    `change` asks for it.
+    """
     identity: bytes | None = None
     try:
-        with closing(_Call(nodes, key)) as call:
+        with closing(_Calls(door)) as calls:
+            partition = calls.partition_of(key)
+            calls.leader_of(partition)
             identity = os.urandom(16)
-            return call.write(identity, kind, argument)
+            return _outcome(key, calls.write(partition, identity, key, change))
     except _FAILURES as problem:
         raise NotDone(str(problem), identity) from problem
 
 
-class _Call:
-    """An operation on one key."""
+def serves(door: Door) -> bool:
+    """Whether the first node says that it serves. Raises NotDone if it does not answer."""
+    try:
+        with closing(BlockingConnection(door.nodes[0], _MAP_PATIENCE_S, door.secure)) as connection:
+            return connection.call(wire.opening(_CHECK), b"", PATIENCE_S) == _SERVING
+    except _FAILURES as problem:
+        raise NotDone(str(problem)) from problem
 
-    def __init__(self, nodes: Sequence[Node], key: bytes) -> None:
-        self._key = key
-        self._known = {host for host, _port in nodes}
-        self._connection = _connected(nodes)
+
+def _outcome(key: bytes, result: bytes) -> tuple[int, Found | None]:
+    # This raises for a refusal, which is shorter.
+    _format, _done, has_extras, _count, revision = wire.RESULT.unpack_from(result)
+    if not has_extras:
+        return revision, None
+    answer = next(wire.strings_in(result[wire.RESULT.size :])) or b""
+    status, number, has_record = wire.ANSWER.unpack_from(answer)
+    if status == wire.CONDITION_FAILED:
+        raise condition_failed(f"key {key!r}", number)
+    if status not in (wire.DONE, wire.ABSENT):
+        raise NotDone("a transaction may hold the key")
+    return revision, wire.found_in(answer[wire.ANSWER.size :]) if has_record else None
+
+
+class _Calls:
+    """The calls of one command, by the map of the first node that runs."""
+
+    def __init__(self, door: Door) -> None:
+        self._door = door
+        self._connections: dict[Node, BlockingConnection] = {}
         try:
-            answer = self._connection.call(_GET_MAP, b"", _MAP_PATIENCE_S)
-            self._map = next(_fields(answer, 1))
-            self._find()
+            opening = wire.opening(_GET_MAP, door.token)
+            self._map = next(fields(self._first().call(opening, b"", _MAP_PATIENCE_S), 1))
+            self._partitions = list(fields(self._map, 4))
         except BaseException:
             self.close()
             raise
 
-    def _find(self) -> None:
-        """Finds the partition of the key, and connects to its leader."""
-        partitions = list(_fields(self._map, 4))
-        self._partition = key_hash(self._key) * len(partitions) >> 64
-        leader = next(_fields(partitions[self._partition], 3), 0)
-        for node in _fields(self._map, 3):
-            if leader and next(_fields(node, 1), 0) == leader:
-                host, _colon, port = next(_fields(node, 3)).decode().rpartition(":")
-                address = host.strip("[]"), int(port)
-                if not (host[0].isdecimal() or host[0] == "[" or host in self._known):
+    def close(self) -> None:
+        """Ends all connections."""
+        for connection in self._connections.values():
+            connection.close()
+
+    def partition_of(self, key: bytes) -> int:
+        """Where `key` lives."""
+        return key_hash(key) * len(self._partitions) >> 64
+
+    def leader_of(self, partition: int) -> BlockingConnection:
+        """A connection to the leader."""
+        leader = next(fields(self._partitions[partition], 3), 0)
+        for node in fields(self._map, 3):
+            if leader and next(fields(node, 1), 0) == leader:
+                host, _colon, port = next(fields(node, 3)).decode().rpartition(":")
+                is_known = any(host == each for each, _port in self._door.nodes)
+                if not (host[0].isdecimal() or host[0] == "[" or is_known):
                     raise NotDone("it may take long to look the leader's name up")
-                if address != self._connection.address:
-                    self._connection.close()
-                    self._connection = BlockingConnection(address, _MAP_PATIENCE_S)
-                return
+                return self._connection_to((host.strip("[]"), int(port)))
         raise NotDone("no leader is known")
 
-    def close(self) -> None:
-        """Ends the connection."""
-        self._connection.close()
+    def get(self, keys: Sequence[bytes]) -> dict[bytes, Found]:
+        """See the function. One call reads all keys of a partition."""
+        together: dict[int, list[bytes]] = {}
+        for key in keys:
+            together.setdefault(self.partition_of(key), []).append(key)
+        records: dict[bytes, bytes | None] = {}
+        for partition, some in together.items():
+            answer = self._ask(partition, _READ, list_of(some))
+            # This raises if the answer has no room for all values.
+            records.update(zip(some, wire.strings_in(answer), strict=True))
+        return {key: wire.found_in(record) for key in keys if (record := records[key])}
 
-    def get(self) -> Found | None:
-        """See the function."""
-        answer = self._ask(_READ, _list_of(self._key))
-        count, length = _LIST_OF_ONE.unpack_from(answer)
-        if count != 1:
-            raise NotDone("the answer has no room for the value")
-        if length == _ABSENT:
-            return None
-        _format, *history = _RECORD.unpack_from(answer, _LIST_OF_ONE.size)
-        version, created, modified, expiry_ms = history
-        value = answer[_LIST_OF_ONE.size + _RECORD.size :]
-        return value, version, created, modified, expiry_ms
-
-    def write(self, identity: bytes, kind: int, argument: bytes) -> int:
-        """See the function."""
+    def write(self, partition: int, identity: bytes, key: bytes, change: Change) -> bytes:
+        """The result of a command with one operation."""
         opened_after = 0
-        flags = _KNOWS_HOLDS if next(_fields(self._map, 8), 0) else 0
-        flags |= _TIMED if kind == CHANGE else 0
-        operation = bytes((kind,)) + _list_of(self._key) + _list_of(argument)
+        flags = wire.KNOWS_HOLDS if next(fields(self._map, 8), 0) else 0
+        flags |= wire.TIMED if change.lifetime_ms else 0
+        kind, argument = change.encoded()
+        operation = bytes((kind,)) + list_of([key]) + list_of([argument])
         for _ in range(2):
-            head = _COMMAND.pack(3, flags, 0, 1, identity, 1, 1, opened_after, 0)
-            result = self._ask(_WRITE, head + operation)
-            if result[:2] == b"\x02\x01":  # the partition has forgotten older sessions than that
-                opened_after = _REFUSAL.unpack(result)[2]
-                continue
-            # This raises for any other refusal, which is shorter.
-            _format, _outcome, has_extras, _count, revision = _RESULT.unpack_from(result)
-            if has_extras and not revision:
-                raise NotDone("a transaction holds the key")
-            return int(revision)
+            head = wire.COMMAND.pack(3, flags, 0, 1, identity, 1, 1, opened_after, 0)
+            result = self._ask(partition, _WRITE, head + operation)
+            if result[:2] != b"\x02\x01":
+                return result
+            # The partition has forgotten older sessions than that.
+            opened_after = wire.REFUSAL.unpack(result)[2]
         raise NotDone("the partition does not take it")
 
-    def _ask(self, kind: int, body: bytes) -> bytes:
+    def _ask(self, partition: int, kind: int, body: bytes) -> bytes:
         """The result of a section."""
-        cluster_id, epoch = next(_fields(self._map, 1)), next(_fields(self._map, 2))
+        cluster_id, epoch = next(fields(self._map, 1)), next(fields(self._map, 2))
         request = b"".join(
             (
-                _field(1, cluster_id),
-                b"\x10" + _varint(epoch),
-                _field(3, _varint(self._partition)),
-                _field(4, _varint(kind)),
-                _field(5, body),
+                field(1, cluster_id),
+                b"\x10" + varint(epoch),
+                field(3, varint(partition)),
+                field(4, varint(kind)),
+                field(5, body),
             )
         )
-        answer = self._connection.call(_BATCH, request, PATIENCE_S)
-        if next(_fields(answer, 1)) != _OK:
+        opening = wire.opening(_BATCH, self._door.token)
+        answer = self.leader_of(partition).call(opening, request, PATIENCE_S)
+        if next(fields(answer, 1)) != _OK:
             raise NotDone("the node does not do it now")
-        return next(_fields(answer, 2), b"")
+        return next(fields(answer, 2), b"")
 
+    def _first(self) -> BlockingConnection:
+        """A connection to the first node that is not down."""
+        *others, last = self._door.nodes
+        for node in others:
+            try:
+                return self._connection_to(node)
+            except ConnectionRefusedError:
+                continue
+        return self._connection_to(last)
 
-def _connected(nodes: Sequence[Node]) -> BlockingConnection:
-    """A connection to the first that is not down."""
-    for node in nodes[:-1]:
-        try:
-            return BlockingConnection(node, _MAP_PATIENCE_S)
-        except ConnectionRefusedError:
-            continue
-    return BlockingConnection(nodes[-1], _MAP_PATIENCE_S)
-
-
-def _opening(method: str) -> bytes:
-    """The header block of a call: literals, and no dynamic table (kvstore/net/http2/headers.py)."""
-    headers = {
-        ":method": "POST",
-        ":scheme": "http",
-        ":path": method,
-        ":authority": "kvstore",
-        "te": "trailers",
-        "content-type": "application/grpc",
-    }
-    texts = (each.encode() for pair in headers.items() for each in pair)
-    strings = [bytes((len(text),)) + text for text in texts]
-    return b"\x20" + b"".join(
-        b"\0" + name + value for name, value in zip(strings[::2], strings[1::2], strict=True)
-    )
-
-
-_CHECK: Final = _opening("/grpc.health.v1.Health/Check")
-_SERVING: Final = b"\x08\x01"
-_GET_MAP: Final = _opening("/kvstore.v1.Admin/GetMap")
-_BATCH: Final = _opening("/kvstore.v1.KV/Batch")
-
-
-def _list_of(one: bytes) -> bytes:
-    return _LIST_OF_ONE.pack(1, len(one)) + one
-
-
-# --- Protocol Buffers: fields of numbers and of bytes
-
-
-def _varint(number: int) -> bytes:
-    data = bytearray()
-    while number > 0x7F:
-        data.append(number & 0x7F | 0x80)
-        number >>= 7
-    data.append(number)
-    return bytes(data)
-
-
-def _field(number: int, data: bytes) -> bytes:
-    return bytes((number << 3 | 2,)) + _varint(len(data)) + data
-
-
-def _fields(message: bytes, wanted: int) -> Iterator[Any]:
-    """The values of a field: numbers, or bytes."""
-    at = 0
-    while at < len(message):
-        tag, at = _number(message, at)
-        number, at = _number(message, at)
-        is_text = tag & 7 == 2
-        if tag >> 3 == wanted:
-            yield message[at : at + number] if is_text else number
-        at += number * is_text
-
-
-def _number(message: bytes, at: int) -> tuple[int, int]:
-    number = shift = 0
-    while True:
-        byte = message[at]
-        number |= (byte & 0x7F) << shift
-        at += 1
-        if byte < 0x80:
-            return number, at
-        shift += 7
+    def _connection_to(self, node: Node) -> BlockingConnection:
+        if node not in self._connections:
+            self._connections[node] = BlockingConnection(node, _MAP_PATIENCE_S, self._door.secure)
+        return self._connections[node]

@@ -29,7 +29,6 @@ from kvstore.codec.command import OperationKind
 from kvstore.codec.limits import Limits
 from kvstore.codec.record import Record, decode_record
 from kvstore.errors import (
-    ConditionFailed,
     CounterOverflow,
     Fenced,
     InvalidArgument,
@@ -37,6 +36,7 @@ from kvstore.errors import (
     NotANumber,
     OutcomeUnknown,
     ResourceExhausted,
+    condition_failed,
 )
 from kvstore.operations.arguments import (
     Ttl,
@@ -300,10 +300,7 @@ def refusal(what: str, answer: ChangeAnswer) -> KVStoreError:
     number = answer.number
     match answer.status:
         case ChangeStatus.CONDITION_FAILED | ChangeStatus.ABSENT:
-            now = f"has revision {number}" if number else "does not exist"
-            return ConditionFailed(
-                f"{what}: the condition does not hold, the key {now}; nothing was changed", number
-            )
+            return condition_failed(what, number)
         case ChangeStatus.NOT_A_NUMBER:
             return NotANumber(
                 f"{what}: the value is no decimal number of 64 bits; nothing was changed"

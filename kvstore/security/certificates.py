@@ -32,7 +32,7 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvstore.errors import ConfigurationError
-from kvstore.security.tls import NODE, USER
+from kvstore.security.tls_contexts import NODE, USER
 
 CA: Final = "ca"
 DAYS_DEFAULT: Final = 365

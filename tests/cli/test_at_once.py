@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import re
 import sys
 from typing import Any
 
@@ -11,8 +12,8 @@ import pytest
 
 from kvstore.cli import at_once, words
 from kvstore.cli.at_once import run_at_once
-from kvstore.client import short_call
-from kvstore.client.short_call import NotDone
+from kvstore.client import short_call, short_wire
+from kvstore.client.short_call import Door, NotDone
 from kvstore.codec import change, command, limits, record
 from kvstore.local import LocalCluster
 from kvstore.net.http2.blocking import BlockingConnection
@@ -21,39 +22,56 @@ from tests.conftest import Command
 process = pytest.mark.process
 
 
+SCRIPT = (
+    ("put K/a é\udcff", 0),
+    ("get K/a", 0),
+    ("put K/a 2 --if-absent", 6),
+    ("put K/b 2 --if-absent --ttl 1h", 0),
+    ("put K/b 3 --if-value 1", 6),
+    ("put K/b 3 --if-value=2 --previous", 0),
+    ("put K/c 4 --previous --if-revision 0", 0),
+    ("put K/d 4 --if-revision 1", 6),
+    ("get K/c K/d K/a K/b K/c K/e", 1),
+    ("get K/c K/c", 0),
+    ("delete K/b --if-revision 0", 6),
+    ("delete K/b --if-value 3", 0),
+    ("delete K/c --previous", 0),
+    ("delete K/c --previous", 1),
+    ("delete K/c --if-revision 0", 1),
+    ("delete K/c --if-value 4", 6),
+    ("delete K/a", 0),
+    ("delete K/a", 1),
+    ("get K/a", 1),
+)
+"""Commands and their exit codes. No key is left in the end."""
+
+
 @process
 @pytest.mark.parametrize("output", ["simple", "json"])
 def test_both_ways_print_the_same(
     at_cluster: Command, monkeypatch: pytest.MonkeyPatch, output: str
 ) -> None:
-    def finished(key: str) -> list[tuple[int, bytes, str]]:
-        commands = ["put", key, "é\udcff"], ["get", key], ["delete", key], ["get", key]
-        done = [at_cluster(*each, "--output", output) for each in commands]
-        return [(each.code, each.out, each.err) for each in done]
+    def finished() -> list[tuple[int, bytes]]:
+        lines = [line.replace("K/", "at-once/both/").split() for line, _ in SCRIPT]
+        done = [at_cluster(*each, "--output", output) for each in lines]
+        return [(each.code, without_revisions(each.out + each.err.encode())) for each in done]
 
     with monkeypatch.context() as patch:
         patch.setattr(words, "run", None)  # nobody may call it
-        short = finished("{at-once}/a")
+        short = finished()
     monkeypatch.setenv("KVSTORE_TIMEOUT", "20.0")
-    usual = finished("{at-once}/a")
-    assert [code for code, _, _ in usual] == [0, 0, 0, 1]
-    assert without_revisions(short) == without_revisions(usual)
+    usual = finished()
+    assert [code for code, _ in usual] == [code for _, code in SCRIPT]
+    assert short == usual
+
+
+def without_revisions(printed: bytes) -> bytes:
+    """Writes of the same keys have different ones, and expire at different times."""
+    return re.sub(rb'(^|revision"?:? |expiry_ms": )[1-9]\d*(?=[\n,;}])', rb"\1N", printed)
 
 
 def give_input(monkeypatch: pytest.MonkeyPatch, data: bytes) -> None:
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
-
-
-def without_revisions(done: list[tuple[int, bytes, str]]) -> list[Any]:
-    """Writes of the same keys have different ones."""
-    found: list[Any] = []
-    for code, out, err in done:
-        if out.startswith(b"{"):
-            fields = json.loads(out)
-            found.append((code, {k: v for k, v in fields.items() if "revision" not in k}, err))
-        else:
-            found.append((code, out.strip().isdigit() or out, err))
-    return found
 
 
 @process
@@ -70,7 +88,7 @@ def test_a_put_takes_a_lifetime_and_standard_input(
 
 
 @process
-@pytest.mark.parametrize("options", [[], ["--ttl", "1h"]], ids=["plain", "expiring"])
+@pytest.mark.parametrize("options", [[], ["--ttl", "1h"], ["--if-absent"]], ids=str)
 def test_a_write_whose_answer_is_lost_takes_effect_once(
     at_cluster: Command, monkeypatch: pytest.MonkeyPatch, options: list[str]
 ) -> None:
@@ -78,7 +96,7 @@ def test_a_write_whose_answer_is_lost_takes_effect_once(
 
     def lossy(self: Any, opening: bytes, message: bytes, patience_s: float) -> bytes:
         answer = call(self, opening, message, patience_s)
-        if opening == short_call._BATCH:
+        if short_call._BATCH.encode() in opening:
             raise TimeoutError("lost")
         return answer
 
@@ -103,12 +121,13 @@ def test_input_that_is_too_large_for_the_short_way_is_stored_whole(
 @process
 def test_many_values_and_partitions(cluster: LocalCluster) -> None:
     host, _, port = cluster.endpoints.partition(",")[0].rpartition(":")
-    nodes = [(host, int(port))]
+    door = Door([(host, int(port))])
+    stored = {}
     for number in range(40):
         key, value = b"at-once/%d" % number, bytes(1500 * number)
-        revision = short_call.write(nodes, short_call.PUT, key, value)
-        found = short_call.get(nodes, key)
-        assert found == (value, 1, revision, revision, 0)
+        revision, _ = short_call.write(door, key, short_wire.Change(short_wire.PUT, value))
+        stored[key] = (value, 1, revision, revision, 0)
+    assert short_call.get(door, [*stored, b"at-once/absent"]) == stored
 
 
 @process
@@ -131,7 +150,16 @@ def test_a_container_asks_its_own_node_whether_it_serves(
     "typed",
     [
         ["get"],
-        ["get", "a", "b"],
+        ["get", *map(str, range(65))],
+        ["get", "a", "b", "-"],
+        ["get", "a", "--previous"],
+        ["put", "a", "1", "--previous=yes"],
+        ["put", "a", "1", "--if-absent", "--if-revision", "0"],
+        ["put", "a", "1", "--if-revision", "-1"],
+        ["put", "a", "1", "--if-revision", "9" * 20],
+        ["put", "a", "1", "--if-value", "--previous"],
+        ["delete", "a", "--if-absent"],
+        ["delete", "a", "b"],
         ["get", "a", "--receipt"],
         ["put", "-", "1"],
         ["put", "a", "1", "--ttl", "1.5"],
@@ -149,8 +177,9 @@ def test_a_container_asks_its_own_node_whether_it_serves(
     ],
 )
 def test_all_else_goes_the_usual_way(typed: list[str], command: Command) -> None:
-    with pytest.raises(NotDone):
+    with pytest.raises(NotDone) as failure:
         run_at_once(typed)
+    assert failure.value.__cause__ is None, "it has asked no node"
 
 
 def test_an_error_on_the_usual_way_does_not_name_the_other(
@@ -167,22 +196,30 @@ def test_an_error_on_the_usual_way_does_not_name_the_other(
     assert handled == [None]
 
 
-@pytest.mark.parametrize("name", ["TOKEN", "TLS_CA", "CLIENT_CONFIG", "ENDPOINT"])
-def test_so_do_other_settings(name: str, command: Command, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv(f"KVSTORE_{name}", "x")
-    with pytest.raises(NotDone, match="other settings"):
-        run_at_once(["get", "a"])
-
-
 def test_formats_and_limits_are_those_of_the_client() -> None:
-    assert short_call._COMMAND.format == command._HEADER.format
-    assert short_call._RECORD.format == record.HEADER.format
-    assert command.OperationKind.PUT == short_call.PUT
-    assert command.OperationKind.DELETE == short_call.DELETE
-    assert command.OperationKind.CHANGE == short_call.CHANGE
-    assert command._TIMED == short_call._TIMED
-    expiring = change.Change(change.Action.PUT, b"value", lifetime_ms=90_000)
-    assert change.encode_change(expiring) == short_call.expiring_put(b"value", 90_000)
-    assert command._KNOWS_HOLDS == short_call._KNOWS_HOLDS
+    assert short_wire.COMMAND.format == command._HEADER.format
+    assert short_wire.RECORD.format == record.HEADER.format
+    assert short_wire.ANSWER.format == change._ANSWER.format
+    for name in ("PUT", "DELETE", "CHANGE"):
+        assert getattr(short_wire, name) == command.OperationKind[name]
+    for name in ("DONE", "CONDITION_FAILED", "ABSENT"):
+        assert getattr(short_wire, name) == change.ChangeStatus[name]
+    assert command._TIMED == short_wire.TIMED
+    assert command._KNOWS_HOLDS == short_wire.KNOWS_HOLDS
     assert limits.KEY_BYTES_MAX == at_once._KEY_BYTES_MAX
     assert limits.VALUE_BYTES_MAX_DEFAULT == at_once._VALUE_BYTES_MAX
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"if_absent": True, "lifetime_ms": 90_000},
+        {"if_revision": 0},
+        {"if_revision": 7, "if_value": b"old", "lifetime_ms": 1, "returns_previous": True},
+    ],
+)
+def test_changes_are_encoded_as_the_client_does(options: dict[str, Any]) -> None:
+    short = short_wire.Change(short_wire.PUT, b"value")
+    vars(short).update(options)
+    usual = change.Change(change.Action.PUT, b"value", **options)
+    assert short.encoded() == (short_wire.CHANGE, change.encode_change(usual))

@@ -13,7 +13,7 @@ from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.encrypted import EncryptedTransport
 from kvstore.net.http2.serving import ServerLink
 from kvstore.net.status import CallFailed, Code
-from kvstore.security.tls import objection_to_node
+from kvstore.security.tls_contexts import objection_to_node
 from tests.http2.support import Pipe, Service, path
 from tests.support.certs import Certs
 

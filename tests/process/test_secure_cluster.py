@@ -14,6 +14,7 @@ from typing import Self
 import pytest
 
 from kvstore import Client, LocalCluster, Unavailable
+from kvstore.cli import words as cli_words
 from kvstore.errors import ConfigurationError
 from kvstore.local.plan import free_ports
 from kvstore.security.tls import Tls
@@ -125,8 +126,10 @@ def test_commands_take_the_files_from_options_and_variables(
     assert "takes encrypted connections only" in command("put", "a", "b", "--timeout", "1").err
     assert "show a token or a certificate" in command(*options[:2], "get", "a").err
     set_variables(monkeypatch, secure)
-    assert command("get", "a").out == b"b"
-    assert command("health").code == 0
+    with monkeypatch.context() as patch:
+        patch.setattr(cli_words, "run", None)  # these do not load the client
+        assert command("get", "a").out == b"b"
+        assert command("health").code == 0
     assert command("backup", str(tmp_path / "all.backup")).code == 0
     assert json.loads(command("status", "--output", "json").out)["healthy"]
     found = command("bench", "put", "--seconds", "0.2", "--warm-up", "0", "--processes", "2")
@@ -206,9 +209,12 @@ def test_users_come_with_tokens_of_which_nothing_is_seen(
     token = command("user", "token", "bob", *admin).out.decode().strip()
     file = tmp_path / "bob.token"
     file.write_text(token)
-    assert command("put", "app/1", "x", "--token-file", str(file)).code == 0
-    monkeypatch.setenv("KVSTORE_TOKEN", token)
-    assert command("get", "app/1").out == b"x"
+    with monkeypatch.context() as patch:
+        patch.setattr(cli_words, "run", None)  # these do not load the client
+        assert command("put", "app/1", "x", "--token-file", str(file)).code == 0
+        monkeypatch.setenv("KVSTORE_TOKEN", token)
+        assert command("get", "app/1").out == b"x"
+    assert command("put", "web/1", "x").code == 5
     refused = command("get", "web/1")
     assert refused.code == 5
     assert "may not read" in refused.err

@@ -33,7 +33,8 @@ class NoAnswer(Exception):
         """The last header block."""
 
 
-def _plain(connected: socket.socket) -> socket.socket:
+def plain(connected: socket.socket) -> socket.socket:
+    """Leaves a connection unencrypted."""
     return connected
 
 
@@ -45,7 +46,7 @@ class BlockingConnection:
         self,
         address: tuple[str, int],
         patience_s: float,
-        secure: Callable[[socket.socket], socket.socket] = _plain,
+        secure: Callable[[socket.socket], socket.socket] = plain,
     ) -> None:
         self.address = address
         self.is_usable = True

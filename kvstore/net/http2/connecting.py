@@ -16,7 +16,8 @@ from weakref import WeakKeyDictionary
 
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.encrypted import EncryptedTransport
-from kvstore.security.tls import Credentials, objection_to_node
+from kvstore.security.tls import Credentials
+from kvstore.security.tls_contexts import objection_to_node
 
 STAGGER_S: Final = 0.25
 """The next address of a host is tried when one has not answered for so long."""

@@ -21,7 +21,7 @@ from kvstore.net.http2.served_call import Handler, ServedCall
 from kvstore.net.http2.stream import Stream
 from kvstore.net.status import NO_TRAILERS, Code
 from kvstore.security.caller import Caller
-from kvstore.security.tls import names_of
+from kvstore.security.tls_contexts import names_of
 
 _STREAMS_MAX: Final = 4096
 _HANDSHAKE_S: Final = 5.0

@@ -1,0 +1,123 @@
+"""OpenSSL's settings for both ends of a connection, and whom a certificate names.
+
+Certificates say in a name of the form `kvstore://node/NAME` or `kvstore://user/NAME` whose they
+are. Callers take any node of their CA, at whatever address: nodes move, and may be reached by
+tunnels and published ports. A user's certificate never passes for a node's.
+
+Short commands load this module, so it imports little.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import ssl
+from contextlib import suppress
+from typing import Any, Final, Literal, NoReturn
+
+from kvstore.errors import ConfigurationError
+from kvstore.security.refusals import NO_NODE
+
+NODE: Final = "kvstore://node/"
+USER: Final = "kvstore://user/"
+VersionMin = Literal["1.2", "1.3"]
+_VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
+
+Path = str | os.PathLike[str]
+
+
+def calling_context(
+    ca: Path, cert: Path | None, key: Path | None, version_min: VersionMin = "1.3"
+) -> ssl.SSLContext:
+    """For connections that begin here. Raises ConfigurationError if the files cannot be used."""
+    context = _context(ssl.PROTOCOL_TLS_CLIENT, ca, cert, key, version_min)
+    context.check_hostname = False  # see the module
+    # With one group to choose from, OpenSSL 3.0 takes a third of the time for a handshake. All
+    # nodes know this one; where rules of a government forbid it, there is the usual choice.
+    with suppress(ValueError, ssl.SSLError):
+        context.set_ecdh_curve("X25519")
+    return context
+
+
+def serving_context(
+    ca: Path, cert: Path | None, key: Path | None, version_min: VersionMin
+) -> ssl.SSLContext:
+    """The same for connections that come in."""
+    context = _context(ssl.PROTOCOL_TLS_SERVER, ca, cert, key, version_min)
+    context.verify_mode = ssl.CERT_OPTIONAL
+    context.num_tickets = 0  # to resume a connection would pass by what has changed since
+    return context
+
+
+def encrypted_to_node(context: ssl.SSLContext, connected: socket.socket) -> socket.socket:
+    """Encrypts a blocking connection. Raises OSError unless the peer proves to be a node."""
+    encrypted = context.wrap_socket(connected)
+    if refusal := objection_to_node(encrypted):
+        encrypted.close()
+        raise ConnectionError(refusal)
+    return encrypted
+
+
+def names_of(connection: ssl.SSLObject | ssl.SSLSocket) -> tuple[str | None, str | None]:
+    """The node and the user that the peer's certificate names; None: it names none, or there is
+    none."""
+    certificate: Any = connection.getpeercert() or {}
+    names = certificate.get("subjectAltName", ())
+    uris: list[str] = [value for kind, value in names if kind == "URI"]
+    node, user = (
+        next((uri.removeprefix(start) for uri in uris if uri.startswith(start)), None)
+        for start in (NODE, USER)
+    )
+    return node, user
+
+
+def objection_to_node(connection: ssl.SSLObject | ssl.SSLSocket) -> str:
+    """Why the peer's certificate is no node's; empty: it is."""
+    return "" if names_of(connection)[0] else NO_NODE
+
+
+def _context(
+    end: int, ca: Path, cert: Path | None, key: Path | None, version_min: VersionMin
+) -> ssl.SSLContext:
+    context = ssl.SSLContext(end)
+    context.minimum_version = _VERSIONS[version_min]
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    context.set_alpn_protocols(["h2"])
+    for path in (ca, cert, key):
+        _check_readable(path)
+    try:
+        context.load_verify_locations(ca)
+    except OSError:  # ssl.SSLError is one
+        raise ConfigurationError(f"{ca} has no certificate in PEM form") from None
+    if cert is not None:
+        try:
+            context.load_cert_chain(cert, key, _refuse_to_ask)
+        except OSError as problem:
+            raise ConfigurationError(_mismatch(cert, key, problem)) from None
+    return context
+
+
+def _check_readable(path: Path | None) -> None:
+    """OpenSSL does not say which file it cannot read."""
+    if path is None:
+        return
+    try:
+        with open(path, "rb"):
+            pass
+    except OSError as problem:
+        raise ConfigurationError(f"{os.fspath(path)}: {problem.strerror}") from None
+
+
+def _refuse_to_ask() -> NoReturn:
+    raise ConfigurationError(
+        "the key is encrypted, and nobody is there to type its password: store it without one, in a"
+        " file that only this user can read"
+    )
+
+
+def _mismatch(cert: Path, key: Path | None, problem: OSError) -> str:
+    if getattr(problem, "reason", "") == "KEY_VALUES_MISMATCH":
+        return f"{key} is not the key of the certificate in {cert}"
+    if key is None:
+        return f"{cert} has no private key in PEM form: name its file, too (--tls-key)"
+    return f"{cert} or {key} is not in PEM form"
