@@ -2,8 +2,8 @@
 
     python -m benchmarks.commands [--rounds N]
 
-Three nodes on this machine. Each round runs the bare interpreter before every command, and the
-table has the medians of these ratios, by the wall clock.
+Three nodes on this machine, without TLS and then with it. Each round runs the bare interpreter
+before every command, and the table has the medians of these ratios, by the wall clock.
 """
 
 from __future__ import annotations
@@ -22,13 +22,16 @@ from kvstore import LocalCluster
 
 COMMANDS: Final = (
     "put key value",
-    "put key -",
+    "put other -",
     "put key value --ttl 30m",
     "get key",
     "get key --output json",
+    "get key other",
     "delete key",
     "put key value --if-absent",
+    "put key value --if-value value --previous",
 )
+SECURE_COMMANDS: Final = ("put key value", "get key")
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -36,23 +39,32 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
     parser.add_argument("--rounds", type=int, default=21, help="(21)")
     rounds = parser.parse_args(arguments).rounds
-    program = str(Path(sys.executable).with_name("kvstore"))
-    pairs: dict[str, list[tuple[float, float]]] = {each: [] for each in COMMANDS}
     with LocalCluster(nodes=3) as cluster:
-        environment = os.environ | {"KVSTORE_ENDPOINTS": cluster.endpoints}
-        for _ in range(rounds):
-            for command, found in pairs.items():
-                bare_s = _took_s((sys.executable, "-c", "pass"), environment)
-                found.append((_took_s((program, *command.split()), environment), bare_s))
-    rows = [
+        rows = _measure(cluster, COMMANDS, rounds)
+    with LocalCluster(nodes=3, secure=True) as cluster:
+        rows += _measure(cluster, SECURE_COMMANDS, rounds)
+    print(markdown_table(("", "ms", "times `python -c pass`"), rows))
+
+
+def _measure(cluster: LocalCluster, commands: Sequence[str], rounds: int) -> list[Sequence[str]]:
+    program = str(Path(sys.executable).with_name("kvstore"))
+    environment, tls = os.environ | {"KVSTORE_ENDPOINTS": cluster.endpoints}, cluster.tls
+    if tls is not None:
+        files = {"CA": tls.ca, "CERT": tls.cert, "KEY": tls.key}
+        environment |= {f"KVSTORE_TLS_{name}": str(path) for name, path in files.items()}
+    pairs: dict[str, list[tuple[float, float]]] = {each: [] for each in commands}
+    for _ in range(rounds):
+        for command, found in pairs.items():
+            bare_s = _took_s((sys.executable, "-c", "pass"), environment)
+            found.append((_took_s((program, *command.split()), environment), bare_s))
+    return [
         (
-            f"`kvstore {command}`",
+            f"`kvstore {command}`{'' if tls is None else ', with TLS'}",
             f"{middle([1000 * took_s for took_s, _ in found]):.0f}",
             f"{middle([took_s / bare_s for took_s, bare_s in found]):.1f}",
         )
         for command, found in pairs.items()
     ]
-    print(markdown_table(("", "ms", "times `python -c pass`"), rows))
 
 
 def _took_s(line: Sequence[str], environment: Mapping[str, str]) -> float:

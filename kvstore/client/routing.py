@@ -58,7 +58,7 @@ class Routing:
         self.floors: list[int] = []
         """By partition: the greatest index that an answer has named. Sessions see all up to it."""
         self._noting = Lock()
-        """Threads that call alone take note of indexes, too (blocking_calls.py)."""
+        """Threads take note of indexes, too (own_sockets.py)."""
         self.limits = Limits()
         self.header = ("", 0)
         """Cluster id and map epoch, for requests."""

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from kvstore import Client, Put
-from kvstore.client import blocking_calls
+from kvstore.client import blocking_calls, own_sockets
 from kvstore.client.blocking_calls import CALLS_BEFORE
 from kvstore.errors import ClientClosed, KVStoreError, OutcomeUnknown
 from kvstore.generated.kvstore.v1 import kv_pb2
@@ -52,7 +52,7 @@ def wire(monkeypatch: pytest.MonkeyPatch) -> Wire:
         return fault(lambda: call(connection, *arguments))
 
     monkeypatch.setattr(BlockingConnection, "call", counted)
-    monkeypatch.setattr(blocking_calls, "TROUBLE_S", 0.0)
+    monkeypatch.setattr(own_sockets, "TROUBLE_S", 0.0)
     return wire
 
 
@@ -108,7 +108,7 @@ def test_calls_alone_say_what_others_say(
     alone = said()
     assert wire.calls >= len(ONE_KEY) - 5, "all but other levels, what breaks a rule, and the large"
     calls = wire.calls
-    monkeypatch.setattr(blocking_calls.BlockingCalls, "_is_alone", lambda _self: False)
+    monkeypatch.setattr(blocking_calls.BlockingCalls, "_is_alone", lambda *_: False)
     assert without_numbers(said()) == without_numbers(alone)
     assert wire.calls == calls
 

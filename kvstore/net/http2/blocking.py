@@ -89,6 +89,11 @@ class BlockingConnection:
 
         Raises OSError if the connection ends or no answer comes in time, and NoAnswer.
         """
+        self.send(opening, message, patience_s)
+        return self.answer()
+
+    def send(self, opening: bytes, message: bytes, patience_s: float) -> None:
+        """The first half of `call`."""
         self.is_usable = False
         self._stream += 2
         data = b"\0" + len(message).to_bytes(4, "big") + message
@@ -103,11 +108,9 @@ class BlockingConnection:
             parts.append(frames.frame(FrameType.DATA, flags, self._stream, part))
         self._socket.settimeout(patience_s)
         self._socket.sendall(b"".join(parts))
-        answer = self._answer()
-        self.is_usable = True
-        return answer
 
-    def _answer(self) -> bytes:
+    def answer(self) -> bytes:
+        """The second half of `call`."""
         answer = trailers = b""
         while True:
             kind, flags, stream, payload = self._frame()
@@ -127,6 +130,7 @@ class BlockingConnection:
             raise NoAnswer(trailers)
         if len(answer) < 5 or len(answer) != 5 + int.from_bytes(answer[1:5], "big") or answer[0]:
             raise ConnectionError("the answer is no message")
+        self.is_usable = True
         return answer[5:]
 
     def _take_control(self, kind: int, flags: int, payload: bytes) -> None:
