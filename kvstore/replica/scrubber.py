@@ -81,7 +81,8 @@ class Scrubber:
         self._shared = shared
         self._pace = Pace(policy.bytes_per_tick, policy.full_bytes_per_tick, policy.hurry_ticks)
         self._readings: dict[GroupId, Reading] = {}
-        self._old: dict[GroupId, Index] = {}
+        self._old: dict[GroupId, tuple[Term, Index]] = {}
+        """The last entry of each log at the start. A later leader may reuse its index."""
         self._ticks = 0
         interval_ticks = policy.interval_ticks if policy.bytes_per_tick else None
         self.rounds: Final = ScrubRounds(shared, interval_ticks, self._on_decided)
@@ -113,7 +114,8 @@ class Scrubber:
 
     def add_replica(self, replica: Replica) -> None:
         """Takes up `replica`: what its log holds already is old."""
-        self._old[replica.group] = replica.core.last_index
+        last = replica.log.last_index()
+        self._old[replica.group] = replica.log.term(last), last
 
     def drop_replica(self, group: GroupId) -> None:
         """The replica of `group` is closed."""
@@ -154,7 +156,7 @@ class Scrubber:
     def _open(self, replica: Replica, entry: Entry) -> None:
         """Opens a view as of `entry`, a mark, if somebody waits for it."""
         group = replica.group
-        if entry.index <= self._old[group] or entry.term != replica.core.term:
+        if (entry.term, entry.index) <= self._old[group] or entry.term != replica.core.term:
             return
         at_full_pace = is_at_full_pace(entry.data)
         self._drop(group)

@@ -348,6 +348,25 @@ def test_a_mark_that_a_start_comes_across_opens_nothing() -> None:
     assert again.host.scrubber.readings == 0
 
 
+def test_a_mark_in_the_place_of_an_entry_that_was_never_committed_is_answered() -> None:
+    world = a_world()
+    old = leader(world).replica_id
+    world.members[old].engine.flush()  # so that it knows the map when it starts again
+    world.isolate(old)
+    for key in KEYS:
+        world.put(key, b"never committed", at=old)
+        world.run()
+    at_start = world.members[old].host.replicas[GROUP].core.last_index
+    crashed = world.crash(old)
+    world.heal()
+    world.until(lambda: world.leader_of(GROUP) is not None)
+    world.start(old, crashed.files, crashed.engine)
+    world.tick(LONG_TICKS)
+    result = scrub(world)
+    assert result.index <= at_start
+    assert result.verdict.outcome is Outcome.AGREED
+
+
 def test_a_mark_of_a_leader_that_leads_no_more_opens_nothing() -> None:
     world = a_world(policy=SLOW)
     make_it_large(world)
