@@ -31,7 +31,16 @@ COMMANDS: Final = (
     "put key value --if-absent",
     "put key value --if-value value --previous",
 )
-SECURE_COMMANDS: Final = ("put key value", "get key")
+_HANDSHAKE: Final = "a bare handshake"
+SECURE_COMMANDS: Final = ("put key value", "get key", _HANDSHAKE)
+_SHAKE_HANDS: Final = """
+import os, socket, ssl
+context = ssl.create_default_context(cafile=os.environ["KVSTORE_TLS_CA"])
+context.check_hostname = False
+context.load_cert_chain(os.environ["KVSTORE_TLS_CERT"], os.environ["KVSTORE_TLS_KEY"])
+host, port = os.environ["KVSTORE_ENDPOINTS"].split(",")[0].split(":")
+context.wrap_socket(socket.create_connection((host, int(port))))
+"""
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -56,10 +65,12 @@ def _measure(cluster: LocalCluster, commands: Sequence[str], rounds: int) -> lis
     for _ in range(rounds):
         for command, found in pairs.items():
             bare_s = _took_s((sys.executable, "-c", "pass"), environment)
-            found.append((_took_s((program, *command.split()), environment), bare_s))
+            is_bare = command == _HANDSHAKE
+            line = (sys.executable, "-c", _SHAKE_HANDS) if is_bare else (program, *command.split())
+            found.append((_took_s(line, environment), bare_s))
     return [
         (
-            f"`kvstore {command}`{'' if tls is None else ', with TLS'}",
+            command if tls is None else f"{command}, with TLS",
             f"{middle([1000 * took_s for took_s, _ in found]):.0f}",
             f"{middle([took_s / bare_s for took_s, bare_s in found]):.1f}",
         )
