@@ -33,9 +33,11 @@ def calling_context(
     context = _context(ssl.PROTOCOL_TLS_CLIENT, ca, cert, key, version_min)
     context.check_hostname = False  # see the module
     # With one group to choose from, OpenSSL 3.0 takes a third of the time for a handshake. All
-    # nodes know this one; where rules of a government forbid it, there is the usual choice.
-    with suppress(ValueError, ssl.SSLError):
-        context.set_ecdh_curve("X25519")
+    # nodes know both. Early releases of Python 3.11 cannot name the first, and FIPS forbids it.
+    for group in ("X25519", "prime256v1"):
+        with suppress(ValueError, ssl.SSLError):
+            context.set_ecdh_curve(group)
+            break
     return context
 
 

@@ -380,3 +380,20 @@ async def test_a_caller_that_says_nothing_does_not_hold_up_the_end(certs: Certs)
             _reader, writer = await visit(port)
             await asyncio.sleep(0.05)
         writer.close()
+
+
+async def test_a_python_that_cannot_name_x25519_offers_another_single_group(
+    secure: Port, certs: Certs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As that of Debian 12. With all groups, a handshake takes three times as long."""
+    choose, chosen = ssl.SSLContext.set_ecdh_curve, []
+
+    def choose_by_old_names(context: ssl.SSLContext, name: str) -> None:
+        if name == "X25519":
+            raise ssl.SSLError("unknown group")
+        choose(context, name)
+        chosen.append(name)
+
+    monkeypatch.setattr(ssl.SSLContext, "set_ecdh_curve", choose_by_old_names)
+    assert (await met(secure, Credentials(certs.files("ada")))).user == "ada"
+    assert chosen == ["prime256v1"]
