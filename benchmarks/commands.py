@@ -35,8 +35,10 @@ _HANDSHAKE: Final = "a bare handshake"
 SECURE_COMMANDS: Final = ("put key value", "get key", _HANDSHAKE)
 _SHAKE_HANDS: Final = """
 import os, socket, ssl
-context = ssl.create_default_context(cafile=os.environ["KVSTORE_TLS_CA"])
+context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 context.check_hostname = False
+context.set_ecdh_curve("prime256v1")
+context.load_verify_locations(os.environ["KVSTORE_TLS_CA"])
 context.load_cert_chain(os.environ["KVSTORE_TLS_CERT"], os.environ["KVSTORE_TLS_KEY"])
 host, port = os.environ["KVSTORE_ENDPOINTS"].split(",")[0].split(":")
 context.wrap_socket(socket.create_connection((host, int(port))))
