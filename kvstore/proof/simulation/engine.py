@@ -20,6 +20,8 @@ SPARED: Final = b"{bank}"
 for their clients: the damage would live on there."""
 _EXPIRY: Final = 4
 """Its place in the header."""
+_NEVER_MS: Final = 1 << 62
+"""No clock gets so far. With an end in the past, the damaged key would be gone for clients."""
 
 
 class SimulatedEngine(MemoryEngine):
@@ -85,7 +87,7 @@ class SilentDamage:
         if not keys:
             return None
         damage = cls(group, generation, random.choice(keys))
-        damage._write(engine, 1 << random.randrange(64))
+        damage._write(engine, _NEVER_MS | 1 << random.randrange(64))
         return damage
 
     def is_in(self, engine: SimulatedEngine) -> bool:
