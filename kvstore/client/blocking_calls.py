@@ -192,10 +192,8 @@ class BlockingCalls:
     def _read(self, key: bytes, deadline_s: float) -> bytes | None:
         section = ReadSection()
         partition = self._add(section, key, deadline_s)
-        if (
-            section.answer(self._sockets.ask(self._dispatcher, partition, section, deadline_s))
-            is not None
-        ):
+        result = self._sockets.ask(self._dispatcher, partition, section, deadline_s)
+        if section.answer(result) is not None:
             raise NotDone
         record: bytes | None = section.futures[0].result()
         return record
@@ -211,9 +209,8 @@ class BlockingCalls:
         rest: Section | Refusal | None = section
         doubt: str | None = None
         try:
-            rest = section.answer(
-                self._sockets.ask(self._dispatcher, partition, section, deadline_s)
-            )
+            result = self._sockets.ask(self._dispatcher, partition, section, deadline_s)
+            rest = section.answer(result)
         except (InDoubt, CodecError) as problem:
             doubt = str(problem)
         if isinstance(rest, Refusal) and rest.outcome is CommandOutcome.FORGOTTEN:

@@ -62,6 +62,20 @@ Parts = list[tuple[Queue, Section]]
 """The load of a call: sections, each with its queue."""
 
 
+def batch_request(
+    routing: Routing, kind: int, partitions: list[PartitionId], bodies: list[bytes]
+) -> kv_pb2.BatchRequest:
+    """A request with a section of one kind for each partition."""
+    cluster_id, epoch = routing.header
+    return kv_pb2.BatchRequest(
+        cluster_id=cluster_id,
+        map_epoch=epoch,
+        partition_ids=partitions,
+        kinds=[kind] * len(partitions),  # type: ignore[list-item]  # its number
+        bodies=bodies,
+    )
+
+
 class Call:
     """One Batch call under way."""
 
@@ -275,14 +289,9 @@ class Lane(ABC):
             self._ended(call)
 
     def _request(self, parts: Parts) -> kv_pb2.BatchRequest:
-        cluster_id, epoch = self._routing.header
-        return kv_pb2.BatchRequest(
-            cluster_id=cluster_id,
-            map_epoch=epoch,
-            partition_ids=[queue.partition for queue, _ in parts],
-            kinds=[self.kind.wire] * len(parts),  # type: ignore[list-item]  # its number
-            bodies=[section.body() for _, section in parts],
-        )
+        partitions = [queue.partition for queue, _ in parts]
+        bodies = [section.body() for _, section in parts]
+        return batch_request(self._routing, self.kind.wire, partitions, bodies)
 
     def _patience_s(self, parts: Parts, request: kv_pb2.BatchRequest) -> float:
         """How long to wait for an answer before the operations are sent again."""

@@ -18,6 +18,7 @@ from google.protobuf.message import DecodeError
 
 from kvstore.client.channel import BATCH
 from kvstore.client.dispatch import Dispatcher
+from kvstore.client.lane import batch_request
 from kvstore.client.operations import Section
 from kvstore.client.outcomes import Verdict, judge
 from kvstore.client.process import cut_off
@@ -191,17 +192,10 @@ def leader_of(routing: Routing, partition: PartitionId) -> NodeInfo | None:
 
 
 def batch_of(
-    routing: Routing, kind: int, partitions: Sequence[PartitionId], bodies: Sequence[bytes]
+    routing: Routing, kind: int, partitions: list[PartitionId], bodies: list[bytes]
 ) -> bytes:
-    """A request with a section for each partition. Raises NotDone for a large one."""
-    cluster_id, epoch = routing.header
-    request = kv_pb2.BatchRequest(
-        cluster_id=cluster_id,
-        map_epoch=epoch,
-        partition_ids=partitions,
-        kinds=[kind] * len(partitions),  # type: ignore[list-item]  # its number
-        bodies=bodies,
-    ).SerializeToString()
+    """`batch_request`, encoded. Raises NotDone for a large one."""
+    request = batch_request(routing, kind, partitions, bodies).SerializeToString()
     if len(request) >= REQUEST_BYTES_MAX:
         raise NotDone
     return request

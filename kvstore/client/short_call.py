@@ -83,7 +83,7 @@ def write(door: Door, key: bytes, change: Change) -> tuple[int, Found | None]:
     try:
         with closing(_Calls(door)) as calls:
             partition = calls.partition_of(key)
-            calls.leader_of(partition)
+            calls.leader_of(partition)  # if this fails, nothing was sent
             identity = os.urandom(16)
             return _outcome(key, calls.write(partition, identity, key, change))
     except _FAILURES as problem:

@@ -1,6 +1,6 @@
 """The few encodings that short calls need (short_call.py): the libraries take long to load.
 
-Tests compare each of them with the module that owns the format.
+Tests compare the results of short commands with those of the client.
 """
 
 from __future__ import annotations
