@@ -2,8 +2,9 @@
 
     python -m benchmarks.commands [--rounds N]
 
-Three nodes on this machine, without TLS and then with it. Each round runs the bare interpreter
-before every command, and the table has the medians of these ratios, by the wall clock.
+Three nodes on this machine: without TLS, with a user's certificate, and with a token. Each round
+runs the bare interpreter before every command. The table has the medians of these ratios, by the
+wall clock.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ COMMANDS: Final = (
     "put key value --if-value value --previous",
 )
 _HANDSHAKE: Final = "a bare handshake"
-SECURE_COMMANDS: Final = ("put key value", "get key", _HANDSHAKE)
+_PROGRAM: Final = str(Path(sys.executable).with_name("kvstore"))
 _SHAKE_HANDS: Final = """
 import os, socket, ssl
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -51,33 +52,59 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--rounds", type=int, default=21, help="(21)")
     rounds = parser.parse_args(arguments).rounds
     with LocalCluster(nodes=3) as cluster:
-        rows = _measure(cluster, COMMANDS, rounds)
+        plain = _measure(COMMANDS, {"KVSTORE_ENDPOINTS": cluster.endpoints}, rounds)
     with LocalCluster(nodes=3, secure=True) as cluster:
-        rows += _measure(cluster, SECURE_COMMANDS, rounds)
-    print(markdown_table(("", "ms", "times `python -c pass`"), rows))
+        variables = _with_certificate(cluster)
+        certified = _measure((*COMMANDS, _HANDSHAKE), variables, rounds)
+        by_token = _measure(COMMANDS, _with_token(cluster.data_dir, variables), rounds)
+    columns = (plain, certified, by_token)
+    rows = [(name, *(each.get(name, "") for each in columns)) for name in certified]
+    heads = ("times `python -c pass`", "without TLS", "with a certificate", "with a token")
+    print(markdown_table(heads, rows))
 
 
-def _measure(cluster: LocalCluster, commands: Sequence[str], rounds: int) -> list[Sequence[str]]:
-    program = str(Path(sys.executable).with_name("kvstore"))
-    environment, tls = os.environ | {"KVSTORE_ENDPOINTS": cluster.endpoints}, cluster.tls
-    if tls is not None:
-        files = {"CA": tls.ca, "CERT": tls.cert, "KEY": tls.key}
-        environment |= {f"KVSTORE_TLS_{name}": str(path) for name, path in files.items()}
+def _with_certificate(cluster: LocalCluster) -> dict[str, str]:
+    """The variables of the cluster's admin."""
+    tls = cluster.tls
+    assert tls is not None
+    files = {"CA": tls.ca, "CERT": tls.cert, "KEY": tls.key}
+    variables = {f"KVSTORE_TLS_{name}": str(path) for name, path in files.items()}
+    return variables | {"KVSTORE_ENDPOINTS": cluster.endpoints}
+
+
+def _with_token(folder: Path, admin: Mapping[str, str]) -> dict[str, str]:
+    """The variables of a new user, whose client file names the cluster and a token."""
+    for command in (
+        "role set all --read= --write=",
+        "user add ada",
+        "user grant ada all",
+        "user token ada",
+    ):
+        printed = subprocess.check_output((_PROGRAM, *command.split()), env=os.environ | admin)
+    (folder / "ada.token").write_bytes(printed)
+    (folder / "client.toml").write_text(
+        f'endpoints = "{admin["KVSTORE_ENDPOINTS"]}"\n'
+        f'tls-ca = "{admin["KVSTORE_TLS_CA"]}"\n'
+        f'token-file = "{folder / "ada.token"}"\n'
+    )
+    return {"KVSTORE_CLIENT_CONFIG": str(folder / "client.toml")}
+
+
+def _measure(commands: Sequence[str], variables: Mapping[str, str], rounds: int) -> dict[str, str]:
+    """The ratio and the time of each command."""
+    environment = os.environ | variables
     pairs: dict[str, list[tuple[float, float]]] = {each: [] for each in commands}
     for _ in range(rounds):
         for command, found in pairs.items():
             bare_s = _took_s((sys.executable, "-c", "pass"), environment)
             is_bare = command == _HANDSHAKE
-            line = (sys.executable, "-c", _SHAKE_HANDS) if is_bare else (program, *command.split())
+            line = (sys.executable, "-c", _SHAKE_HANDS) if is_bare else (_PROGRAM, *command.split())
             found.append((_took_s(line, environment), bare_s))
-    return [
-        (
-            command if tls is None else f"{command}, with TLS",
-            f"{middle([1000 * took_s for took_s, _ in found]):.0f}",
-            f"{middle([took_s / bare_s for took_s, bare_s in found]):.1f}",
-        )
+    return {
+        command: f"{middle([took_s / bare_s for took_s, bare_s in found]):.1f}"
+        f" ({middle([1000 * took_s for took_s, _ in found]):.0f} ms)"
         for command, found in pairs.items()
-    ]
+    }
 
 
 def _took_s(line: Sequence[str], environment: Mapping[str, str]) -> float:

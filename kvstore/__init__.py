@@ -10,10 +10,10 @@ that only catches errors gRPC.
 
 from __future__ import annotations
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
-
+TYPE_CHECKING = False  # see kvstore/cli/at_once.py
 if TYPE_CHECKING:
+    from typing import Any, Final
+
     from kvstore.client.async_client import AsyncClient
     from kvstore.client.change import Change, ChangeKind
     from kvstore.client.hot_keys import HotKey, HotSpot
@@ -175,6 +175,8 @@ _HOMES: Final = {
 def __getattr__(name: str) -> Any:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from importlib import import_module  # noqa: PLC0415 - short commands do without
+
     homes = (home for home, names in _HOMES.items() if name in names.split())
     value = getattr(import_module(next(homes, "kvstore.errors")), name)
     globals()[name] = value

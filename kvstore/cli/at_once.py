@@ -2,6 +2,9 @@
 
 That takes a fifth of the time. All that is out of the ordinary goes the usual way: other options,
 tables, large values, a mistake, or a node that does not answer at once.
+
+Nearly all of the time goes into imports. So the modules on this way are not compiled (the library
+of compiled code is large), and they import `typing` for type checkers only.
 """
 
 from __future__ import annotations
@@ -11,7 +14,6 @@ import os
 import re
 import sys
 from collections.abc import Sequence
-from typing import Final
 
 from kvstore.cli.exits import ExitCode, no_such_key
 from kvstore.cli.printing import reporting_change, say, write, write_json, write_line, write_value
@@ -20,6 +22,10 @@ from kvstore.client import short_call
 from kvstore.client.short_call import Door, NotDone
 from kvstore.client.short_wire import DELETE, PUT, Change, Found
 from kvstore.codec.text import to_json
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Final
 
 _KEYS_MAX: Final = 64
 _COMMANDS: Final = {

@@ -6,7 +6,6 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from enum import IntEnum, unique
-from typing import Final
 
 from kvstore.cli.printing import OutputLost, discard_output, flush_or_discard, say, shortened
 from kvstore.errors import (
@@ -23,6 +22,10 @@ from kvstore.errors import (
     ResourceExhausted,
     Unauthenticated,
 )
+
+TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+if TYPE_CHECKING:
+    from typing import Final
 
 _MESSAGE_MAX: Final = 2000
 

@@ -8,7 +8,7 @@ from typing import Any
 from kvstore.cli.parser import Parser, duration, from_argument
 from kvstore.cli.printing import write_json, write_line, write_table
 from kvstore.cli.session import Options, Output, as_record, write_rows
-from kvstore.codec.routing import routing_key
+from kvstore.codec.tags import routing_key
 from kvstore.codec.text import to_cell, to_json
 
 

@@ -16,6 +16,16 @@ except KeyboardInterrupt:  # Ctrl-C while modules load ends as in `guarded`
     sys.exit(130)
 
 
+def run_process() -> None:
+    """The `kvstore` program: runs the command line of the process, and exits."""
+    code = main()
+    if "kvstore.cli.words" not in sys.modules:
+        # A short command has flushed its output, and has no threads or open files. To tidy up the
+        # interpreter and OpenSSL would take a seventh of its time.
+        os._exit(code)
+    sys.exit(code)
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Runs the command line and returns its exit code (kvstore/cli/exits.py). Never raises.
 

@@ -13,18 +13,20 @@ import select
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final, TextIO, cast
 
 from kvstore.codec.text import to_cell
 
+TYPE_CHECKING = False  # see kvstore/cli/at_once.py
 if TYPE_CHECKING:
+    from typing import Final, TextIO
+
     from _typeshed import ReadableBuffer
 
 _INPUT, _OUTPUT, _ERROR = range(3)
 _ERRORS: Final = "kvstore.escape"
 _PLAIN: Final = {"…": "...", "≤": "<="}
 _SHOWN_BYTES_MAX: Final = 100
-_CONTROL: Final = re.compile(r"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
+_CONTROL: Final = r"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]"
 """All control characters except tabs and ends of line."""
 
 
@@ -44,7 +46,7 @@ class OutputLost(Exception):
 def write(data: bytes) -> None:
     """Writes `data` to standard output, and escapes codes that would control a terminal."""
     if sys.stdout.isatty():
-        data = _CONTROL.sub(_escape, data.decode(errors="backslashreplace")).encode()
+        data = re.sub(_CONTROL, _escape, data.decode(errors="backslashreplace")).encode()
     sys.stdout.buffer.write(data)
 
 
@@ -143,7 +145,7 @@ def prepare_streams() -> None:
             # The lowest number that is free is the one that is missing.
             os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
     codecs.register_error(_ERRORS, _escaped)
-    if cast("TextIO | None", sys.stdin) is None:
+    if not sys.stdin:
         sys.stdin = open(_INPUT, closefd=False)  # noqa: SIM115 - it stays
     sys.stdout = _text(_Output(_OUTPUT, "wb", closefd=False), sys.stdout)
     sys.stderr = _text(_Errors(_ERROR, "wb", closefd=False), sys.stderr)
@@ -170,7 +172,8 @@ class _Output(io.FileIO):
         """See FileIO; raises OutputLost."""
         try:
             # Another process may have made a shared pipe non-blocking.
-            while (written := cast("int | None", super().write(data))) is None:
+            written: int | None
+            while (written := super().write(data)) is None:
                 select.select((), (self,), ())
         except OSError as problem:
             raise OutputLost(problem) from problem
@@ -183,7 +186,7 @@ class _Errors(io.FileIO):
     def write(self, data: ReadableBuffer, /) -> int:
         """See FileIO."""
         with suppress(OSError):
-            written = cast("int | None", super().write(data))
+            written: int | None = super().write(data)
             if written is not None:
                 return written
         return memoryview(data).nbytes

@@ -11,10 +11,13 @@ import re
 from collections.abc import Callable, Mapping
 from functools import partial
 from socket import socket
-from typing import Final
 
 from kvstore.client.short_call import Door, Node, NotDone
 from kvstore.errors import ConfigurationError
+
+TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+if TYPE_CHECKING:
+    from typing import Final
 
 VARIABLE: Final = "KVSTORE_CLIENT_CONFIG"
 """Names the user's file."""

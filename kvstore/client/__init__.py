@@ -11,11 +11,12 @@ and `feed` asks the nodes for all of a client's watches. `followers` says which 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
-
 import kvstore
 
+TYPE_CHECKING = False  # see kvstore/cli/at_once.py
 if TYPE_CHECKING:
+    from typing import Any
+
     from kvstore.client.async_client import AsyncClient as AsyncClient
     from kvstore.client.leaders import LeaderPlacement as LeaderPlacement
     from kvstore.client.levels import Consistency as Consistency

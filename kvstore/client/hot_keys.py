@@ -15,7 +15,8 @@ from kvstore.client.outcomes import Verdict, judge
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.cluster.partition.ranges import partition_of_hash
-from kvstore.codec.routing import key_hash, routing_key
+from kvstore.codec.routing import key_hash
+from kvstore.codec.tags import routing_key
 from kvstore.codec.text import to_cell
 from kvstore.errors import InvalidArgument, KVStoreError, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb

@@ -33,7 +33,7 @@ from typing import TYPE_CHECKING, Final
 from kvstore.client.change import Change
 from kvstore.codec.limits import KEY_BYTES_MAX
 from kvstore.codec.record import Record
-from kvstore.codec.routing import routing_key
+from kvstore.codec.tags import routing_key
 from kvstore.operations import Compare, Delete, Get, Operation, Put
 
 if TYPE_CHECKING:

@@ -7,8 +7,9 @@ from dataclasses import dataclass, replace
 
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.routing import key_hash, routing_key
+from kvstore.codec.routing import key_hash
 from kvstore.codec.scan import after_prefix
+from kvstore.codec.tags import routing_key
 from kvstore.codec.tokens import Cursor, decode_cursor
 from kvstore.errors import InvalidArgument
 from kvstore.operations.arguments import checked_flag, checked_limit, optional_bytes

@@ -16,13 +16,18 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from socket import socket
 from struct import error
-from typing import Final
+
+from xxhash import xxh3_64_intdigest
 
 from kvstore.client import short_wire as wire
 from kvstore.client.short_wire import Change, Found, field, fields, list_of, varint
-from kvstore.codec.routing import key_hash
+from kvstore.codec.tags import routing_key
 from kvstore.errors import condition_failed
 from kvstore.net.http2.blocking import BlockingConnection, NoAnswer, plain
+
+TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+if TYPE_CHECKING:
+    from typing import Final
 
 PATIENCE_S: Final = 1.0
 """A node that takes longer may be paused or cut off. The client asks others, too."""
@@ -133,8 +138,8 @@ class _Calls:
             connection.close()
 
     def partition_of(self, key: bytes) -> int:
-        """Where `key` lives."""
-        return key_hash(key) * len(self._partitions) >> 64
+        """Where `key` lives, as in kvstore/codec/routing.py."""
+        return xxh3_64_intdigest(routing_key(key)) * len(self._partitions) >> 64
 
     def leader_of(self, partition: int) -> BlockingConnection:
         """A connection to the leader."""

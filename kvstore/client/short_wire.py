@@ -7,7 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from struct import Struct, pack, unpack_from
-from typing import Any, Final
+
+TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+if TYPE_CHECKING:
+    from typing import Any, Final
 
 # As in kvstore/codec: command, change, results, record and byteslist.
 COMMAND: Final = Struct("<BBHI16sQQQQ")

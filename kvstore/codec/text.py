@@ -5,7 +5,10 @@ In JSON, bytes that are UTF-8 are a string, and any others {"base64": "…"}.
 
 from __future__ import annotations
 
-from typing import Final
+TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+if TYPE_CHECKING:
+    from typing import Final
+
 
 JsonText = str | dict[str, str]
 _CONTROLS: Final = {c: f"\\x{c:02x}" for c in (*range(32), 127, *range(128, 160))}

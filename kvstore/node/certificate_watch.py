@@ -13,8 +13,8 @@ import structlog
 
 from kvstore.errors import ConfigurationError
 from kvstore.security.certificates import ends_in, node_in
-from kvstore.security.tls import Credentials, Tls
-from kvstore.security.tls_contexts import Path, VersionMin
+from kvstore.security.tls import Credentials, Tls, VersionMin
+from kvstore.security.tls_contexts import Path
 
 LOOK_S: Final = 10.0
 _LOOKS_BAD: Final = 2

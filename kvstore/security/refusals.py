@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import ssl
-from typing import Final
+
+TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+if TYPE_CHECKING:
+    from typing import Final
 
 NO_TLS: Final = (
     "the node does not speak TLS: start it with --tls-cert, --tls-key and --tls-ca, or connect"

@@ -10,10 +10,12 @@ import os
 import ssl
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Literal
 
 from kvstore.errors import ConfigurationError
-from kvstore.security.tls_contexts import Path, VersionMin, calling_context, serving_context
+from kvstore.security.tls_contexts import Path, calling_context, serving_context
+
+VersionMin = Literal["1.2", "1.3"]
 
 _Stamp = tuple[tuple[int, ...], ...]
 

@@ -13,21 +13,23 @@ import os
 import socket
 import ssl
 from contextlib import suppress
-from typing import Any, Final, Literal, NoReturn
 
 from kvstore.errors import ConfigurationError
 from kvstore.security.refusals import NO_NODE
 
+TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+if TYPE_CHECKING:
+    from typing import Any, Final, NoReturn
+
 NODE: Final = "kvstore://node/"
 USER: Final = "kvstore://user/"
-VersionMin = Literal["1.2", "1.3"]
 _VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
 
 Path = str | os.PathLike[str]
 
 
 def calling_context(
-    ca: Path, cert: Path | None, key: Path | None, version_min: VersionMin = "1.3"
+    ca: Path, cert: Path | None, key: Path | None, version_min: str = "1.3"
 ) -> ssl.SSLContext:
     """For connections that begin here. Raises ConfigurationError if the files cannot be used."""
     context = _context(ssl.PROTOCOL_TLS_CLIENT, ca, cert, key, version_min)
@@ -42,7 +44,7 @@ def calling_context(
 
 
 def serving_context(
-    ca: Path, cert: Path | None, key: Path | None, version_min: VersionMin
+    ca: Path, cert: Path | None, key: Path | None, version_min: str
 ) -> ssl.SSLContext:
     """The same for connections that come in."""
     context = _context(ssl.PROTOCOL_TLS_SERVER, ca, cert, key, version_min)
@@ -79,7 +81,7 @@ def objection_to_node(connection: ssl.SSLObject | ssl.SSLSocket) -> str:
 
 
 def _context(
-    end: int, ca: Path, cert: Path | None, key: Path | None, version_min: VersionMin
+    end: int, ca: Path, cert: Path | None, key: Path | None, version_min: str
 ) -> ssl.SSLContext:
     context = ssl.SSLContext(end)
     context.minimum_version = _VERSIONS[version_min]

@@ -13,7 +13,7 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.client.lock import Lock
 from kvstore.client.lock_queue import LockQueue
-from kvstore.codec.routing import routing_key
+from kvstore.codec.tags import routing_key
 from kvstore.errors import LockTimeout
 from tests.client.fake_cluster import FakeCluster, until
 

@@ -7,7 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from xxhash import xxh3_64_intdigest
 
-from kvstore.codec.routing import hash64, key_hash, routing_key
+from kvstore.codec.routing import hash64, key_hash
+from kvstore.codec.tags import routing_key
 
 # Few letters, so that braces meet in every way.
 keys = st.lists(st.sampled_from([b"{", b"}", b"a", b"\x00", b"\xff"]), max_size=12).map(b"".join)

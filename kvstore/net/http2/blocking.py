@@ -9,10 +9,13 @@ from __future__ import annotations
 import socket
 import time
 from collections.abc import Callable
-from typing import Final
 
 from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import FrameType, Setting
+
+TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+if TYPE_CHECKING:
+    from typing import Final
 
 REQUEST_BYTES_MAX: Final = 60_000
 """What fits in a stream before the peer gives more room."""
@@ -53,7 +56,10 @@ class BlockingConnection:
         """False during a call, and for good if it was interrupted or failed."""
         self.used_s = time.monotonic()
         """For its owner to keep."""
-        connected = socket.create_connection(address, patience_s)
+        host, port = address
+        # As a string, even an IP address would load the codec for international names.
+        name = host.encode("ascii" if host.isascii() else "idna")
+        connected = socket.create_connection((name, port), patience_s)  # type: ignore[arg-type]
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket = secure(connected)
         self._received = b""
