@@ -19,7 +19,7 @@ from kvstore.commitlog.log_format import FORMAT_VERSION
 from kvstore.commitlog.survey import Finding, LogSurvey, LogSurveyor
 from kvstore.errors import ConfigurationError, CorruptionError, KVStoreError
 from kvstore.node.damage_mark import read_damage
-from kvstore.node.data_directory import ENGINE_FOLDER, LOCK_NAME, LOG_FOLDER, lock_holder
+from kvstore.node.directory_layout import ENGINE_FOLDER, LOCK_NAME, LOG_FOLDER, lock_holder
 from kvstore.node.identity import FORMAT_NEWEST, IDENTITY_NAME, Identity, read_identity
 from kvstore.replica.log_records import (
     Bounds,

@@ -1,73 +1,41 @@
 """A node's data directory: whose data it holds, of which life, and that only one process uses it.
 
-```
-LOCK        held by the process that uses the directory; holds its process id
-IDENTITY    JSON: node, cluster, replica id and life             (kvstore/node/identity.py)
-DAMAGED     JSON: why the data must not be used                  (kvstore/node/damage_mark.py)
-log/        the commit log
-engine/     the engine's files
-set-aside/  log/ and engine/ of the life before, which was damaged
-```
-
 A *life* begins with an empty directory, or where damaged data were given up, and is told by a
 random token. It is on stable storage before the node says anything to others.
+`directory_layout.py` lists the files.
 """
 
 from __future__ import annotations
 
 import posixpath
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from random import Random
 from typing import Final
 
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.errors import ConfigurationError
-from kvstore.node.ballast import BALLAST_NAME, Ballast
-from kvstore.node.damage_mark import DAMAGED_NAME, Damage, read_damage, remove_damage, write_damage
+from kvstore.node.ballast import Ballast
+from kvstore.node.damage_mark import Damage, read_damage, remove_damage, write_damage
+from kvstore.node.directory_layout import (
+    ENGINE_FOLDER,
+    LOG_FOLDER,
+    SET_ASIDE_FOLDER,
+    Lost,
+    read_identity,
+    take_lock,
+    unusable,
+)
 from kvstore.node.identity import (
     IDENTITY_NAME,
     Identity,
-    NewerFormat,
-    decode_identity,
     encode_identity,
-    unknown_format,
 )
-from kvstore.node.sealed_file import UNFINISHED, Damaged, read_file, write_file
+from kvstore.node.sealed_file import write_file
 from kvstore.system.environment import FileSystem, Lock
 from kvstore.system.file_errors import Trouble, trouble_of
 
-LOCK_NAME: Final = "LOCK"
-LOG_FOLDER: Final = "log"
-ENGINE_FOLDER: Final = "engine"
-SET_ASIDE_FOLDER: Final = "set-aside"
-
-_LOCK_BYTES_MAX: Final = 64
 _PEERS_MAX: Final = 64
-_MAY_STAND_IN_A_NEW_ONE: Final = frozenset(
-    {LOCK_NAME, IDENTITY_NAME + UNFINISHED, "lost+found", ".DS_Store"}
-)
-"""What a first start that was interrupted leaves behind, what a fresh file system has, and what
-macOS puts into each folder that somebody has looked into."""
-_OURS: Final = _MAY_STAND_IN_A_NEW_ONE | {
-    IDENTITY_NAME,
-    DAMAGED_NAME,
-    DAMAGED_NAME + UNFINISHED,
-    LOG_FOLDER,
-    ENGINE_FOLDER,
-    SET_ASIDE_FOLDER,
-    BALLAST_NAME,
-}
-"""Everything that a data directory has in it."""
-_HAS_DATA: Final = frozenset({LOG_FOLDER, ENGINE_FOLDER, DAMAGED_NAME})
-"""What is made only after the identity was."""
-
-
-@dataclass(frozen=True, slots=True)
-class _Lost:
-    """There are data, and what says whose they are is gone."""
-
-    reason: str
 
 
 class DataDirectory:
@@ -102,27 +70,27 @@ class DataDirectory:
         try:
             # Looked at before the lock is taken, so that a directory that is not ours stays
             # untouched; and again after, because another process may have been at work.
-            _read_identity(files, path, node_id)
+            read_identity(files, path, node_id)
             files.make_folder(path)
-            lock = _lock(files, path, process_id)
+            lock = take_lock(files, path, process_id)
             try:
-                found = _read_identity(files, path, node_id)
+                found = read_identity(files, path, node_id)
                 identity = found if isinstance(found, Identity) else Identity(node_id)
                 if identity.life:
                     # It may be there only because its writer died before this.
                     files.sync_folder(path)
-                elif not isinstance(found, _Lost):
+                elif not isinstance(found, Lost):
                     identity = replace(identity, life=_new_life(random))
                     write_file(files, path, IDENTITY_NAME, encode_identity(identity))
                 directory = cls(files, path, lock, identity, random)
                 directory._read_damage()
-                if isinstance(found, _Lost):
+                if isinstance(found, Lost):
                     directory.mark_damaged(found.reason)
             except BaseException:
                 lock.release()
                 raise
         except OSError as problem:
-            raise _unusable(path, problem) from problem
+            raise unusable(path, problem) from problem
         return directory
 
     @property
@@ -224,7 +192,7 @@ class DataDirectory:
         except OSError as problem:
             if trouble_of(problem) is Trouble.SPACE:
                 return
-            raise _unusable(self.path, problem) from problem
+            raise unusable(self.path, problem) from problem
         self._identity = identity
 
     def mark_damaged(self, reason: str) -> Damage:
@@ -238,7 +206,7 @@ class DataDirectory:
             try:
                 self._write_damage(damage)
             except OSError as problem:
-                raise _unusable(self.path, problem) from problem
+                raise unusable(self.path, problem) from problem
             self._damage = damage
         return self._damage
 
@@ -284,7 +252,7 @@ class DataDirectory:
             if damage is not None:
                 self._forget_damage()
         except OSError as problem:
-            raise _unusable(self.path, problem) from problem
+            raise unusable(self.path, problem) from problem
 
     def forget_rebuilds(self) -> None:
         """They count no more. Raises ConfigurationError when that cannot be written."""
@@ -294,7 +262,7 @@ class DataDirectory:
         try:
             write_file(self._files, self.path, IDENTITY_NAME, encode_identity(identity))
         except OSError as problem:
-            raise _unusable(self.path, problem) from problem
+            raise unusable(self.path, problem) from problem
         self._identity = identity
 
     def _set_aside(self) -> None:
@@ -325,75 +293,5 @@ class DataDirectory:
         self._lock.release()
 
 
-def lock_holder(files: FileSystem, path: str) -> str:
-    """Who wrote the lock file of the directory at `path` last: a process id, for messages."""
-    holder = read_file(files, posixpath.join(path, LOCK_NAME), _LOCK_BYTES_MAX)
-    return holder.decode("ascii", "replace").strip() or "(unknown)"
-
-
-def _read_identity(files: FileSystem, path: str, node_id: NodeId) -> Identity | _Lost | None:
-    """The identity of the directory at `path`, checked; None where one can be made.
-
-    Changes nothing. Raises ConfigurationError, or OSError when it cannot be read.
-    """
-    if not files.exists(path):
-        return None
-    names = files.list(path)
-    has_lost_it = not _HAS_DATA.isdisjoint(names) and _OURS.issuperset(names)
-    if IDENTITY_NAME not in names:
-        if has_lost_it:
-            return _Lost(f"{posixpath.join(path, IDENTITY_NAME)} is gone")
-        foreign = sorted(set(names) - _MAY_STAND_IN_A_NEW_ONE)
-        if foreign:
-            raise ConfigurationError(
-                f"{path} is not a kvstore data directory and not empty (it has"
-                f" {foreign[0]!r}): name an empty or a new directory"
-            )
-        return None
-    file_path = posixpath.join(path, IDENTITY_NAME)
-    try:
-        identity = decode_identity(read_file(files, file_path))
-    except Damaged as problem:
-        if has_lost_it:
-            return _Lost(f"{file_path} is damaged: {problem}")
-        raise ConfigurationError(
-            f"{file_path} is damaged ({problem}): restore it from a backup, or let this node start"
-            " anew with an empty data directory"
-        ) from problem
-    except NewerFormat as newer:
-        raise unknown_format(path, newer) from newer
-    if identity.node_id != node_id:
-        raise ConfigurationError(
-            f"the data directory {path} is of node {identity.node_id!r}, not of node {node_id!r}:"
-            " give each node a directory of its own"
-        )
-    return identity
-
-
 def _new_life(random: Random) -> int:
     return random.getrandbits(64) or 1
-
-
-def _lock(files: FileSystem, path: str, process_id: int) -> Lock:
-    lock_path = posixpath.join(path, LOCK_NAME)
-    try:
-        return files.lock(lock_path, f"{process_id}\n".encode())
-    except BlockingIOError as problem:
-        raise ConfigurationError(
-            f"the data directory {path} is in use by process {lock_holder(files, path)}: stop that"
-            " process first, or name another directory"
-        ) from problem
-
-
-def _unusable(path: str, problem: OSError) -> ConfigurationError:
-    reason = problem.strerror or str(problem)
-    place = problem.filename or path
-    if trouble_of(problem) is Trouble.SPACE:
-        return ConfigurationError(
-            f"the data directory {path} cannot be used ({place}: {reason}): make room on its disk"
-            " and start again"
-        )
-    return ConfigurationError(
-        f"the data directory {path} cannot be used ({place}: {reason}): make it a directory that"
-        " this user may read and write, on a disk that works"
-    )

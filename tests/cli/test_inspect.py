@@ -29,7 +29,8 @@ from kvstore.cluster.raft.ready import HardState
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, Position, Record
 from kvstore.commitlog.sync_mark import MARK_NAME
-from kvstore.node.data_directory import LOG_FOLDER, DataDirectory
+from kvstore.node.data_directory import DataDirectory
+from kvstore.node.directory_layout import LOG_FOLDER
 from kvstore.replica.log_records import (
     STICKY_KINDS,
     Bounds,

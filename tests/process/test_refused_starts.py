@@ -16,7 +16,7 @@ import pytest
 from kvstore import LocalCluster
 from kvstore.local.plan import free_ports
 from kvstore.node.damage_mark import DAMAGED_NAME
-from kvstore.node.data_directory import ENGINE_FOLDER, LOG_FOLDER
+from kvstore.node.directory_layout import ENGINE_FOLDER, LOG_FOLDER
 from kvstore.node.identity import FORMAT_NEWEST, IDENTITY_NAME
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
