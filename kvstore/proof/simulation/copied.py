@@ -41,7 +41,7 @@ class CopiedNode(SimulatedNode):
 
     async def _live(self, loop: ProcessLoop) -> None:
         try:
-            self._node = node = await Node.start(self.settings, self._seams(loop))
+            self.running = node = await Node.start(self.settings, self.world.seams(loop))
             await node.find_address()
             problem = await node.failed
         except (KVStoreError, OSError) as refusal:

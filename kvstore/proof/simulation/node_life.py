@@ -1,0 +1,132 @@
+"""The process of a simulated node: it starts the real node, and judges its refusals and stops."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from kvstore.errors import (
+    ConfigurationError,
+    CorruptionError,
+    KVStoreError,
+    LifeOver,
+)
+from kvstore.node.node import Node
+from kvstore.proof.judge.finding import Violation
+from kvstore.proof.simulation.process_loop import ProcessLoop
+from kvstore.proof.simulation.reasons import is_want_of_room, may_stop, was_named
+
+if TYPE_CHECKING:
+    from kvstore.proof.simulation.cluster import Cluster
+    from kvstore.proof.simulation.node import SimulatedNode
+
+_REFUSALS: Final = 2
+
+
+class Life:
+    """See the module."""
+
+    def __init__(self, machine: SimulatedNode, cluster: Cluster) -> None:
+        self._machine = machine
+        self._cluster = cluster
+
+    async def live(self, loop: ProcessLoop) -> bool:
+        """Runs the node to its end. Returns whether its data turned out to be damaged."""
+        machine = self._machine
+        settings = machine.settings.model_copy(update={"rejoin": machine.rejoins})
+        try:
+            node = await Node.start(settings, machine.world.seams(loop))
+        except (KVStoreError, OSError) as problem:
+            return self._on_refused(problem)
+        machine.running = node
+        machine.has_failed_to_begin = False
+        machine.world.forget_roles()
+        machine.note_change("up", node.me)
+        if not machine.is_stranger:
+            # What is damaged in a log is found at each start, and nothing was.
+            machine.is_rotten = (
+                machine.is_rotten and node.me == machine.replica_id and machine.engine.is_rotten
+            )
+            if node.me != machine.replica_id:
+                machine.replica_id, machine.damage = node.me, None
+            machine.rejoins = False
+            machine.observe("on_start")
+            loop.spawn(self._find_address(node))
+        machine.world.flush_later(node)
+        failure = await node.failed
+        self._on_stopped_itself(failure)
+        await node.abandon()
+        if isinstance(failure, CorruptionError):
+            machine.running = None
+            return True
+        machine.exit(loop)
+        return False
+
+    async def _find_address(self, node: Node) -> None:
+        machine = self._machine
+        try:
+            await node.find_address()
+        except ConfigurationError as problem:
+            machine.kernel.fail(Violation("nodes start again", f"{machine.name}: {problem}"))
+
+    async def stop(self, node: Node, loop: ProcessLoop) -> None:
+        """As a process does after SIGTERM."""
+        await node.stop()
+        self._machine.exit(loop)
+
+    def _on_refused(self, problem: Exception) -> bool:
+        """It does not start: right where its data are damaged, or its disk fails, or where they may
+        be the last copy. Whether the next life may begin."""
+        machine = self._machine
+        machine.note("refuse", type(problem).__name__)
+        machine.say("refuse", str(problem))
+        is_last_copy = isinstance(problem, ConfigurationError) and "last copy" in str(problem)
+        if isinstance(problem, CorruptionError) and (
+            machine.is_rotten or was_named(machine.damage, problem) or self._has_no_log_yet()
+        ):
+            return True
+        machine.has_failed_to_begin = machine.may_fail or is_want_of_room(problem)
+        gives_up = machine.is_rotten or machine.rejoins or machine.damage is not None
+        # A partition may have come to have fewer replicas since.
+        is_expendable = machine.is_expendable and self._cluster.soundness.can_do_without(
+            machine.name
+        )
+        if isinstance(problem, ConfigurationError) and self._cluster.is_removed(machine):
+            machine.lose("removed")
+        elif gives_up and is_last_copy and not is_expendable:
+            machine.lose("last copy")
+        elif (machine.may_fail or is_want_of_room(problem)) and not isinstance(
+            problem, CorruptionError
+        ):
+            if machine.loop is not None:
+                machine.exit(machine.loop)
+        else:
+            raise Violation("nodes start again", f"{machine.name}: {problem!r}") from problem
+        return False
+
+    def _on_stopped_itself(self, problem: BaseException) -> None:
+        """It stopped: right where its disk fails or its data are damaged."""
+        machine = self._machine
+        machine.note("stop itself", type(problem).__name__)
+        machine.say("stop itself", str(problem))
+        if isinstance(problem, LifeOver) and machine.is_stranger:
+            machine.is_stranger, machine.rejoins = False, True
+            return
+        if isinstance(problem, LifeOver) and self._cluster.is_removed(machine):
+            machine.refusals += 1
+            if machine.refusals > _REFUSALS:
+                machine.lose("removed")
+            return
+        if not may_stop(machine, problem):
+            raise Violation("nodes go on", f"{machine.name}: {problem!r}") from problem
+        soundness = self._cluster.soundness
+        if isinstance(problem, CorruptionError) and machine.name not in soundness.rebuilding:
+            # Named for a damage that was written over meanwhile: it has given up its life all the
+            # same.
+            soundness.expect_rebuilding(machine.name)
+
+    def _has_no_log_yet(self) -> bool:
+        """Whether a new life had begun when its log could not: to the next start that is a log that
+        is gone, and it asks for another life."""
+        machine = self._machine
+        is_new = not machine.replica_id or machine.name in self._cluster.soundness.rebuilding
+        return machine.has_failed_to_begin and is_new

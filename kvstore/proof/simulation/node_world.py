@@ -1,0 +1,234 @@
+"""The seams of a simulated node: its port, engine, log thread, links and rounds.
+
+They also tell the trace and the checkers what the real node does with them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from random import Random
+from typing import TYPE_CHECKING, Final
+
+from kvstore.client.channel import OpenChannel
+from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.raft.ready import Role
+from kvstore.net.wire.peer import Introduction
+from kvstore.node.node import Node
+from kvstore.node.seams import Seams
+from kvstore.proof.judge.finding import Violation
+from kvstore.proof.simulation.engine import SimulatedEngine
+from kvstore.proof.simulation.machine import State
+from kvstore.proof.simulation.older import OlderServer
+from kvstore.proof.simulation.peers import SimulatedLinks
+from kvstore.proof.simulation.process_loop import ProcessLoop
+from kvstore.proof.simulation.reasons import watch_reads
+from kvstore.proof.simulation.rpc import SimulatedServer
+from kvstore.proof.simulation.workers import FlushWorker, LogWorker
+from kvstore.replica.host import Host
+from kvstore.security.login import passed_on_for
+from kvstore.system.environment import GroupMessage
+
+if TYPE_CHECKING:
+    from kvstore.proof.simulation.cluster import Cluster
+    from kvstore.proof.simulation.node import SimulatedNode
+
+_PROCESS_ID: Final = 1
+_FLUSH_S_MEAN: Final = 2.0
+"""Between two flushes of the engine, as RocksDB has them when its memtables are full."""
+
+
+class World:
+    """See the module. It outlasts the processes of its machine."""
+
+    def __init__(self, machine: SimulatedNode, cluster: Cluster) -> None:
+        self._machine = machine
+        self._cluster = cluster
+        # Of one that joins, others may have had the name.
+        place = machine.name if machine.replica_id else f"{machine.name} from {cluster.now_s}"
+        self._random: Random = cluster.kernel.random(f"node {place}")
+        self.disk_random: Final[Random] = cluster.kernel.random(f"disk {place}")
+        self.log_worker: LogWorker | None = None
+        self._map: ClusterMap | None = None
+        """That the node had when it was looked at last."""
+        self._roles: dict[GroupId, Role] = {}
+        self._done = (0, 0, 0)
+        """When roles were looked at last: messages sent, writes of the log, replicas."""
+        self._streams = cluster.kernel.now_ns
+        """The number of the last; of one that joins, others may have had the name and numbers."""
+
+    def seams(self, loop: ProcessLoop) -> Seams:
+        """For a node that starts in `loop`."""
+        machine, cluster = self._machine, self._cluster
+        return Seams(
+            clock=machine,
+            files=machine.files,
+            random=self._random,
+            process_id=_PROCESS_ID,
+            bind=partial(self._bind, loop),
+            open_engine=partial(self._open_engine, loop),
+            start_log_worker=partial(self._start_log_worker, loop),
+            start_flush_worker=lambda: FlushWorker(loop, self.disk_random, self._on_flushed),
+            open_peer_links=partial(self._open_links, loop),
+            open_channel=partial(machine.open_channel, cluster),
+            open_channel_for=self._open_for if cluster.shape.is_guarded else None,
+            call_soon=partial(self._run_soon, loop),
+            sessions_max=cluster.sessions_max,
+            level=machine.level,
+        )
+
+    def _open_for(self, user: str) -> OpenChannel:
+        return partial(self._machine.open_channel, self._cluster, login=passed_on_for(user))
+
+    def _bind(self, loop: ProcessLoop, _listen: str) -> SimulatedServer:
+        machine = self._machine
+        machine.server = (OlderServer if machine.level == 0 else SimulatedServer)(
+            loop, machine.name
+        )
+        return machine.server
+
+    def _open_engine(self, loop: ProcessLoop, folder: str) -> SimulatedEngine:
+        """The engine as it is on disk; a new one where the folder was set aside."""
+        machine = self._machine
+        if machine.files.exists(folder):
+            machine.engine = machine.engine.after_crash()
+        else:
+            machine.files.make_folder(folder)
+            machine.engine = SimulatedEngine()
+        # With no delay, but behind the round that follows if there is one.
+        machine.engine.on_caught_up = partial(loop.call_later, 0.0, self._on_caught_up)
+        return machine.engine
+
+    def _on_caught_up(self) -> None:
+        """What the engine had refused is applied, with a tick: no round need follow, in which
+        checkers would look."""
+        machine = self._machine
+        if machine.is_up:
+            machine.observe("on_round")
+            watch_reads(machine, machine.engine)
+
+    def _start_log_worker(self, loop: ProcessLoop) -> LogWorker:
+        machine = self._machine
+        self.log_worker = LogWorker(
+            loop, machine.files, machine.speed, self.disk_random, self._on_persisted
+        )
+        return self.log_worker
+
+    def _open_links(
+        self,
+        loop: ProcessLoop,
+        me: ReplicaId,
+        introduce: Callable[[ReplicaId], Introduction],
+        on_refused: Callable[[str], None],
+        random: Random,
+    ) -> SimulatedLinks:
+        return SimulatedLinks(
+            loop=loop,
+            network=self._cluster.network,
+            directory=self._cluster,
+            machine=self._machine.name,
+            on_send=self._on_send,
+            new_stream=self._new_stream,
+            me=me,
+            introduce=introduce,
+            on_refused=on_refused,
+            random=random,
+        )
+
+    def _new_stream(self) -> int:
+        self._streams += 1
+        return self._streams
+
+    def _run_soon(self, loop: ProcessLoop, round_: Callable[[], None]) -> None:
+        machine = self._machine
+
+        def run() -> None:
+            round_()
+            if (
+                machine.is_stranger
+                and machine.running is not None
+                and machine.running.host.meta.map is not None
+            ):
+                raise Violation(
+                    "a wiped node is refused", f"{machine.name} knows the cluster's map"
+                )
+            if machine.is_up and machine.running is not None:
+                self._on_round(machine.running.host)
+
+        loop.call_soon(run)
+
+    def _on_round(self, host: Host) -> None:
+        machine = self._machine
+        machine.note("round", host.rounds, host.messages_sent, host.pipeline.syncs)
+        if isinstance(machine.server, OlderServer):
+            machine.server.look_at(host.meta.map)
+        if host.meta.map is not self._map:
+            self._map = host.meta.map
+            self._cluster.follow(self._map)
+        if len(self._cluster.soundness.electorates) > 1:
+            self._cluster.soundness.see_voters(host.replicas[META_GROUP])
+        # Whoever takes another role says or persists something, if not at once.
+        done = (host.messages_sent, host.pipeline.syncs, len(host.replicas))
+        if done != self._done:
+            self._done = done
+            self._note_roles(host)
+        machine.observe("on_round")
+
+    def forget_roles(self) -> None:
+        """Another node has come up, whose replicas begin as followers."""
+        self._roles, self._done = {}, (0, 0, 0)
+
+    def _note_roles(self, host: Host) -> None:
+        machine = self._machine
+        for group, replica in host.replicas.items():
+            role = replica.core.role
+            was = self._roles.get(group)
+            if was is not role:
+                self._roles[group] = role
+                machine.note("role", group, role.name, replica.core.term)
+                if was is Role.LEADER:
+                    self._cluster.leadership.on_fall(machine, group)
+                if role is Role.LEADER and machine.is_damaged(group):
+                    self._mend()
+
+    def _mend(self) -> None:
+        """What a leader has it may pass on as a snapshot, and then nobody could be named any
+        more."""
+        machine = self._machine
+        if machine.damage is not None:
+            machine.note("mended")
+            machine.damage.mend(machine.engine)
+
+    def _on_send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
+        machine = self._machine
+        self._cluster.leadership.on_send(messages)
+        if machine.is_up:
+            machine.observe("on_send", to, messages)
+
+    def _on_persisted(self) -> None:
+        machine = self._machine
+        if machine.is_up:
+            machine.note("persisted", machine.commit_log.syncs, machine.commit_log.bytes_on_disk)
+            machine.observe("on_persisted")
+
+    def _on_flushed(self) -> None:
+        """The engine was flushed for the node, which does not know it yet."""
+        machine = self._machine
+        if machine.crashes_after_flush:
+            machine.crashes_after_flush = False
+            machine.kernel.after(0.0, machine.crash)
+            self._cluster.on_exit(machine)
+
+    def flush_later(self, node: Node) -> None:
+        """The engine flushes by itself now and then, while the life of `node` lasts."""
+        delay_s = self._random.expovariate(1 / _FLUSH_S_MEAN)
+        self._cluster.kernel.after(delay_s, partial(self._flush, node))
+
+    def _flush(self, node: Node) -> None:
+        machine = self._machine
+        if machine.running is node and not node.failed.done():
+            if machine.state is State.RUNNING:
+                machine.note("flush")
+                machine.engine.flush()
+            self.flush_later(node)
