@@ -61,7 +61,7 @@ demo: $(READY) ## Start three nodes, load real data, kill a leader, see that not
 # mutants`, and whether they find the mistakes that are planted for them.
 TESTS_OF_TOOLS := tests/chaos_tool tests/judge tests/mutants tests/report tests/workloads \
 	tests/process/test_chaos.py $(patsubst %,tests/simulation/test_%.py,\
-	command guests planted_faults planted_moves transactions users watchers)
+	command guests planted_faults planted_moves replay transactions users watchers)
 PROCESS_TESTS = $(filter-out $(TESTS_OF_TOOLS) $(TESTS_OF_TOOLS:%=%/%),\
 	$(shell grep -rl --include='*.py' 'mark\.process' tests))
 
@@ -71,7 +71,7 @@ test: $(READY_DEV) ## Run all tests of the product (minutes)
 
 test-processes: $(READY_DEV)
 	$(BIN)/python -m pytest $(PROCESS_TESTS) \
-		-m 'process and not chaos' --numprocesses 5 --dist worksteal
+		-m 'process and not chaos' --numprocesses 3 --dist worksteal
 
 test-units: $(READY_DEV)
 	nice -n 10 $(BIN)/python -m pytest tests $(TESTS_OF_TOOLS:%=--ignore=%) \

@@ -48,6 +48,7 @@ def pytest_collection_finish() -> None:
     would take up to a tenth of the processor time."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(20_000)
     gc.enable()
 
 

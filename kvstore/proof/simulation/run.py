@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import cache
 from typing import Any, Final, TextIO
 
 import structlog
@@ -287,13 +288,20 @@ def _collected() -> Iterator[None]:
     quicker, and finalizers run at a known time."""
     was_enabled = gc.isenabled()
     gc.disable()
-    # What was there before is not looked through again after every run.
-    gc.freeze()
+    _freeze_modules()
     try:
         yield
     finally:
         with endings_unheard():
-            gc.collect()
-        gc.unfreeze()
+            # Finalizers leave more garbage, whose finalizers must not be heard either.
+            while gc.collect():
+                pass
         if was_enabled:
             gc.enable()
+
+
+@cache
+def _freeze_modules() -> None:
+    """The collector need not look through them after every run. This happens once only: a later
+    call would also freeze the remains of the last run, and keep them for good."""
+    gc.freeze()
