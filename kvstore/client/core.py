@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from asyncio import AbstractEventLoop, Task, get_running_loop, wait
+from asyncio import AbstractEventLoop, Task, current_task, get_running_loop, wait
 from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random, SystemRandom
+from threading import get_ident
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from kvstore.client.answers import AnsweredLane
@@ -92,6 +93,8 @@ class Core:
         """The connections are the parent's, from which this process was forked."""
         self._seen: tuple[str, list[int]] | None = None
         """What the parent had seen: its cluster, and how far each partition was."""
+        self._thread = 0
+        """In which the dispatcher's event loop was seen last."""
         self._is_closed = False
         tell_in_child(self, Core._on_fork)
 
@@ -108,8 +111,9 @@ class Core:
         dispatcher = self.dispatcher
         if dispatcher is None or not dispatcher.is_started:
             return None
-        loop = get_running_loop()
-        if dispatcher.loop is not loop:
+        loop = dispatcher.loop
+        # In Python 3.11, `get_running_loop` makes a system call: a twentieth of a get.
+        if self._thread != get_ident() or current_task(loop) is None:
             return None
         if timeout_s is None:
             return dispatcher, loop.time() + self.timeout_s
@@ -131,6 +135,7 @@ class Core:
             if self.behind_callers is not None:
                 self.dispatcher.behind_callers = self.behind_callers
         _check_loop(self.dispatcher, loop)
+        self._thread = get_ident()
         await self.dispatcher.start(deadline_s)
         return self.dispatcher, deadline_s
 

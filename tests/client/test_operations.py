@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import pickle
+import threading
+from contextlib import closing
 
 import pytest
 
@@ -11,6 +13,7 @@ from kvstore.client import AsyncClient
 from kvstore.codec.limits import Limits
 from kvstore.codec.record import Record
 from kvstore.errors import InvalidArgument, Outcome
+from tests.client.background import Background
 from tests.client.fake_cluster import FakeCluster, dispatcher_of, running, until
 
 
@@ -203,6 +206,29 @@ def test_a_client_belongs_to_one_event_loop() -> None:
     kv = asyncio.run(use_once())
     with pytest.raises(RuntimeError, match="another event loop"):
         asyncio.run(kv.put("key", "value"))
+
+
+def test_its_event_loop_may_go_on_in_another_thread_and_no_other_loop_gets_in(
+    background: Background,
+) -> None:
+    def assert_other_loops_are_refused() -> None:
+        with pytest.raises(RuntimeError, match="another event loop"):
+            asyncio.run(kv.get("key"))
+
+    kv = AsyncClient(background.cluster.endpoints)
+    with closing(asyncio.new_event_loop()) as loop:
+        loop.run_until_complete(kv.put("key", "value"))
+        assert_other_loops_are_refused()
+        thread = threading.Thread(target=loop.run_forever)
+        thread.start()
+        try:
+            assert_other_loops_are_refused()
+            assert asyncio.run_coroutine_threadsafe(kv.get("key"), loop).result(10) == b"value"
+            assert_other_loops_are_refused()
+        finally:
+            loop.call_soon_threadsafe(loop.stop)
+            thread.join()
+            loop.run_until_complete(kv.aclose())
 
 
 async def test_a_repr_says_where_and_whether_it_is_open(cluster: FakeCluster) -> None:
