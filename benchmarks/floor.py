@@ -18,6 +18,8 @@ from kvstore.system.machine import new_event_loop
 
 _TIMES: Final = 2000
 _BATCH: Final = 64
+_TASKS: Final = 1024
+_WAKINGS: Final = 200
 
 
 def floor_us(folder: Path, keys: int, value_bytes: int) -> dict[str, float]:
@@ -27,6 +29,7 @@ def floor_us(folder: Path, keys: int, value_bytes: int) -> dict[str, float]:
         "echo over TCP, by an event loop in another process": _echo_us(value),
         "write and fdatasync": _sync_us(folder / "floor", value),
         f"put into RocksDB, in batches of {_BATCH}": _engine_us(folder / "engine", keys, value),
+        f"await of an answer, by one of {_TASKS:,} tasks": _await_us(),
     }
 
 
@@ -60,6 +63,34 @@ def _echo_us(value: bytes) -> float:
         finally:
             server.kill()
             server.join()
+    return middle(took_us)
+
+
+def _await_us() -> float:
+    """Every caller of an asyncio client pays for this: its task waits for a future, and wakes."""
+    took_us = []
+    asked: list[asyncio.Future[None]] = []
+
+    async def call(loop: asyncio.AbstractEventLoop) -> None:
+        for _ in range(_WAKINGS):
+            asked.append(loop.create_future())
+            await asked[-1]
+
+    async def answer() -> None:
+        loop = asyncio.get_running_loop()
+        callers = asyncio.gather(*(call(loop) for _ in range(_TASKS)))
+        await asyncio.sleep(0)
+        while asked:
+            began_s, futures = time.perf_counter(), asked[:]
+            asked.clear()
+            for future in futures:
+                future.set_result(None)
+            await asyncio.sleep(0)
+            took_us.append(1e6 * (time.perf_counter() - began_s) / len(futures))
+        await callers
+
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
+        runner.run(answer())
     return middle(took_us)
 
 

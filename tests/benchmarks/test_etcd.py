@@ -48,8 +48,9 @@ def test_both_have_the_same_buckets_and_keys() -> None:
 
 @pytest.mark.process
 def test_the_floor_is_measured_beside_both(tmp_path: Path) -> None:
-    echo_us, sync_us, engine_us = floor_us(tmp_path, keys=100, value_bytes=256).values()
+    echo_us, sync_us, engine_us, await_us = floor_us(tmp_path, keys=100, value_bytes=256).values()
     assert 0 < engine_us < echo_us
+    assert 0 < await_us < echo_us
     assert sync_us > 0
 
 
