@@ -21,11 +21,12 @@ def compiled_modules() -> set[Path]:
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
     hook = settings["tool"]["hatch"]["build"]["targets"]["wheel"]["hooks"]["mypyc"]
     # Installed, cluster/ is in kvstore/; here, a link leads there, which patterns do not follow.
-    patterns = [
-        each.removeprefix("/").replace("kvstore/cluster", "cluster") for each in hook["include"]
-    ]
+    patterns, excluded = (
+        [each.removeprefix("/").replace("kvstore/cluster", "cluster") for each in hook[name]]
+        for name in ("include", "exclude")
+    )
     found = {path for pattern in patterns for path in ROOT.glob(pattern)}
-    left_out = {ROOT / each.removeprefix("/") for each in hook["exclude"]}
+    left_out = {ROOT / each for each in excluded}
     return {path for path in found - left_out if path.name != "__init__.py"}
 
 

@@ -30,7 +30,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
 COMPILED: Final = "compiled"
 INTERPRETED: Final = "interpreted"
 
-_ONE_OF_THEM: Final = "kvstore.cluster.errors"
+_ONE_OF_THEM: Final = "kvstore.cluster.ids"
 """A module that is compiled where any is."""
 
 

@@ -5,25 +5,13 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import tomllib
-from fnmatch import fnmatch
-from pathlib import Path
 
 import pytest
 
 from kvstore.local import LocalCluster
+from tests.test_compiled_classes import compiled_modules, name_of
 
-PROJECT = Path(__file__).parents[2] / "pyproject.toml"
 SLOW = {"typing", "asyncio", "argparse", "dataclasses", "pathlib", "encodings.idna", "google"}
-
-
-def is_compiled(module: str) -> bool:
-    """Whether the released wheel has `module` in its library of compiled code."""
-    build = tomllib.loads(PROJECT.read_text())["tool"]["hatch"]["build"]
-    hook = build["targets"]["wheel"]["hooks"]["mypyc"]
-    path = f"/{module.replace('.', '/')}.py"
-    included = any(fnmatch(path, each.replace("**/", "")) for each in hook["include"])
-    return included and path not in hook["exclude"]
 
 
 def python(*arguments: str, endpoints: str = "127.0.0.1:1") -> subprocess.CompletedProcess[bytes]:
@@ -49,9 +37,7 @@ def test_a_short_command_loads_no_slow_or_compiled_module(cluster: LocalCluster)
             break
     assert "kvstore.client.short_call" in loaded
     assert not loaded & SLOW
-    assert is_compiled("kvstore.codec.routing")
-    assert is_compiled("kvstore.cluster.ids")
-    assert not set(filter(is_compiled, loaded))
+    assert not loaded & set(map(name_of, compiled_modules()))
 
 
 @pytest.mark.process
