@@ -100,7 +100,7 @@ def test_what_is_kept_of_a_token_does_not_have_its_secret() -> None:
     kept = hash_of(token)
     assert kept is not None
     user = User("alice", tokens=(kept,))
-    assert token.rpartition("_")[2] not in repr(user) + repr(Access(1, users=[user]))
+    assert token.split("_", 2)[2] not in repr(user) + repr(Access(1, users=[user]))
     assert kept.hash.hex() not in repr(user)
 
 
