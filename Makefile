@@ -58,15 +58,17 @@ demo: $(READY) ## Start three nodes, load real data, kill a leader, see that not
 	@PATH="$(CURDIR)/$(BIN):$$PATH" examples/demo.sh "$(DATA)"
 
 # These test tools, not the product: `kvstore simulate`, `kvstore chaos`, the judge and `make
-# mutants`, and whether they find the mistakes that are planted for them.
+# mutants`, and whether they find the mistakes that are planted for them. Most runs of simulated
+# clusters are here, too: `make test` has time for a few only.
 TESTS_OF_TOOLS := tests/chaos_tool tests/judge tests/mutants tests/report tests/workloads \
 	tests/process/test_chaos.py $(patsubst %,tests/simulation/test_%.py,\
-	command guests planted_faults planted_moves replay transactions users watchers)
+	command engine_faults guests leadership lease_reads load planted_faults planted_moves profiles \
+	replay smooth_moves transactions users watchers)
 PROCESS_TESTS = $(filter-out $(TESTS_OF_TOOLS) $(TESTS_OF_TOOLS:%=%/%),\
 	$(shell grep -rl --include='*.py' 'mark\.process' tests))
 
 # Tests of real processes wait for nodes, a third of their time. The others run in these pauses.
-test: $(READY_DEV) ## Run all tests of the product (minutes)
+test: $(READY_DEV) ## Run all fast tests of the product (minutes)
 	$(MAKE) --no-print-directory --jobs 2 test-processes test-units
 
 test-processes: $(READY_DEV)
@@ -77,7 +79,7 @@ test-units: $(READY_DEV)
 	nice -n 10 $(BIN)/python -m pytest tests $(TESTS_OF_TOOLS:%=--ignore=%) \
 		-m 'not process and not chaos' --numprocesses 3 --dist worksteal
 
-test-tools: $(READY_DEV) ## See that tools which look for mistakes find planted ones (2 minutes)
+test-tools: $(READY_DEV) ## Run more simulations, and see that the tools find planted mistakes (3 minutes)
 	$(BIN)/python -m pytest $(TESTS_OF_TOOLS) --numprocesses 2 --dist worksteal
 
 # KVSTORE_CHAOS_ROUNDS=N: so many runs of kvstore chaos, two minutes each, instead of ten;

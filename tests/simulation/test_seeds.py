@@ -1,4 +1,4 @@
-"""A few seeds of each profile."""
+"""Simulated clusters under all kinds of faults."""
 
 from __future__ import annotations
 
@@ -7,15 +7,8 @@ import pytest
 from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.proof.simulation.trace import Report
 
-# Quick ones: `make simulate` runs thousands.
-SEEDS = [
-    *((name, seed) for name in ("network", "disk", "crashes") for seed in range(2)),
-    *((name, 0) for name in ("calm", "pauses", "clocks")),
-    ("busy", 1),
-    *(("everything", seed) for seed in range(4)),
-    *(("elastic", seed) for seed in (1, 3)),
-    ("users", 14),
-]
+# Quick ones. test_profiles.py has more, and `make simulate` runs thousands.
+SEEDS = [("everything", 0), ("everything", 1), ("elastic", 1)]
 
 
 def clean(task: Task) -> Report:
@@ -28,10 +21,3 @@ def clean(task: Task) -> Report:
 def test_no_promise_is_broken(profile: str, seed: int) -> None:
     report = clean(Task(seed, profile))
     assert report.operations["ok"] > 0
-
-
-def test_a_calm_run_refuses_nothing_once_the_cluster_has_begun() -> None:
-    report = clean(Task(3, "calm"))
-    assert report.faults == {}
-    # Callers that lose patience do not know; the first ones may come before there are leaders.
-    assert report.operations.get("fail", 0) <= 3

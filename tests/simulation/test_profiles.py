@@ -1,0 +1,30 @@
+"""A few seeds of each profile."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvstore.proof.simulation.campaign import Task
+from tests.simulation.test_seeds import clean
+
+SEEDS = [
+    *((name, seed) for name in ("network", "disk", "crashes") for seed in range(2)),
+    *((name, 0) for name in ("calm", "pauses", "clocks")),
+    ("busy", 1),
+    *(("everything", seed) for seed in (2, 3)),
+    ("elastic", 3),
+    ("users", 14),
+]
+
+
+@pytest.mark.parametrize(("profile", "seed"), SEEDS)
+def test_no_promise_is_broken(profile: str, seed: int) -> None:
+    report = clean(Task(seed, profile))
+    assert report.operations["ok"] > 0
+
+
+def test_a_calm_run_refuses_nothing_once_the_cluster_has_begun() -> None:
+    report = clean(Task(3, "calm"))
+    assert report.faults == {}
+    # Callers that lose patience do not know; the first ones may come before there are leaders.
+    assert report.operations.get("fail", 0) <= 3
