@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from kvstore.cli.main import run_process
+import sys
+
+from kvstore.cli.main import main
 
 if __name__ == "__main__":
-    run_process()
+    sys.exit(main())

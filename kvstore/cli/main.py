@@ -17,7 +17,10 @@ except KeyboardInterrupt:  # Ctrl-C while modules load ends as in `guarded`
 
 
 def run_process() -> None:
-    """The `kvstore` program: runs the command line of the process, and exits."""
+    """The `kvstore` program: runs the command line of the process, and exits.
+
+    `python -m kvstore` calls `main` instead: a profiler or `runpy` may want to go on afterwards.
+    """
     code = main()
     if "kvstore.cli.words" not in sys.modules:
         # A short command has flushed its output, and has no threads or open files. To tidy up the

@@ -11,6 +11,7 @@ import pytest
 from kvstore.local import LocalCluster
 from tests.test_compiled_classes import compiled_modules, name_of
 
+PROGRAM = "from kvstore.cli.main import run_process; run_process()"
 SLOW = {"typing", "asyncio", "argparse", "dataclasses", "pathlib", "encodings.idna", "google"}
 
 
@@ -43,7 +44,7 @@ def test_a_short_command_loads_no_slow_or_compiled_module(cluster: LocalCluster)
 @pytest.mark.process
 def test_a_short_command_has_written_all_when_its_process_ends(cluster: LocalCluster) -> None:
     def kvstore(*arguments: str) -> tuple[int, bytes, bytes]:
-        done = python("-m", "kvstore", *arguments, endpoints=cluster.endpoints)
+        done = python("-c", PROGRAM, *arguments, endpoints=cluster.endpoints)
         return done.returncode, done.stdout, done.stderr
 
     assert kvstore("put", "short-end", "no end of line")[0] == 0
@@ -58,8 +59,5 @@ def test_a_short_command_has_written_all_when_its_process_ends(cluster: LocalClu
 
 
 def test_other_commands_end_as_any_program_does() -> None:
-    code = (
-        "import atexit; atexit.register(print, 'tidied up');"
-        "from kvstore.cli.main import run_process; run_process()"
-    )
+    code = f"import atexit; atexit.register(print, 'tidied up'); {PROGRAM}"
     assert python("-c", code, "--version").stdout.endswith(b"tidied up\n")

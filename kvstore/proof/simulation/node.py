@@ -91,21 +91,21 @@ class SimulatedNode(Machine):
     def host(self) -> Host:
         """The host of the node that runs."""
         node = self.running  # asked more often than all else
-        return self._come_up.host if node is None else node.host
+        return self._started.host if node is None else node.host
 
     @property
     def admission(self) -> Admission:
         """Its door."""
-        return self._come_up.host.admission
+        return self._started.host.admission
 
     @property
     def commit_log(self) -> CommitLog:
         """Its commit log."""
         node = self.running
-        return self._come_up.commit_log if node is None else node.commit_log
+        return self._started.commit_log if node is None else node.commit_log
 
     @property
-    def _come_up(self) -> Node:
+    def _started(self) -> Node:
         if self.running is None:
             raise ValueError(f"{self.name} does not run")
         return self.running
