@@ -22,7 +22,7 @@ from kvstore.node.directory_layout import (
     LOG_FOLDER,
     SET_ASIDE_FOLDER,
     Lost,
-    read_identity,
+    checked_identity,
     take_lock,
     unusable,
 )
@@ -70,11 +70,11 @@ class DataDirectory:
         try:
             # Looked at before the lock is taken, so that a directory that is not ours stays
             # untouched; and again after, because another process may have been at work.
-            read_identity(files, path, node_id)
+            checked_identity(files, path, node_id)
             files.make_folder(path)
             lock = take_lock(files, path, process_id)
             try:
-                found = read_identity(files, path, node_id)
+                found = checked_identity(files, path, node_id)
                 identity = found if isinstance(found, Identity) else Identity(node_id)
                 if identity.life:
                     # It may be there only because its writer died before this.

@@ -69,7 +69,7 @@ def lock_holder(files: FileSystem, path: str) -> str:
     return holder.decode("ascii", "replace").strip() or "(unknown)"
 
 
-def read_identity(files: FileSystem, path: str, node_id: NodeId) -> Identity | Lost | None:
+def checked_identity(files: FileSystem, path: str, node_id: NodeId) -> Identity | Lost | None:
     """The identity of the directory at `path`, checked; None where one can be made.
 
     Changes nothing. Raises ConfigurationError, or OSError when it cannot be read.
