@@ -1,4 +1,4 @@
-"""Says what programs may rely on: Python names, commands, settings, and messages on the wire.
+"""Says what programs may rely on: Python names, commands, settings, messages and metrics.
 
 `python -m tools.public_surface` prints it as JSON. Each release keeps its own under tests/compat;
 `breaks` compares such a file with the code of today.
@@ -6,22 +6,34 @@
 
 from __future__ import annotations
 
+import argparse
+import dis
 import inspect
 import json
+import re
 import sys
 from collections.abc import Callable, Iterator
 from enum import Enum
 from importlib import import_module
+from itertools import chain
 from typing import Any, Final
 
 import kvstore
+import kvstore.local
 from kvstore.cli.commands import inside, is_group, parser_of
+from kvstore.metrics.catalogue import FAMILIES
 from kvstore.node.settings import NodeSettings
 
 Surface = dict[str, Any]
 
 _MESSAGES: Final = ("kvstore.v1.kv", "kvstore.v1.map", "kvstore.v1.admin", "cluster.v1.peer")
 _FIXTURES: Final = ("kvstore.testing.plugin", "kvstore.testing.asyncio_fixtures")
+_PROTOCOLS: Final = frozenset(
+    f"__{name}__"
+    for name in ("aenter", "aiter", "anext", "await", "bool", "enter", "iter", "len", "next")
+)
+"""Special methods that programs use through syntax, such as `async with` and `for`."""
+_ATTRIBUTE: Final = "value"
 _PLAIN: Final = (bool, int, float, str, bytes, type(None))
 """Defaults that are compared by value; of others it only counts that they are there."""
 _SOME: Final = "…"
@@ -35,11 +47,12 @@ _BY_POSITION: Final = (
 def surface() -> Surface:
     """All of it, as plain values."""
     return {
-        "python": {name: _of_class(getattr(kvstore, name)) for name in sorted(kvstore.__all__)},
+        "python": dict(_classes()),
         "fixtures": dict(_fixtures()),
         "commands": dict(_commands()),
         "settings": _settings(),
         "messages": {name: _of_messages(name) for name in _MESSAGES},
+        "metrics": dict(_metrics()),
     }
 
 
@@ -49,6 +62,13 @@ def _fixtures() -> Iterator[tuple[str, str]]:
 
 
 # --- Python
+
+
+def _classes() -> Iterator[tuple[str, Surface]]:
+    for name in sorted(kvstore.__all__):
+        yield name, _of_class(getattr(kvstore, name))
+    for name in sorted({*kvstore.local.__all__} - {*kvstore.__all__}):
+        yield f"local.{name}", _of_class(getattr(kvstore.local, name))
 
 
 def _of_class(cls: type) -> Surface:
@@ -65,10 +85,19 @@ def _of_class(cls: type) -> Surface:
 
 def _members(cls: type) -> Iterator[tuple[str, Any]]:
     annotated = {name for base in cls.__mro__ for name in inspect.get_annotations(base)}
-    for name in sorted({*dir(cls), *annotated} - {*dir(Exception)}):
-        if not name.startswith("_"):
-            value = getattr(cls, name, None)
-            yield name, _of_function(value) if inspect.isroutine(value) else "value"
+    for name in sorted({*dir(cls), *annotated, *_set_by_constructors(cls)} - {*dir(Exception)}):
+        value = getattr(cls, name, None)
+        if name in _PROTOCOLS:
+            yield name, _ATTRIBUTE
+        elif not name.startswith("_"):
+            yield name, _of_function(value) if inspect.isroutine(value) else _ATTRIBUTE
+
+
+def _set_by_constructors(cls: type) -> Iterator[str]:
+    for base in cls.__mro__:
+        if inspect.isfunction(constructor := vars(base).get("__init__")):
+            instructions = dis.get_instructions(constructor)
+            yield from (each.argval for each in instructions if each.opname == "STORE_ATTR")
 
 
 def _of_function(function: Callable[..., Any]) -> Surface:
@@ -100,11 +129,7 @@ def _commands(path: str = "") -> Iterator[tuple[str, Surface]]:
     yield (
         f"kvstore {path}".strip(),
         {
-            "options": {
-                name: {"takes": 0 if each.nargs == 0 else 1, "required": each.required}
-                for each in actions
-                for name in each.option_strings
-            },
+            "options": {name: _of_option(each) for each in actions for name in each.option_strings},
             "arguments": [
                 {"takes": -1 if each.nargs == "+" else 1, "required": each.required}
                 for each in actions
@@ -115,6 +140,14 @@ def _commands(path: str = "") -> Iterator[tuple[str, Surface]]:
     if is_group(path):
         for name in sorted(inside(path)):
             yield from _commands(f"{path} {name}".strip())
+
+
+def _of_option(option: argparse.Action) -> Surface:
+    return {
+        "takes": 0 if option.nargs == 0 else 1,
+        "required": option.required,
+        "choices": sorted(map(str, option.choices or ())),
+    }
 
 
 def _settings() -> Surface:
@@ -168,6 +201,16 @@ def _of_method(method: Any) -> list[Any]:
     ]
 
 
+# --- metrics
+
+
+def _metrics() -> Iterator[tuple[str, Surface]]:
+    for family in chain.from_iterable(FAMILIES.values()):
+        yield family.name, {"kind": str(family.kind), "labels": list(family.labels)}
+    for name, kind in re.findall(r"^# TYPE (\w+) (\w+)$", kvstore.ClientMetrics().text(), re.M):
+        yield name, {"kind": kind}
+
+
 # --- what a later release may not do
 
 
@@ -187,9 +230,9 @@ def _breaks(place: str, before: Any, now: Any) -> Iterator[str]:
                 yield f"{place}: {name} is gone"
         if place.endswith(" options"):
             yield from _new_duties(place, before, now)
-    elif isinstance(before, list) and place.endswith((" flags", " bases")):
+    elif isinstance(before, list) and place.endswith((" flags", " bases", " choices", " labels")):
         yield from (f"{place}: {name} is gone" for name in before if name not in now)
-    elif before != now:
+    elif before not in (now, _ATTRIBUTE):  # an attribute that holds a function may become a method
         yield f"{place}: {before!r} became {now!r}"
 
 

@@ -1,50 +1,84 @@
-"""What release f8b6424 left: its data, its backup, what they hold, and what programs relied on."""
+"""What each release left: its data, its backup, what they hold, and what programs rely on."""
 
 from __future__ import annotations
 
+import fcntl
 import json
 import lzma
+import os
 import tarfile
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final
 
-from kvstore import Record
+import pytest
 
-FOLDER: Final = Path(__file__).parent / "f8b6424"
-PORTS: Final = range(25_101, 25_104)
-"""Those of the stored cluster's nodes."""
+from kvstore import LocalCluster, Record
+
+PORTS: Final = range(25_101, 25_105)
+"""The ports of the stored clusters' nodes."""
 HASHED_BYTES_MIN: Final = 200
 """Longer keys and values stand in records.json as their SHA-256."""
-
-_EXPECTED: Final = json.loads((FOLDER / "records.json").read_text())
-SESSION_TOKEN: Final[str] = _EXPECTED["token"]
-RECORDS: Final[dict[str, tuple[str, int, int, int, int]]] = {
-    key: tuple(fields) for key, fields in _EXPECTED["records"].items()
-}
-"""By key: value, version, create revision, mod revision, expiry in ms."""
 UNLISTED: Final = {b"session/short", b"nightly", b"after-n3"}
-"""Keys of the cluster that are not in RECORDS."""
+"""Keys of the stored clusters that are not in records.json."""
 
 
-def surface() -> dict[str, Any]:
-    """What programs relied on, as `tools.public_surface` describes it."""
-    described: dict[str, Any] = json.loads((FOLDER / "surface.json").read_text())
-    return described
+@dataclass(frozen=True, slots=True)
+class Release:
+    """A release, with its files in the folder that is named after its commit."""
+
+    version: str
+    commit: str
+    level: int
+    """The highest feature level that its nodes know."""
+
+    @property
+    def folder(self) -> Path:
+        return Path(__file__).parent / self.commit
+
+    def read(self, name: str) -> Any:
+        """The content of one of its JSON files."""
+        return json.loads((self.folder / f"{name}.json").read_text())
+
+    def records(self) -> dict[str, list[Any]]:
+        """By key: value, version, create revision, mod revision, expiry in ms."""
+        return self.read("records")["records"]
+
+    @contextmanager
+    def cluster(self, folder: Path, name: str = "cluster") -> Iterator[LocalCluster]:
+        """Unpacks a stored local cluster below `folder`, and runs it with today's code."""
+        with tarfile.open(self.folder / f"{name}.tar.xz") as archive:
+            archive.extractall(folder, filter="data")
+        with _ports_reserved(), LocalCluster(data_dir=folder / "c") as cluster:
+            yield cluster
+
+    def unpack_backup(self, folder: Path) -> Path:
+        """Writes the stored backup below `folder`, and returns its path."""
+        target = folder / "cluster.backup"
+        target.write_bytes(lzma.decompress((self.folder / "cluster.backup.xz").read_bytes()))
+        return target
 
 
-def unpack_cluster(folder: Path) -> Path:
-    """Writes the folder of the stored local cluster below `folder`; gives its path."""
-    with tarfile.open(FOLDER / "cluster.tar.xz") as archive:
-        archive.extractall(folder, filter="data")
-    return folder / "c"
+V0_1: Final = Release("0.1.0", "f8b6424", level=0)
+V0_2: Final = Release("0.2.0", "6831d8e8", level=1)
+RELEASES: Final = (V0_1, V0_2)
+
+for_each_release: Final = pytest.mark.parametrize(
+    "release", RELEASES, ids=lambda release: release.version
+)
 
 
-def unpack_backup(folder: Path) -> Path:
-    """Writes the stored backup below `folder`; gives its path."""
-    target = folder / "cluster.backup"
-    target.write_bytes(lzma.decompress((FOLDER / "cluster.backup.xz").read_bytes()))
-    return target
+@contextmanager
+def _ports_reserved() -> Iterator[None]:
+    """All stored clusters use the same ports, so parallel tests take turns."""
+    path = Path(tempfile.gettempdir()) / f"kvstore-tests-port-{PORTS[0]}.lock"
+    with open(os.open(path, os.O_RDONLY | os.O_CREAT, 0o644)) as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 def in_short(data: bytes) -> str:
@@ -52,12 +86,12 @@ def in_short(data: bytes) -> str:
     return data.hex() if len(data) < HASHED_BYTES_MIN else sha256(data).hexdigest()
 
 
-def as_listed(record: Record) -> tuple[str, int, int, int, int]:
-    """A record as RECORDS has it."""
-    return (
+def as_listed(record: Record) -> list[Any]:
+    """A record as records.json has it."""
+    return [
         in_short(record.value),
         record.version,
         record.create_revision,
         record.mod_revision,
         record.expiry_ms,
-    )
+    ]

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.compat import released
+from tests.compat.released import Release, for_each_release
 from tools.public_surface import breaks, surface
 
 
@@ -16,8 +16,9 @@ def today() -> dict[str, Any]:
     return surface()
 
 
-def test_all_that_programs_relied_on_is_there(today: dict[str, Any]) -> None:
-    assert list(breaks(released.surface(), today)) == []
+@for_each_release
+def test_all_that_programs_rely_on_is_there(release: Release, today: dict[str, Any]) -> None:
+    assert list(breaks(release.read("surface"), today)) == []
 
 
 def test_additions_break_nobody(today: dict[str, Any]) -> None:
@@ -27,6 +28,8 @@ def test_additions_break_nobody(today: dict[str, Any]) -> None:
     put["colour"] = [None, "None"]
     later["commands"]["kvstore paint"] = {"options": {}, "arguments": []}
     later["commands"]["kvstore put"]["options"]["--colour"] = {"takes": 1, "required": False}
+    later["commands"]["kvstore hot"]["options"]["--by"]["choices"].append("colour")
+    later["python"]["Transaction"]["members"]["put"] = {"await": False, "call": put}
     assert list(breaks(today, later)) == []
 
 
@@ -40,6 +43,11 @@ def test_additions_break_nobody(today: dict[str, Any]) -> None:
         (("python", "Put", "call", "value"), [0, "required"], "value has another position"),
         (("python", "Outcome", "values", "UNKNOWN"), "unclear", "'unknown' became 'unclear'"),
         (("python", "Unavailable", "bases"), [], "bases: KVStoreError is gone"),
+        (("python", "Transaction", "members", "put"), None, "Transaction members: put is gone"),
+        (("python", "Lock", "members", "__aenter__"), None, "__aenter__ is gone"),
+        (("metrics", "kvstore_refusals_total"), None, "kvstore_refusals_total is gone"),
+        (("metrics", "kvstore_refusals_total", "labels"), [], "labels: reason is gone"),
+        (("commands", "kvstore hot", "options", "--by", "choices"), ["reads"], "bytes is gone"),
         (("commands", "kvstore get"), None, "commands: kvstore get is gone"),
         (("commands", "kvstore put", "options", "--ttl"), None, "--ttl is gone"),
         (

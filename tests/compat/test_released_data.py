@@ -2,48 +2,83 @@
 
 from __future__ import annotations
 
+import json
 import time
+from collections.abc import Callable
+from itertools import islice
 from pathlib import Path
 
 import pytest
 
 from kvstore import Client, LocalCluster
+from kvstore.cluster.levels import LEVEL
 from tests.compat import released
+from tests.compat.released import V0_2, Release, for_each_release
 from tests.conftest import Command
 
 pytestmark = [pytest.mark.process, pytest.mark.usefixtures("cold_nodes")]
 
 
-def test_a_cluster_that_a_release_left_serves_all_it_had(tmp_path: Path) -> None:
-    folder = released.unpack_cluster(tmp_path)
-    with LocalCluster(data_dir=folder) as cluster, Client(cluster.endpoints, timeout_s=20) as kv:
-        kv.merge_token(released.SESSION_TOKEN)
-        found = dict(kv.scan_records(consistency="session"))
-        listed = {key: found[key] for key in found if key not in released.UNLISTED}
-        assert {released.in_short(k): released.as_listed(r) for k, r in listed.items()} == (
-            released.RECORDS
-        )
-        assert kv.get("after-n3") == b"n3 lacks this"
-        assert kv.get("session/short") is None
-        _the_node_that_was_killed_catches_up(kv)
-        kv.put("after-n3", "n3 has this")
-        assert kv.get("after-n3") == b"n3 has this"
-
-
-def _the_node_that_was_killed_catches_up(kv: Client) -> None:
-    deadline_s = time.monotonic() + 30
-    while any(group.lag is None or any(group.lag.values()) for group in kv.status().partitions):
+def _wait_until(holds: Callable[[], bool]) -> None:
+    deadline_s = time.monotonic() + 60
+    while not holds():
         assert time.monotonic() < deadline_s
         time.sleep(0.05)
 
 
-def test_a_backup_of_a_release_is_restored_whole(tmp_path: Path, command: Command) -> None:
-    backup = released.unpack_backup(tmp_path)
+def _no_replica_lags(kv: Client) -> bool:
+    lags = [group.lag for group in kv.status().partitions]
+    return all(lag is not None and not any(lag.values()) for lag in lags)
+
+
+@for_each_release
+def test_a_cluster_that_a_release_left_serves_all_it_had(release: Release, tmp_path: Path) -> None:
+    with release.cluster(tmp_path) as cluster, Client(cluster.endpoints, timeout_s=30) as kv:
+        kv.merge_token(release.read("records")["token"])
+        found = {
+            released.in_short(key): released.as_listed(record)
+            for key, record in kv.scan_records(consistency="session")
+            if key not in released.UNLISTED
+        }
+        assert found == release.records()
+        assert kv.get("after-n3") == b"n3 lacks this"
+        assert kv.get("session/short") is None
+        _wait_until(lambda: _no_replica_lags(kv))
+        _wait_until(lambda: kv.status().level == LEVEL)
+        kv.put("after-n3", "n3 has this")
+        assert kv.get("after-n3") == b"n3 has this"
+
+
+def test_cursors_users_and_roles_of_a_release_still_work(tmp_path: Path, command: Command) -> None:
+    stored = V0_2.read("more")
+    with V0_2.cluster(tmp_path) as cluster, Client(cluster.endpoints, timeout_s=30) as kv:
+        keys = kv.scan_keys(cursor=stored["scan_cursor"])
+        assert [key.decode() for key in keys] == stored["keys_after_scan_cursor"]
+
+        expected = stored["changes_after_cursor"]
+        with kv.watch(cursor=stored["watch_cursor"]) as watch:
+            changes = [[each.kind, each.key.decode()] for each in islice(watch, len(expected))]
+            assert sorted(changes) == expected
+            kv.put("app/new", "x")
+            assert next(watch).key == b"app/new"
+
+        at = ("--endpoints", cluster.endpoints, "--timeout", "30", "--output", "json")
+        users = json.loads(command("user", "list", *at).out)["users"]
+        assert {user["user"]: user["roles"] for user in users} == stored["users"]
+        roles = json.loads(command("role", "list", *at).out)["roles"]
+        assert roles == [{"role": "app", "read": ["app/"], "write": ["app/"], "admin": False}]
+
+
+@for_each_release
+def test_a_backup_of_a_release_is_restored_whole(
+    release: Release, tmp_path: Path, command: Command
+) -> None:
+    backup = release.unpack_backup(tmp_path)
     with LocalCluster(nodes=1, partitions=8) as cluster:
-        at = ("--endpoints", cluster.endpoints, "--timeout", "20")
+        at = ("--endpoints", cluster.endpoints, "--timeout", "30")
         finished = command("restore", str(backup), "--verify", *at)
         assert finished.code == 0, finished.err
-        with Client(cluster.endpoints, timeout_s=20) as kv:
+        with Client(cluster.endpoints, timeout_s=30) as kv:
             found = {released.in_short(key): value for key, value in kv.scan()}
-    values = {key: fields[0] for key, fields in released.RECORDS.items()}
+    values = {key: fields[0] for key, fields in release.records().items()}
     assert {key: released.in_short(found[key]) for key in values} == values
