@@ -16,7 +16,7 @@ from kvstore.net.http2 import frames
 from kvstore.net.http2.endings import NOT_READ
 from kvstore.net.http2.frames import ErrorCode, Violation
 from kvstore.net.http2.headers import OK_TRAILERS, RESPONSE_BLOCK, error_response
-from kvstore.net.http2.stream import Stream
+from kvstore.net.http2.stream import PREFIX_BYTES, Stream
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.caller import Caller
 
@@ -28,6 +28,8 @@ DoneCallback = Callable[[Any], None]
 _GZIP_OR_ZLIB: Final = 32 + zlib.MAX_WBITS
 _SMALL_BYTES: Final = 16 << 10
 """Requests up to that size are not counted: the number of calls bounds them."""
+_STREAM_UNPACKED_BYTES_MAX: Final = 1 << 20
+"""The most bytes that all compressed messages of a client stream may expand to."""
 
 _log = structlog.get_logger(__name__)
 
@@ -44,6 +46,9 @@ class Handler:
     """The caller sends many messages: `answer` reads them from the call, and gets None."""
     writes_many: bool = False
     """`answer` writes its answers to the call, and returns None."""
+    request_bytes_max: Callable[[], int] | None = None
+    """Returns the size limit of a request, which is checked before the request is buffered or
+    decompressed. None: MESSAGE_BYTES_MAX."""
 
 
 class ServedCall(Stream):
@@ -61,6 +66,7 @@ class ServedCall(Stream):
         "_on_done",
         "_reader",
         "_taker",
+        "_unpacked_bytes",
         "headers",
         "task",
     )
@@ -83,6 +89,8 @@ class ServedCall(Stream):
         self._inbox_bytes = 0
         self._admitted_bytes = 0
         """The size of a large request that was counted against the server's limit."""
+        self._unpacked_bytes = 0
+        """The size of all compressed messages so far, after decompression."""
         self._has_ended = False
         """Whether the caller has said all."""
         self._has_begun = False
@@ -135,7 +143,7 @@ class ServedCall(Stream):
             self._reader = self._link.loop.create_future()
             await self._reader
         message = self._inbox.popleft()
-        self._inbox_bytes -= len(message)
+        self._inbox_bytes -= PREFIX_BYTES + len(message)
         self._link.pace(self, self._inbox_bytes)
         return self._decoded(message)
 
@@ -167,6 +175,8 @@ class ServedCall(Stream):
     def _decoded(self, message: bytes) -> Any:
         try:
             return self._handler.decode(message)
+        except CallFailed:
+            raise
         except Exception as problem:  # whatever a deserializer raises
             raise CallFailed(Code.INTERNAL, f"unreadable: {problem}") from problem
 
@@ -182,18 +192,31 @@ class ServedCall(Stream):
     def unpacked(self, message: bytes) -> bytes:
         """See Stream. Clients of gRPC may be set to compress."""
         unpacker = zlib.decompressobj(_GZIP_OR_ZLIB)
+        bytes_max = _STREAM_UNPACKED_BYTES_MAX if self._handler.reads_many else self._bytes_max()
+        room = bytes_max - self._unpacked_bytes
         try:
-            data = unpacker.decompress(message, MESSAGE_BYTES_MAX)
+            data = unpacker.decompress(message, room + 1)
         except zlib.error as problem:
             sentence = f"a message is compressed neither by gzip nor by deflate: {problem}"
             raise CallFailed(Code.UNIMPLEMENTED, sentence) from None
-        if not unpacker.eof:
-            sentence = f"a compressed message is not whole, or has over {MESSAGE_BYTES_MAX} bytes"
+        if not unpacker.eof or len(data) > room:
+            sentence = f"a compressed message is not whole, or has over {bytes_max} bytes"
             raise CallFailed(Code.RESOURCE_EXHAUSTED, sentence)
+        self._unpacked_bytes += len(data)
         return data
+
+    def _bytes_max(self) -> int:
+        limit = self._handler.request_bytes_max
+        return MESSAGE_BYTES_MAX if limit is None else limit()
+
+    def _check_size(self, size: int) -> None:
+        if size > _SMALL_BYTES and size > self._bytes_max():
+            sentence = f"a message has {size} bytes; the limit is {self._bytes_max()}"
+            raise CallFailed(Code.RESOURCE_EXHAUSTED, sentence)
 
     def on_partial(self) -> None:
         """See Stream. Streams of other nodes have a bound of their own."""
+        self._check_size(self.wanted_bytes - PREFIX_BYTES)
         if not self._handler.reads_many:
             self._count(self.wanted_bytes)
 
@@ -211,13 +234,14 @@ class ServedCall(Stream):
 
     def on_message(self, message: bytes) -> None:
         """See Stream. The only request of a call waits for the call's end."""
+        self._check_size(len(message))
         if self._handler.reads_many:
             if self._has_ended:
                 raise Violation(ErrorCode.STREAM_CLOSED, f"DATA after the end of {self.number}")
             if self._taker is not None:
                 self._take(self._taker, message)
                 return
-            self._inbox_bytes += len(message)
+            self._inbox_bytes += PREFIX_BYTES + len(message)
             self._link.pace(self, self._inbox_bytes)
             self._wake()
         else:
