@@ -244,7 +244,7 @@ class Compactor:
 
     @property
     def _is_short(self) -> bool:
-        """Writes are refused then. So no new segment comes, and the log gives back no old ones."""
+        """Puts are refused then. So a new segment, which would remove old ones, may never come."""
         return self._host.space.space is not Space.ENOUGH
 
     def _check(self, outcome: BaseException | None) -> bool:

@@ -1,6 +1,6 @@
 """Looks after the disk: whether it has room, whether it answers, and who should lead instead.
 
-A node whose disk is short of space refuses writes, and one whose disk does not answer could not
+A node whose disk is short of space refuses puts, and one whose disk does not answer could not
 take any. In both cases other nodes should lead its groups. So it hands them over to voters that can
 (`cluster/disk_watch.py`), and tells its peers, which then hand nothing to it. While its disk hangs
 it wins no election, since it asks for no vote before its own is persisted. The log thread measures

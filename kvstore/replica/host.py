@@ -289,7 +289,7 @@ class Host:
             self._rounds.tick()
             self.scrubber.tick()
             self._lifetimes.tick(
-                may_propose=self._rounds.are_keeping_up and self.space.space is Space.ENOUGH
+                may_propose=self._rounds.are_keeping_up and self.space.space is not Space.NONE
             )
             self._histories.tick(may_propose=self._rounds.are_keeping_up)
             self.follower_reads.tick()

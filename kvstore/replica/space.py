@@ -8,13 +8,16 @@
 
 Votes, bounds and entries under way need room, too, and so does the engine when it writes its memory
 to disk. So a node refuses new writes while there still is some room. When space is SHORT, a leader
-takes no writes. When there is NONE, a follower takes no entries either, and its leader sends them
-again later. Reads and elections go on.
+takes only deletes, which make room, and keys still expire. When there is NONE, a leader takes no
+writes at all. A follower takes no entries either, and its leader sends them again later. Reads and
+elections go on.
 """
 
 from __future__ import annotations
 
 from enum import IntEnum, unique
+
+from kvstore.codec.deletes import only_deletes
 
 
 @unique
@@ -56,6 +59,10 @@ class SpaceWatch:
             self._refused_by = by
             self._judge()
 
+    def accepts(self, command: bytes) -> bool:
+        """Whether there is room for `command`, a valid write of a client."""
+        return self.space is Space.ENOUGH or (self.space is Space.SHORT and only_deletes(command))
+
     @property
     def is_full(self) -> bool:
         """Whether hardly anything is free on the disk, whoever has filled it."""
@@ -75,9 +82,10 @@ class SpaceWatch:
             reason = "the commit log has no room for another segment"
         else:
             reason = f"{self.free_bytes} bytes are free, of {self._reserve_bytes} to be kept back"
+        allowed = "reads and deletes" if self.space is Space.SHORT else "reads"
         return (
             f"{self._where} is short of space: {reason}; make room there, and writes are taken"
-            " again; reads go on"
+            f" again; {allowed} go on"
         )
 
     def _judge(self) -> None:

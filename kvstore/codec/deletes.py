@@ -1,0 +1,33 @@
+"""Recognizes commands that store no new values. A node that is short of space accepts them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from kvstore.codec.change import Action, decode_change
+from kvstore.codec.command import OperationKind, decode_command
+from kvstore.codec.steps import transaction_in
+
+
+def only_deletes(command: bytes) -> bool:
+    """Whether every write in `command`, which is valid, is a delete, with or without conditions.
+
+    The steps that end a prepared transaction count as deletes: its values are on disk already, and
+    its keys cannot be deleted while it holds them.
+    """
+    decoded = decode_command(command)
+    return _only_deletes(decoded.kinds, decoded.arguments)
+
+
+def _only_deletes(kinds: bytes, arguments: Sequence[bytes]) -> bool:
+    if OperationKind.PUT in kinds:
+        return False
+    for kind, argument in zip(kinds, arguments, strict=True):
+        if kind == OperationKind.CHANGE and decode_change(argument).action is not Action.DELETE:
+            return False
+        transaction = transaction_in(kind, argument)
+        if transaction is not None:
+            for branch in (transaction.then, transaction.otherwise):
+                if not _only_deletes(branch.kinds, branch.arguments):
+                    return False
+    return True
