@@ -53,9 +53,10 @@ def encode_optional_list(strings: Sequence[bytes | None]) -> bytes:
     return b"".join((_U32.pack(count), u32s(count).pack(*lengths), *present))
 
 
-def decode_list(data: bytes, offset: int = 0) -> tuple[list[bytes], int]:
-    """The strings of a list without absent ones that begins at `offset`, and where it ends."""
-    lengths, position = _lengths(data, offset)
+def decode_list(data: bytes, offset: int = 0, count_max: int = ABSENT) -> tuple[list[bytes], int]:
+    """The strings of a list without absent ones that begins at `offset`, and where it ends. A list
+    of more than `count_max` strings is refused before any of them is read."""
+    lengths, position = _lengths(data, offset, count_max)
     strings: list[bytes] = []
     for length in lengths:
         end = position + length
@@ -65,9 +66,12 @@ def decode_list(data: bytes, offset: int = 0) -> tuple[list[bytes], int]:
     return strings, position
 
 
-def decode_optional_list(data: bytes, offset: int = 0) -> tuple[list[bytes | None], int]:
-    """The strings of a list that begins at `offset`, and where it ends."""
-    lengths, position = _lengths(data, offset)
+def decode_optional_list(
+    data: bytes, offset: int = 0, count_max: int = ABSENT
+) -> tuple[list[bytes | None], int]:
+    """The strings of a list that begins at `offset`, and where it ends. A list of more than
+    `count_max` strings is refused before any of them is read."""
+    lengths, position = _lengths(data, offset, count_max)
     strings: list[bytes | None] = []
     for length in lengths:
         if length == ABSENT:
@@ -92,11 +96,13 @@ def length_at(data: bytes, offset: int, place: int) -> int:
     return int(_U32.unpack_from(data, offset + 4 + 4 * place)[0])
 
 
-def _lengths(data: bytes, offset: int) -> tuple[tuple[int, ...], int]:
+def _lengths(data: bytes, offset: int, count_max: int = ABSENT) -> tuple[tuple[int, ...], int]:
     try:
         (count,) = _U32.unpack_from(data, offset)
         if count > (len(data) - offset) // 4:
             raise CodecError(f"a list of {count} strings does not fit in {len(data)} bytes")
+        if count > count_max:
+            raise CodecError(f"a list has {count} entries; the limit is {count_max}")
         return u32s(count).unpack_from(data, offset + 4), offset + 4 + 4 * count
     except error as problem:
         raise CodecError(f"a list at byte {offset} of {len(data)} is cut short") from problem

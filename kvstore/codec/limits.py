@@ -13,6 +13,8 @@ VALUE_BYTES_MAX_CEILING: Final = 16 << 20
 _BATCH_BYTES_MIN: Final = 4 << 20
 MESSAGE_BYTES_MAX: Final = 64 << 20
 """The largest message that gRPC takes; leaves room for the largest batch and its framing."""
+SECTION_OPERATIONS_MAX: Final = 16_384
+"""The most keys that one section reads, and the greatest weight of a command (codec/weight.py)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,7 @@ from struct import Struct, error
 from typing import Final
 
 from kvstore.codec.byteslist import CodecError, decode_list, encode_list
+from kvstore.codec.limits import SECTION_OPERATIONS_MAX
 
 _U64: Final = Struct("<Q")
 U64_MAX: Final = (1 << 64) - 1
@@ -27,7 +28,7 @@ def encode_level_read(bound: int, keys: Sequence[bytes]) -> bytes:
 
 def decode_level_read(body: bytes) -> tuple[int, list[bytes]]:
     """The bound, and one key or more; raises CodecError."""
-    keys, end = decode_list(body, _U64.size)
+    keys, end = decode_list(body, _U64.size, SECTION_OPERATIONS_MAX)
     if end != len(body) or not keys:
         raise CodecError("a read is a bound and a list of one key or more, and nothing else")
     return _U64.unpack_from(body)[0], keys

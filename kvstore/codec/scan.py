@@ -119,7 +119,7 @@ def decode_scan(data: bytes) -> Scan:
         raise CodecError(f"{len(data)} bytes are not a scan of format {formats}")
     _format, flags, limit, bytes_max, *of_view = header.unpack_from(data)
     action, view = of_view or (ViewAction.NONE, 0)
-    bounds, position = decode_optional_list(data, header.size)
+    bounds, position = decode_optional_list(data, header.size, 2)
     known = _KEYS_ONLY | _REVERSE | _COUNT if is_wide else _KEYS_ONLY
     if len(bounds) != 2 or bounds[0] is None or position != len(data) or flags & ~known:
         raise CodecError("a scan has a start, an end and known flags")
