@@ -122,7 +122,13 @@ class Dispatcher:
         return future
 
     def write_late(
-        self, code: int, key: bytes, argument: bytes, deadline_s: float, beat_s: float
+        self,
+        code: int,
+        key: bytes,
+        argument: bytes,
+        deadline_s: float,
+        beat_s: float,
+        receipts: list[Receipt] | None = None,
     ) -> asyncio.Future[Any]:
         """The same for a write that no caller waits for. With all others of that kind it is sent at
         the next multiple of `beat_s`; 0: at once."""
@@ -131,7 +137,7 @@ class Dispatcher:
             self._send_by(queue, self.loop.time() // beat_s * beat_s + beat_s)
         elif queue.timer is not None and not queue.failures:
             self.resubmit(queue)
-        future = self._add(queue, key, len(argument), deadline_s)
+        future = self._add(queue, key, len(argument), deadline_s, receipts)
         queue.section.codes.append(code)
         queue.section.arguments.append(argument)
         return future

@@ -104,6 +104,8 @@ class TwoPhase:
         self._others = sorted(parts.keys() - {self._home})
         self._asked: list[PartitionId] = []
         """Those that may have prepared."""
+        self._receipts: list[Receipt] | None = None
+        """Of all steps, in order; None: the caller wants none."""
         self.is_free: Future[None] = dispatcher.loop.create_future()
         """Done when no partition holds keys for it any more, or the nodes see to that."""
 
@@ -115,26 +117,39 @@ class TwoPhase:
         `in_order`: one partition after the other prepares, so that of several transactions that
         want the same keys one gets them all. Raises TransactionConflict if others were faster, the
         errors of refused operations, and OutcomeUnknown.
+
+        A partition's writes get their revisions when it resolves its part. So a caller that wants
+        `receipts` also waits for that, and gets the receipt of the last step in each partition.
         """
+        if receipts is None:
+            return await self._commit(in_order)
+        self._receipts = []
+        try:
+            answers = await self._commit(in_order)
+            left_s = self._deadline_s - self._dispatcher.loop.time()
+            await asyncio.wait((self.is_free,), timeout=max(0.0, left_s))
+            return answers
+        finally:
+            receipts += {each.partition: each for each in self._receipts}.values()
+
+    async def _commit(self, in_order: bool) -> dict[PartitionId, StepAnswer]:
         ticket = self._dispatcher.routing.floors[self._home]
         answers: dict[PartitionId, StepAnswer] = {}
         try:
             if in_order:
                 for partition in self._others:
-                    answers |= await self._prepare([partition], receipts)
+                    answers |= await self._prepare([partition])
             else:
-                answers = await self._prepare(self._others, receipts)
+                answers = await self._prepare(self._others)
         except BaseException:
             self._begin(self._do_parts({}, 0, 0))
             raise
         decided: Future[StepAnswer] = self._dispatcher.loop.create_future()
-        self._begin(self._decide(ticket, answers, receipts, decided))
+        self._begin(self._decide(ticket, answers, decided))
         # Whoever stops waiting does not stop the transaction: it may have committed.
         return answers | {self._home: await asyncio.shield(decided)}
 
-    async def _prepare(
-        self, partitions: Sequence[PartitionId], receipts: list[Receipt] | None
-    ) -> dict[PartitionId, StepAnswer]:
+    async def _prepare(self, partitions: Sequence[PartitionId]) -> dict[PartitionId, StepAnswer]:
         left_ms = (self._deadline_s - self._dispatcher.loop.time()) * 1000
         patience_ms = max(1, min(PATIENCE_MS_MAX, int(left_ms)))
         home = self._parts[self._home].key
@@ -146,7 +161,6 @@ class TwoPhase:
                 encode_prepare(
                     Prepare(self._id, patience_ms, home, self._parts[partition].transaction)
                 ),
-                receipts,
             )
             for partition in partitions
         ]
@@ -164,7 +178,6 @@ class TwoPhase:
         self,
         ticket: int,
         answers: Mapping[PartitionId, StepAnswer],
-        receipts: list[Receipt] | None,
         decided: Future[StepAnswer],
     ) -> None:
         """Has the home decide, and tells `decided`. Then lets the others do their parts, or let go
@@ -178,7 +191,7 @@ class TwoPhase:
             self._parts[self._home].transaction,
         )
         try:
-            commits = self._send(OperationKind.COMMIT, self._home, encode_commit(step), receipts)
+            commits = self._send(OperationKind.COMMIT, self._home, encode_commit(step))
             decision = self._checked(self._home, await commits)
         except Exception as problem:
             if not decided.done():
@@ -193,16 +206,10 @@ class TwoPhase:
             decided.set_result(decision)
         await self._do_parts(answers, decision.writes, decision.number)
 
-    def _send(
-        self,
-        kind: OperationKind,
-        partition: PartitionId,
-        step: bytes,
-        receipts: list[Receipt] | None = None,
-    ) -> Future[Any]:
+    def _send(self, kind: OperationKind, partition: PartitionId, step: bytes) -> Future[Any]:
         key = self._parts[partition].key
         check_operation_bytes(key, step, self._dispatcher.routing.limits)
-        return self._dispatcher.write(kind, key, step, self._deadline_s, receipts)
+        return self._dispatcher.write(kind, key, step, self._deadline_s, self._receipts)
 
     def _send_late(
         self, kind: OperationKind, partition: PartitionId, step: bytes, beat_s: float
@@ -210,7 +217,8 @@ class TwoPhase:
         """The same after the decision."""
         deadline_s = self._dispatcher.loop.time() + _END_S
         key = self._parts[partition].key
-        return self._dispatcher.write_late(kind, key, step, deadline_s, beat_s)
+        receipts = self._receipts if kind is OperationKind.RESOLVE else None
+        return self._dispatcher.write_late(kind, key, step, deadline_s, beat_s, receipts)
 
     def _checked(self, partition: PartitionId, answered: tuple[int, bytes]) -> StepAnswer:
         """The answer of a step that was done; raises what became of any other."""
