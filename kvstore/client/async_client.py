@@ -14,7 +14,8 @@ from kvstore.client.lock import LOCK_TTL_S, Lock
 from kvstore.client.many import put_each
 from kvstore.client.ranges import asked_range
 from kvstore.client.sweeps import DeleteProgress, delete_keys
-from kvstore.client.transaction import AsyncTransaction, run_until_done
+from kvstore.client.transaction import AsyncTransaction
+from kvstore.client.tries import run_until_done
 from kvstore.client.view import ByKey, Codec, V, value_of
 from kvstore.cluster.ids import META_GROUP, GroupId, PartitionId, group_of
 from kvstore.codec.change import Fence
@@ -418,7 +419,8 @@ class AsyncClient(AsyncReader[V]):
 
         A transaction is cheapest if all keys are in one partition. Keys with the same part in
         braces always are, such as `{user:7}/name` and `{user:7}/mail`. If they are in several, the
-        result of a Put is None, as its revision is not known yet. The call raises
+        result of a Put is None, as its revision is not known yet. A Get after a write of its key
+        waits for that revision, and has 0 if the client could not learn it. The call raises
         TransactionConflict if others were faster until the end of its time. It appends a receipt of
         each partition to `receipts`.
         """
@@ -460,8 +462,9 @@ class AsyncClient(AsyncReader[V]):
 
         All that it reads and writes happens at one moment, or nothing does (docs/transactions.md).
         `function` runs again if others change what it has read, so it should do nothing else that
-        counts. If it raises an error, nothing is written. The call raises TransactionConflict if
-        others were faster until `timeout_s` was over. `fence` applies to every write.
+        counts. Such a try may see reads that do not fit together. If `function` raises an error,
+        nothing is written. The call raises TransactionConflict if others were faster until
+        `timeout_s` was over. `fence` applies to every write.
         """
         if not callable(function):
             raise InvalidArgument(f"function is {function!r}; it must be an async function")

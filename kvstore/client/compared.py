@@ -7,18 +7,22 @@ effect only if these keys are still as they were.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from random import Random
-from typing import Final
+from typing import Any, Final
 
 from kvstore.client.core import Core
 from kvstore.client.dispatch import Dispatcher
 from kvstore.client.levels import Receipt
-from kvstore.client.reads import LifetimeReads, ProvisionalReads
+from kvstore.client.many import for_each
+from kvstore.client.operations import Section
+from kvstore.client.parts import Part, check_limits
+from kvstore.client.reads import Bound, LifetimeReads, ProvisionalReads
 from kvstore.client.turns import Turn
-from kvstore.client.two_phase import Part, TwoPhase, require_level
+from kvstore.client.two_phase import TwoPhase, require_level
 from kvstore.client.view import record_of
 from kvstore.cluster.ids import PartitionId
+from kvstore.codec.command import OperationKind
 from kvstore.codec.record import Record, decode_record
 from kvstore.codec.transaction import (
     Comparison,
@@ -33,6 +37,7 @@ from kvstore.errors import (
     CounterOverflow,
     Fenced,
     InvalidArgument,
+    KVStoreError,
     NotANumber,
     TransactionConflict,
 )
@@ -69,10 +74,13 @@ async def transact(
                 await turn.take(keys, deadline_s)
             began_s = dispatcher.loop.time()
             wanted = dict.fromkeys(each.key for each in transaction.comparisons)
-            found = await read_records(dispatcher, list(wanted), deadline_s)
+            found = await read_records(dispatcher, wanted, deadline_s)
             holds = all(each.holds_for(found[each.key]) for each in transaction.comparisons)
             branch = transaction.then if holds else transaction.otherwise
             parts, places = _parts_of(dispatcher, found, branch)
+            if not parts:
+                return TransactionResult(holds, [])
+            check_limits(parts, dispatcher.routing.limits, len(prefix))
             run = TwoPhase(dispatcher, core.random, parts, deadline_s, core.endings, len(prefix))
             try:
                 answers = await run.commit(in_order=tries > ORDERED_FROM, receipts=receipts)
@@ -84,7 +92,12 @@ async def transact(
                 if 2 * now_s - began_s >= deadline_s:
                     raise  # another try could end in the middle, and nobody would know how
             else:
-                bodies = [(places.get(each, []), answer.rest) for each, answer in answers.items()]
+                if _reads_own_write(branch):
+                    await run.resolved()
+                bodies = [
+                    (places.get(each, []), answer.rest, run.last_revisions.get(each))
+                    for each, answer in answers.items()
+                ]
                 return TransactionResult(holds, results_by_place(branches[not holds], bodies))
             if turn:  # another program was faster
                 took_s = dispatcher.loop.time() - began_s
@@ -107,6 +120,17 @@ def _parts_of(
     return parts, places
 
 
+def _reads_own_write(branch: Operations) -> bool:
+    """Whether a Get follows a write of the same key."""
+    written: set[bytes] = set()
+    for kind, key in zip(branch.kinds, branch.keys, strict=True):
+        if kind != OperationKind.GET:
+            written.add(key)
+        elif key in written:
+            return True
+    return False
+
+
 def pause_s(tries: int, took_s: float, random: Random) -> float:
     """How long to wait after so many tries that others were faster than; the last one `took_s`.
     Those others take about as long, and the more there are, the more often that happens."""
@@ -114,32 +138,53 @@ def pause_s(tries: int, took_s: float, random: Random) -> float:
 
 
 async def read_records(
-    dispatcher: Dispatcher, keys: Sequence[bytes], deadline_s: float
+    dispatcher: Dispatcher, keys: Iterable[bytes], deadline_s: float
 ) -> dict[bytes, Record | None]:
     """The records of `keys`, by key. Others may have changed them since: see ProvisionalReads."""
-    asked = [
-        dispatcher.ask(ProvisionalReads, dispatcher.partition_of(key), key, deadline_s, None)
-        for key in keys
-    ]
+    answers = await _read(dispatcher, ProvisionalReads, None, keys, deadline_s)
     return {
         key: None if stored is None else record_of(key, stored)
-        for key, (stored, _receipt) in zip(keys, await asyncio.gather(*asked), strict=True)
+        for key, (stored, _receipt) in answers.items()
     }
 
 
 async def changed_key(
-    dispatcher: Dispatcher, found: Mapping[bytes, Record | None], deadline_s: float
+    dispatcher: Dispatcher,
+    found: Mapping[bytes, Record | None],
+    deadline_s: float,
+    states: set[tuple[int, int]] | None = None,
 ) -> bytes | None:
-    """A key that is not any more as it was `found`; None: there is none."""
-    asked = [
-        dispatcher.ask(LifetimeReads, dispatcher.partition_of(key), key, deadline_s)
-        for key in found
-    ]
-    for (key, before), (stored, _) in zip(found.items(), await asyncio.gather(*asked), strict=True):
+    """A key that is not any more as it was `found`; None: there is none.
+
+    `states` takes the partition and the revision of each state that was read.
+    """
+    answers = await _read(dispatcher, LifetimeReads, 0, found, deadline_s)
+    for key, (stored, receipt) in answers.items():
         now = 0 if stored is None else decode_record(stored).mod_revision
-        if now != revision_of(before):
+        if now != revision_of(found[key]):
             return key
+        if states is not None:
+            states.add((receipt.partition, receipt.revision))
     return None
+
+
+async def _read(
+    dispatcher: Dispatcher,
+    kind: type[Section],
+    bound: Bound,
+    keys: Iterable[bytes],
+    deadline_s: float,
+) -> dict[bytes, tuple[bytes | None, Receipt]]:
+    """Reads `keys` in portions, so that the reads of other callers find room in the queue."""
+
+    def ask(key: bytes, _argument: bytes) -> asyncio.Future[Any]:
+        return dispatcher.ask(kind, dispatcher.partition_of(key), key, deadline_s, bound)
+
+    answers = await for_each(dict.fromkeys(keys, b""), ask)
+    for answer in answers.values():
+        if isinstance(answer, KVStoreError):
+            raise answer
+    return answers
 
 
 def parts_read(

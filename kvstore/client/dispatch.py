@@ -45,8 +45,9 @@ from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.wire.map import leaders_from_wire
 
 HELD_S_MIN: Final = 0.002
-HELD_S_MAX: Final = 0.1
-"""Between two tries of a write whose key a transaction holds, about."""
+HELD_S_MAX: Final = 0.03
+"""Between two tries of a write whose key a transaction holds, give or take a half. A leader keeps
+new readers away from such a key only briefly, so the write has to come back soon."""
 
 
 class Dispatcher:

@@ -59,7 +59,7 @@ async def get_each(
 
     given: dict[Receipt, None] = {}
     unknown = {key: b"" for key in wanted if key not in records}
-    for key, answer in (await _for_each(unknown, ask)).items():
+    for key, answer in (await for_each(unknown, ask)).items():
         if isinstance(answer, KVStoreError):
             raise answer
         records[key] = answer
@@ -99,7 +99,7 @@ async def put_each(
 
     done: dict[bytes, int] = {}
     failed: dict[bytes, KVStoreError] = {}
-    for full, answer in (await _for_each(pairs, ask)).items():
+    for full, answer in (await for_each(pairs, ask)).items():
         key = full[len(prefix) :]
         outcome = answer if lifetime_ms is None else _settled(key, answer)
         if isinstance(outcome, KVStoreError):
@@ -129,7 +129,7 @@ def _settled(key: bytes, answer: Any) -> int | KVStoreError:
     return int(answer[0])
 
 
-async def _for_each(
+async def for_each(
     pairs: dict[bytes, bytes], ask: Callable[[bytes, bytes], Future[Any]]
 ) -> dict[bytes, Any]:
     """Asks for each key with its argument, a part of them at a time.

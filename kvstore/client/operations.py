@@ -24,12 +24,14 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import ChangeStatus, needs_clock
 from kvstore.codec.command import (
     SIMPLE_KINDS,
+    STEP_KINDS,
     TIMED_STEPS,
     OperationKind,
     Stamp,
     encode_command,
 )
 from kvstore.codec.results import Refusal, decode_results
+from kvstore.codec.steps import StepStatus, decode_step_answer
 from kvstore.codec.transaction import MAY_REPEAT, decode_transaction, why_repeat
 from kvstore.generated.kvstore.v1 import kv_pb2
 
@@ -42,6 +44,8 @@ that bounds in bytes bound the wire too, and enough that they bound the number o
 PAGE_BYTES_MAX: Final = 1 << 20
 """What a scan asks for in one page of one partition, at most."""
 
+_STEP_FAILED: Final = bytes((StepStatus.FAILED,))
+_BUSY: Final = bytes((ChangeStatus.BUSY,))
 _done: Final[Callable[[Future[Any]], bool]] = Future.done
 
 
@@ -253,9 +257,7 @@ class WriteSection(Section):
         if not len(revisions) == len(extras) == len(self.futures):
             raise CodecError(f"{len(extras)} results answer {len(self.futures)} operations")
         reasons = [
-            None
-            if extra is None or extra[:1] not in MAY_REPEAT
-            else why_repeat(self.codes[position], extra)
+            None if extra is None else _why_repeat(self.codes[position], extra)
             for position, extra in enumerate(extras)
         ]
         if reasons[0] is ChangeStatus.BUSY:
@@ -286,6 +288,14 @@ class WriteSection(Section):
 
 class LateSection(WriteSection):
     """Writes that nobody waits for. They travel by themselves, so that no other waits for them."""
+
+
+def _why_repeat(code: int, extra: bytes) -> ChangeStatus | None:
+    """See `why_repeat`. A step is repeated only if other operations had left it no room."""
+    if code not in STEP_KINDS:
+        return why_repeat(code, extra) if extra[:1] in MAY_REPEAT else None
+    is_busy = extra[:1] == _STEP_FAILED and decode_step_answer(extra).rest[:1] == _BUSY
+    return ChangeStatus.BUSY if is_busy else None
 
 
 def _is_timed(code: int, argument: bytes) -> bool:

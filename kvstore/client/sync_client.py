@@ -740,7 +740,8 @@ class Client(ThreadedClient[V]):
 
         A transaction is cheapest if all keys are in one partition. Keys with the same part in
         braces always are, such as `{user:7}/name` and `{user:7}/mail`. If they are in several, the
-        result of a Put is None, as its revision is not known yet. The call raises
+        result of a Put is None, as its revision is not known yet. A Get after a write of its key
+        waits for that revision, and has 0 if the client could not learn it. The call raises
         TransactionConflict if others were faster until the end of its time. It appends a receipt of
         each partition to `receipts`.
         """

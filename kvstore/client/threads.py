@@ -21,7 +21,9 @@ from kvstore.client.levels import Level
 from kvstore.client.lock import Lock
 from kvstore.client.process import tell_in_child
 from kvstore.client.scan import AsyncScan
-from kvstore.client.transaction import AsyncTransaction, Tries
+from kvstore.client.transaction import AsyncTransaction
+from kvstore.client.transaction_writes import TransactionWrites
+from kvstore.client.tries import Tries
 from kvstore.client.view import ByKey, V
 from kvstore.errors import ClientClosed, InvalidArgument, InvariantViolation
 from kvstore.operations.arguments import checked_fence
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
     from kvstore.client.traces import ClientTraces
     from kvstore.client.watch import AsyncWatch
     from kvstore.codec.change import Fence
+    from kvstore.operations.operation import Write
 
 E = TypeVar("E", bound="bytes | tuple[bytes, Any]")
 T = TypeVar("T")
@@ -144,25 +147,28 @@ class ThreadedClient(Generic[V]):
 
         All that it reads and writes happens at one moment, or nothing does (docs/transactions.md).
         `function` runs again, in this thread, if others change what it has read, so it should do
-        nothing else that counts. If it raises an error, nothing is written. The call raises
-        TransactionConflict if others were faster until `timeout_s` was over. `fence` applies to
-        every write.
+        nothing else that counts. Such a try may see reads that do not fit together. If `function`
+        raises an error, nothing is written. The call raises TransactionConflict if others were
+        faster until `timeout_s` was over. `fence` applies to every write.
         """
         if not callable(function):
             raise InvalidArgument(f"function is {function!r}; it must be a function")
         tries = Tries(self._client, checked_fence(fence), timeout_s)
         try:
             while True:
-                transaction = self._background.run(tries.next())
-                problem: Exception | None = None
+                transaction = Transaction(self._background.run(tries.next()), self._background)
                 try:
-                    result = function(Transaction(transaction, self._background))
-                except Exception as error:
-                    problem = error
-                if self._background.run(tries.end(transaction, problem)):
-                    return result
-        finally:
+                    result = function(transaction)
+                    tries.check_finished(result, transaction)
+                except Exception as problem:
+                    if not self._background.run(tries.retries(problem)):
+                        raise
+                else:
+                    if self._background.run(tries.commit()):
+                        return result
+        except BaseException:
             self._background.call(tries.close)
+            raise
 
     def _do(self, job: Callable[[AsyncClient[V]], Coroutine[Any, Any, T]]) -> T:
         """What `job` returns: an operation on one key. This thread runs it, if it can."""
@@ -211,7 +217,7 @@ def _shut_down(
     background.close(client.aclose())
 
 
-class Transaction(Generic[V]):
+class Transaction(TransactionWrites[V]):
     """Reads and writes that take effect at one moment, all or none. See `Client.run`.
 
     A read sees the writes before it in the same transaction. Writes are held back until the end, so
@@ -221,12 +227,7 @@ class Transaction(Generic[V]):
     def __init__(self, source: AsyncTransaction[V], background: Background) -> None:
         self._source = source
         self._background = background
-        self.put = source.put
-        self.delete = source.delete
-        self.increment = source.increment
-        self.append = source.append
-        self.touch = source.touch
-        self.do = source.do
+        self._client = source._client
 
     def __enter__(self) -> Self:
         self._background.run(self._source.__aenter__())
@@ -242,6 +243,10 @@ class Transaction(Generic[V]):
     def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
         """Returns the values of `keys` by key, in their order, without those that do not exist."""
         return self._background.run(self._source.get_many(keys))
+
+    def do(self, operation: Write[Any]) -> None:
+        """Does one operation: Put, Delete, Increment, Append or Touch."""
+        self._source.do(operation)
 
 
 class SyncScan(Generic[E]):

@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 from asyncio import Future
-from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, Self
 
-from kvstore.client.compared import (
-    ORDERED_FROM,
-    REFUSALS,
-    changed_key,
-    parts_read,
-    pause_s,
-    read_records,
-)
+from kvstore.client.compared import changed_key, parts_read, read_records
 from kvstore.client.core import Begun, Core
+from kvstore.client.parts import Part, Parts, check_limits
+from kvstore.client.transaction_writes import TransactionWrites
 from kvstore.client.turns import Turn
-from kvstore.client.two_phase import Part, TwoPhase, require_level
+from kvstore.client.two_phase import TwoPhase, require_level
 from kvstore.client.view import ByKey, V
 from kvstore.codec.change import Change, ChangeStatus, changed_value, decode_answer
 from kvstore.codec.command import OperationKind
@@ -28,10 +22,17 @@ from kvstore.codec.transaction import (
     decode_transaction_answer,
     encode_transaction,
 )
-from kvstore.errors import InvalidArgument, KVStoreError, TransactionConflict
+from kvstore.errors import (
+    DeadlineExceeded,
+    InvalidArgument,
+    KVStoreError,
+    OutcomeUnknown,
+    TransactionConflict,
+    Unavailable,
+)
 from kvstore.operations import Append, Delete, Increment, Put, Touch
-from kvstore.operations.arguments import Ttl, as_bytes
-from kvstore.operations.operation import Write, check_operation_bytes, refusal
+from kvstore.operations.arguments import as_bytes
+from kvstore.operations.operation import Write, refusal
 from kvstore.operations.transaction import encoded_operation
 
 if TYPE_CHECKING:
@@ -39,10 +40,8 @@ if TYPE_CHECKING:
     from kvstore.client.dispatch import Dispatcher
     from kvstore.codec.change import Fence
 
-T = TypeVar("T")
 
-
-class AsyncTransaction(Generic[V]):
+class AsyncTransaction(TransactionWrites[V]):
     """Reads and writes that take effect at one moment, all or none. See `AsyncClient.run`.
 
     A read sees the writes before it in the same transaction. Writes are held back until the end, so
@@ -56,7 +55,7 @@ class AsyncTransaction(Generic[V]):
         timeout_s: float | None,
         turn: Turn | None = None,
     ) -> None:
-        """Made by `AsyncClient.begin` and `run`. `turn`: it may stand in line for its keys."""
+        """Made by `AsyncClient.begin` and `run`. `run` gives a `turn`, to queue for keys."""
         self._client = client
         self._core: Core = client._core
         self._fence = fence
@@ -68,6 +67,12 @@ class AsyncTransaction(Generic[V]):
         self._mine: dict[bytes, list[Change]] = {}
         """The writes to each key."""
         self._is_over = False
+        self._may_commit = turn is None
+        """False while a function of `run` has it."""
+        self._has_sent_writes = False
+        self._is_committed = False
+        self._failure: Exception | None = None
+        """Why the commit has failed, or OutcomeUnknown while it is under way."""
         self._turn = turn
         self._is_free: Future[None] | None = None
         """Done when it holds no keys any more; None: it never held any."""
@@ -78,6 +83,10 @@ class AsyncTransaction(Generic[V]):
         return f"<{type(self).__name__}, {state}: {done}>"
 
     async def __aenter__(self) -> Self:
+        if self._begun is not None:
+            raise InvalidArgument(
+                "the transaction has begun already; call `kv.begin()` again for another one"
+            )
         self._begun = await self._core.begin(self._timeout_s)
         return self
 
@@ -115,7 +124,9 @@ class AsyncTransaction(Generic[V]):
         if self._turn is not None and not self._found and self._turn.is_wanted(wanted):
             now_s = dispatcher.loop.time()
             await self._turn.take(wanted, now_s + (deadline_s - now_s) / 2)
-        for key, record in (await read_records(dispatcher, wanted, deadline_s)).items():
+        records = await read_records(dispatcher, wanted, deadline_s)
+        self._open()  # another task may have ended it, and the commit has not checked these reads
+        for key, record in records.items():
             self._found.setdefault(key, record)  # the first, if two tasks have read it at once
 
     @property
@@ -139,54 +150,6 @@ class AsyncTransaction(Generic[V]):
 
     # --- what it writes
 
-    def put(
-        self,
-        key: bytes | str,
-        value: V | str,
-        *,
-        ttl: Ttl | None = None,
-        if_absent: bool = False,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
-    ) -> None:
-        """Stores `value` under `key`; the options are those of `AsyncClient.put`."""
-        client = self._client
-        self.do(
-            Put(
-                key,
-                client._data("value", value),
-                ttl,
-                if_absent=if_absent,
-                if_revision=if_revision,
-                if_value=client._condition(if_value),
-            )
-        )
-
-    def delete(
-        self,
-        key: bytes | str,
-        *,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
-    ) -> None:
-        """Removes `key`, if it exists."""
-        expected = self._client._condition(if_value)
-        self.do(Delete(key, if_revision=if_revision, if_value=expected))
-
-    def increment(
-        self, key: bytes | str, by: int = 1, *, initial: int = 0, ttl: Ttl | None = None
-    ) -> None:
-        """Adds `by` to the decimal number under `key`; an absent key counts as `initial`."""
-        self.do(Increment(key, by, initial, ttl))
-
-    def append(self, key: bytes | str, suffix: bytes | str, *, ttl: Ttl | None = None) -> None:
-        """Adds `suffix` to the end of the value under `key`."""
-        self.do(Append(key, suffix, ttl))
-
-    def touch(self, key: bytes | str, ttl: Ttl | None) -> None:
-        """Gives `key` a new lifetime, or none with None, if it exists."""
-        self.do(Touch(key, ttl))
-
     def do(self, operation: Write[Any]) -> None:
         """Does one operation: Put, Delete, Increment, Append or Touch."""
         dispatcher, _ = self._open()
@@ -204,6 +167,10 @@ class AsyncTransaction(Generic[V]):
     # --- how it ends
 
     def _open(self) -> Begun:
+        if self._is_committed:
+            raise InvalidArgument(
+                "the transaction is over and has committed; this call is no part of it"
+            )
         if self._begun is None or self._is_over:
             raise InvalidArgument(
                 "the transaction is over; its reads and writes belong into the function that `run` "
@@ -212,18 +179,52 @@ class AsyncTransaction(Generic[V]):
         return self._begun
 
     async def commit(self, *, in_order: bool = False) -> None:
-        """Makes all writes take effect; `begin` and `run` call it.
+        """Commits before the end of a `begin` block, which does so otherwise.
 
-        `in_order` is for transactions that had to give way before. Raises TransactionConflict if
-        others have changed what was read, or are about to.
+        Raises TransactionConflict if others have changed what was read, or are about to. A
+        transaction commits once: a second call, and the end of the block, report the same outcome
+        again. In a function of `run`, the call raises InvalidArgument: return instead.
         """
+        if not self._may_commit:
+            raise InvalidArgument(
+                "`run` commits the transaction when its function returns; do not call `commit` "
+                "there. To commit by hand, use `kv.begin()`"
+            )
+        if self._failure is not None:
+            raise self._failure
+        if self._is_committed:
+            return
+        self._open()
+        self._failure = OutcomeUnknown(
+            "the commit was cancelled, or is still under way; the transaction may take effect"
+        )
+        try:
+            if self._writes:
+                await self._commit_writes(in_order=in_order)
+            else:
+                await self._confirm_reads(in_order=in_order)
+        except Exception as problem:
+            self._failure = problem
+            raise
+        self._failure, self._is_committed = None, True
+
+    async def _commit_writes(self, *, in_order: bool) -> None:
         dispatcher, deadline_s = self._open()
         self._is_over = True
         parts = parts_read(dispatcher, self._found)
-        if not self._writes and await self._is_of_one_moment(len(parts)):
-            return
         for written in self._writes:
             parts.setdefault(dispatcher.partition_of(written[1]), Part()).add(*written)
+        check_limits(parts, dispatcher.routing.limits, len(self._client._prefix))
+        if dispatcher.loop.time() > deadline_s:
+            raise DeadlineExceeded(
+                "the transaction took longer than its timeout; nothing was applied. Give it a "
+                "larger `timeout_s`, or move slow work out of it"
+            )
+        self._has_sent_writes = True
+        await self._send(parts, in_order=in_order)
+
+    async def _send(self, parts: Parts, *, in_order: bool) -> None:
+        dispatcher, deadline_s = self._context
         if len(parts) == 1:
             (part,) = parts.values()
             await self._commit_here(part, dispatcher, deadline_s)
@@ -234,13 +235,31 @@ class AsyncTransaction(Generic[V]):
         self._is_free = run.is_free
         await run.commit(in_order=in_order)
 
-    async def _is_of_one_moment(self, partitions: int) -> bool:
-        """Whether all that was read was there at one moment, for certain."""
-        changed = await self.changed()
+    async def _confirm_reads(self, *, in_order: bool) -> None:
+        """Ends it without writes. Raises TransactionConflict unless all that was read was there at
+        one moment."""
+        self._is_over = True
+        dispatcher, deadline_s = self._context
+        states: set[tuple[int, int]] = set()
+        changed = await changed_key(dispatcher, self._found, deadline_s, states)
         if changed is not None:
-            raise _has_changed(changed)
-        # An absent key may have come and gone between two looks.
-        return partitions == 1 or None not in self._found.values()
+            raise _has_changed(self._named(changed))
+        if len(states) <= 1 or None not in self._found.values():
+            return
+        # An absent key may have come and gone between two reads. Only the partitions can tell.
+        parts = parts_read(dispatcher, self._found)
+        check_limits(parts, dispatcher.routing.limits, len(self._client._prefix))
+        try:
+            await self._send(parts, in_order=in_order)
+        except OutcomeUnknown as problem:
+            raise Unavailable(
+                "the reads of the transaction could not be confirmed in time; nothing was applied"
+            ) from problem
+
+    @property
+    def _context(self) -> Begun:
+        """The dispatcher and the deadline, also after the end."""
+        return self._begun or self._open()
 
     async def changed(self) -> bytes | None:
         """A key that is not any more as it was read; None: there is none."""
@@ -262,7 +281,6 @@ class AsyncTransaction(Generic[V]):
     async def _commit_here(self, part: Part, dispatcher: Dispatcher, deadline_s: float) -> None:
         """All keys are in one partition: one log entry is enough."""
         argument = encode_transaction(part.transaction)
-        check_operation_bytes(part.key, argument, dispatcher.routing.limits)
         _, answered = await dispatcher.write(
             OperationKind.TRANSACTION, part.key, argument, deadline_s
         )
@@ -272,97 +290,6 @@ class AsyncTransaction(Generic[V]):
         if answer.branch is Branch.FAILED:
             key = self._named(part.keys[answer.position])
             raise refusal(f"key {key!r}", decode_answer(answer.body))
-
-
-class Tries:
-    """The tries of one transaction, until one takes effect or the time is up."""
-
-    def __init__(
-        self, client: AsyncClient[V], fence: Fence | None, timeout_s: float | None
-    ) -> None:
-        self._client = client
-        self._fence = fence
-        self._timeout_s = client._core.patience_s(timeout_s)
-        self._until_s = 0.0
-        self._count = 0
-        self._began_s = 0.0
-        self._turn = Turn(client._core.lines)
-        self._keys: dict[bytes, None] = {}
-        """Of the tries so far."""
-        self._last: AsyncTransaction[Any] | None = None
-
-    async def next(self) -> AsyncTransaction[Any]:
-        """The next try. Call `close` whatever comes of it."""
-        loop = asyncio.get_running_loop()
-        if not self._count:
-            self._until_s = loop.time() + self._timeout_s
-        else:
-            now_s = loop.time()
-            await self._turn.take(self._keys, now_s + (self._until_s - now_s) / 2)
-        self._began_s = loop.time()
-        self._count += 1
-        left_s = max(self._until_s - self._began_s, 0.001)
-        self._last = AsyncTransaction(self._client, self._fence, left_s, self._turn)
-        return await self._last.__aenter__()
-
-    def close(self) -> None:
-        """Lets others have the keys, as soon as the last try holds none any more."""
-        self._turn.end_after(None if self._last is None else self._last._is_free)
-
-    async def end(self, transaction: AsyncTransaction[Any], problem: Exception | None) -> bool:
-        """Whether `transaction` has taken effect. Where it is to be tried again, this waits for
-        others to end. Raises `problem`, which the function has raised, unless that came of reads
-        that do not fit together; and TransactionConflict when the time is up."""
-        try:
-            if problem is None:
-                await transaction.commit(in_order=self._count > ORDERED_FROM)
-                return True
-        except REFUSALS as refused:
-            problem = refused
-        except TransactionConflict as conflict:
-            await self._make_way(transaction, conflict)
-            return False
-        changed = await transaction.changed()
-        if changed is None:
-            raise problem
-        await self._make_way(transaction, _has_changed(changed))
-        return False
-
-    async def _make_way(
-        self, transaction: AsyncTransaction[Any], conflict: TransactionConflict
-    ) -> None:
-        """Waits before the next try, if another program was faster. Raises TransactionConflict if
-        that try could not end in time: nobody would know what became of it."""
-        self._keys.update(dict.fromkeys(transaction._keys))
-        now_s = asyncio.get_running_loop().time()
-        took_s = now_s - self._began_s
-        wait_s = pause_s(self._count, took_s, self._client._core.random) if self._turn else 0.0
-        if now_s + wait_s + took_s >= self._until_s:
-            words = f"no try of {self._count} took effect in time; of the last: {conflict}"
-            raise TransactionConflict(words, conflict.key) from None
-        await asyncio.sleep(wait_s)
-
-
-async def run_until_done(
-    client: AsyncClient[V],
-    function: Callable[[AsyncTransaction[V]], Awaitable[T]],
-    fence: Fence | None,
-    timeout_s: float | None,
-) -> T:
-    """See `AsyncClient.run`."""
-    tries = Tries(client, fence, timeout_s)
-    try:
-        while True:
-            transaction = await tries.next()
-            problem: Exception | None = None
-            try:
-                result = await function(transaction)
-            except Exception as error:
-                problem = error
-            if await tries.end(transaction, problem):
-                return result
-    finally:
-        tries.close()
 
 
 def _has_changed(key: bytes | None) -> TransactionConflict:

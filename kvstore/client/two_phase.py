@@ -12,12 +12,12 @@ import asyncio
 import contextlib
 from asyncio import Future, gather
 from collections.abc import Awaitable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass, field
 from random import Random
 from typing import Any, Final
 
 from kvstore.client.dispatch import Dispatcher
 from kvstore.client.levels import Receipt
+from kvstore.client.parts import Part, Parts, home_of
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import CodecError
@@ -36,9 +36,8 @@ from kvstore.codec.steps import (
     encode_prepare,
     encode_resolve,
 )
-from kvstore.codec.transaction import Comparison, Operations, Transaction
 from kvstore.errors import KVStoreError, OutcomeUnknown, TransactionConflict, Unavailable
-from kvstore.operations.operation import check_operation_bytes, refusal, unreadable
+from kvstore.operations.operation import refusal, unreadable
 
 PATIENCE_MS_MAX = 2000
 """If a transaction is not decided so long after its first step, others may abort it."""
@@ -52,33 +51,6 @@ _END_S: Final = 5.0
 """The time that the parts have to be done after the decision. Then the nodes see to it."""
 
 
-@dataclass(slots=True)
-class Part:
-    """What a transaction does in one partition."""
-
-    comparisons: list[Comparison] = field(default_factory=list)
-    kinds: bytearray = field(default_factory=bytearray)
-    keys: list[bytes] = field(default_factory=list)
-    arguments: list[bytes] = field(default_factory=list)
-
-    @property
-    def key(self) -> bytes:
-        """One of its keys."""
-        return self.keys[0] if self.keys else self.comparisons[0].key
-
-    @property
-    def transaction(self) -> Transaction:
-        """As it travels."""
-        operations = Operations(bytes(self.kinds), self.keys, self.arguments)
-        return Transaction(self.comparisons, operations, Operations())
-
-    def add(self, kind: int, key: bytes, argument: bytes) -> None:
-        """Adds an operation."""
-        self.kinds.append(kind)
-        self.keys.append(key)
-        self.arguments.append(argument)
-
-
 class TwoPhase:
     """One try; see the module."""
 
@@ -86,26 +58,28 @@ class TwoPhase:
         self,
         dispatcher: Dispatcher,
         random: Random,
-        parts: Mapping[PartitionId, Part],
+        parts: Parts,
         deadline_s: float,
         endings: set[asyncio.Task[None]],
         cut: int = 0,
     ) -> None:
-        """`endings` takes what goes on after the decision. Errors name keys without the first `cut`
-        bytes."""
+        """`parts` have passed `check_limits`. `endings` takes what goes on after the decision.
+        Errors name keys without the first `cut` bytes."""
         self._dispatcher = dispatcher
         self._parts = parts
         self._deadline_s = deadline_s
         self._endings = endings
         self._cut = cut
         self._id = random.randbytes(ID_BYTES)
-        self._home = max(parts)
-        """The highest: transactions that prepare in order cannot hold each other up for ever."""
+        self._home = home_of(parts)
         self._others = sorted(parts.keys() - {self._home})
         self._asked: list[PartitionId] = []
         """Those that may have prepared."""
         self._receipts: list[Receipt] | None = None
         """Of all steps, in order; None: the caller wants none."""
+        self.last_revisions: dict[PartitionId, int] = dict.fromkeys(self._others, 0)
+        """Of the last write in each prepared partition. It stays 0 until this client has resolved
+        the part, and also if a node has done that first."""
         self.is_free: Future[None] = dispatcher.loop.create_future()
         """Done when no partition holds keys for it any more, or the nodes see to that."""
 
@@ -126,11 +100,15 @@ class TwoPhase:
         self._receipts = []
         try:
             answers = await self._commit(in_order)
-            left_s = self._deadline_s - self._dispatcher.loop.time()
-            await asyncio.wait((self.is_free,), timeout=max(0.0, left_s))
+            await self.resolved()
             return answers
         finally:
             receipts += {each.partition: each for each in self._receipts}.values()
+
+    async def resolved(self) -> None:
+        """Waits until the prepared partitions have done their parts, or until the deadline."""
+        left_s = self._deadline_s - self._dispatcher.loop.time()
+        await asyncio.wait((self.is_free,), timeout=max(0.0, left_s))
 
     async def _commit(self, in_order: bool) -> dict[PartitionId, StepAnswer]:
         ticket = self._dispatcher.routing.floors[self._home]
@@ -208,7 +186,6 @@ class TwoPhase:
 
     def _send(self, kind: OperationKind, partition: PartitionId, step: bytes) -> Future[Any]:
         key = self._parts[partition].key
-        check_operation_bytes(key, step, self._dispatcher.routing.limits)
         return self._dispatcher.write(kind, key, step, self._deadline_s, self._receipts)
 
     def _send_late(
@@ -230,7 +207,7 @@ class TwoPhase:
             if answer.status is StepStatus.FAILED:
                 change = decode_answer(answer.rest)
                 key = part.keys[answer.number][self._cut :]
-                if change.status in (ChangeStatus.HELD, ChangeStatus.BUSY):
+                if change.status is ChangeStatus.HELD:
                     raise TransactionConflict(f"key {key!r} is in use; nothing was applied", key)
                 raise refusal(f"key {key!r}", change)
         except (CodecError, IndexError) as problem:
@@ -251,12 +228,13 @@ class TwoPhase:
         with contextlib.suppress(KVStoreError):  # then the nodes see to it
             ends: list[Awaitable[Any]] = []
             beat_s = _PARTS_EVERY_S if len(self._endings) > _MANY else 0.0
-            for partition in self._asked:
-                number = answers[partition].number if answers else 0
-                step = encode_resolve(Resolve(self._id, number, writes))
-                ends.append(self._send_late(OperationKind.RESOLVE, partition, step, beat_s))
             try:
-                await gather(*ends)
+                for partition in self._asked:
+                    number = answers[partition].number if answers else 0
+                    step = encode_resolve(Resolve(self._id, number, writes))
+                    ends.append(self._send_late(OperationKind.RESOLVE, partition, step, beat_s))
+                for partition, (revision, _) in zip(self._asked, await gather(*ends), strict=True):
+                    self.last_revisions[partition] = revision
             finally:
                 self.is_free.set_result(None)
             if index and ends:

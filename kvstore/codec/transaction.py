@@ -30,7 +30,7 @@ from typing import Final
 
 from kvstore.codec.byteslist import CodecError, decode_list, encode_list
 from kvstore.codec.change import Action, Change, ChangeStatus, decode_change, needs_clock
-from kvstore.codec.command import STEP_KINDS, OperationKind
+from kvstore.codec.command import OperationKind
 from kvstore.codec.record import Record
 
 TRANSACTION_FORMAT: Final = 1
@@ -300,9 +300,8 @@ MAY_REPEAT: Final = frozenset((_FAILED, *_TO_REPEAT))
 def why_repeat(kind: int, extra: bytes) -> ChangeStatus | None:
     """Why an operation of that kind did nothing, if the same one may be done later: BUSY (its
     command had used up what one may rewrite or give back) or HELD. None: it is not to be repeated.
+    It is not for the steps of codec/steps.py.
     """
-    if kind in STEP_KINDS:
-        return None
     if kind == OperationKind.TRANSACTION:
         if extra[:1] != _FAILED:
             return None

@@ -260,9 +260,14 @@ def _check_size(name: str, data: bytes, least: int, most: int) -> None:
         raise InvalidArgument(f"{name} has {len(data)} bytes; the limit is {least} to {most}")
 
 
+def operation_bytes_max(limits: Limits) -> int:
+    """The most bytes of one operation, with its key: it must fit in a batch."""
+    return limits.batch_bytes_max - _LEFT_FOR_FRAMING
+
+
 def check_operation_bytes(key: bytes, argument: bytes, limits: Limits) -> None:
     """Raises InvalidArgument where an operation is larger than a batch can be."""
-    size, limit = len(key) + len(argument), limits.batch_bytes_max - _LEFT_FOR_FRAMING
+    size, limit = len(key) + len(argument), operation_bytes_max(limits)
     if size > limit:
         raise InvalidArgument(
             f"the operation has {size} bytes with all its keys, values and conditions; "

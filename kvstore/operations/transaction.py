@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, TypeVar, cast
 
 from kvstore.codec.byteslist import CodecError
@@ -205,20 +205,44 @@ def transaction_result(
 
 
 def results_by_place(
-    operations: Sequence[Operation], answers: Iterable[tuple[Sequence[int], bytes]]
+    operations: Sequence[Operation], answers: Iterable[tuple[Sequence[int], bytes, int | None]]
 ) -> list[OperationResult]:
-    """The results of `operations` that several partitions have done. Each has answered for those at
-    some places. The revisions of puts are not known yet, and None."""
+    """The results of `operations` that several partitions have done. The result of a put is None.
+
+    Each answer has the places of a partition's operations, their results, and the revision that
+    its last write got in the end. That is 0 if it is unknown, and None if the results are final.
+    """
     found: list[OperationResult] = [None] * len(operations)
-    for places, body in answers:
+    for places, body, last_revision in answers:
         results = decode_results(body)
         if not isinstance(results, Results) or len(results.revisions) != len(places):
             raise CodecError(f"{len(places)} operations have other results")
         extras = results.extras or [None] * len(places)
+        written = [each for each in results.revisions if each]
         for place, revision, extra in zip(places, results.revisions, extras, strict=True):
-            if not isinstance(operations[place], Put):
-                found[place] = _result(operations[place], revision, extra)
+            if isinstance(operations[place], Put):
+                continue
+            result = _result(operations[place], revision, extra)
+            if isinstance(result, Record) and written and last_revision is not None:
+                result = _renumbered(result, written, last_revision)
+            found[place] = result
     return found
+
+
+def _renumbered(record: Record, provisional: Sequence[int], last_revision: int) -> Record:
+    """`record` with final revisions. A prepare numbers its writes provisionally, because other keys
+    may be written before the part is done."""
+
+    def final(revision: int) -> int:
+        if revision < provisional[0]:
+            return revision
+        return last_revision - (provisional[-1] - revision) if last_revision else 0
+
+    return replace(
+        record,
+        create_revision=final(record.create_revision),
+        mod_revision=final(record.mod_revision),
+    )
 
 
 def _result(operation: Operation, revision: int, extra: bytes | None) -> OperationResult:

@@ -1,0 +1,129 @@
+"""What transactions over several partitions report: errors, records and limits, on real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from kvstore import (
+    AsyncClient,
+    Delete,
+    Get,
+    LocalCluster,
+    Put,
+    Record,
+    ResourceExhausted,
+)
+from kvstore.client import transaction
+from kvstore.client.two_phase import TwoPhase
+
+pytestmark = pytest.mark.process
+
+
+@pytest.fixture
+async def kv(cluster: LocalCluster, request: pytest.FixtureRequest) -> AsyncIterator[AsyncClient]:
+    async with AsyncClient(cluster.endpoints, timeout_s=30) as client:
+        while not (await client.cluster_map()).level:
+            await asyncio.sleep(0.05)
+        yield client.prefixed(f"{request.node.name}/")
+        await client.delete_range(prefix=f"{request.node.name}/")
+
+
+@pytest.fixture
+async def tags(kv: AsyncClient) -> tuple[str, str]:
+    """Hash tags of a partition that prepares, and of the home."""
+    partitions = {f"{{{n}}}": (await kv.locate(f"{{{n}}}")).partition for n in range(8)}
+    return min(partitions, key=partitions.__getitem__), max(partitions, key=partitions.__getitem__)
+
+
+async def test_an_error_from_a_state_that_never_was_is_tried_again(
+    kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A job is always under one of two keys, and moves away before each look."""
+    here, there = tags
+    await kv.put(there, "job")
+    tries = 0
+
+    async def find(txn: Any) -> None:
+        nonlocal tries
+        tries += 1
+        first = await txn.get(here)
+        if tries == 1:
+            await kv.transaction(then=[Delete(there), Put(here, "job")], receipts=[])
+        if first is None and await txn.get(there) is None:
+            raise LookupError("there is no such job")
+
+    async def misses_it(*arguments: Any) -> None:
+        arguments[-1].update({(0, 0), (1, 0)})
+
+    monkeypatch.setattr(transaction, "changed_key", misses_it)
+    await kv.run(find)
+    assert tries > 1
+
+
+async def test_an_error_from_keys_that_are_absent_is_raised(
+    kv: AsyncClient, tags: tuple[str, str]
+) -> None:
+    async def find(txn: Any) -> None:
+        txn.put(tags[0], "not to be written")
+        await txn.get_many([f"{tag}job" for tag in tags])
+        raise LookupError("there is no such job")
+
+    with pytest.raises(LookupError):
+        await kv.run(find)
+    assert await kv.get(tags[0]) is None
+
+
+async def test_a_get_after_a_put_has_the_revisions_that_are_stored(
+    kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    prepared, home = tags
+    old, new, untouched = (f"{prepared}{name}" for name in ("old", "new", "untouched"))
+    await kv.put_many({old: "0", untouched: "0"})
+    decide = TwoPhase._decide
+
+    async def after_another_write(*arguments: Any) -> None:
+        await kv.put(f"{prepared}other", "1")
+        await decide(*arguments)
+
+    monkeypatch.setattr(TwoPhase, "_decide", after_another_write)
+    keys = [old, new, home, untouched]
+    done = await kv.transaction(then=[*(Put(key, "1") for key in keys[:3]), *map(Get, keys)])
+    assert done.results[3:] == [await kv.get_record(key) for key in keys]
+
+
+async def test_a_revision_that_the_client_has_not_learnt_is_zero(
+    kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    prepared, home = tags
+    do_parts = TwoPhase._do_parts
+
+    async def after_a_reader(*arguments: Any) -> None:
+        await kv.get(prepared)  # makes the node resolve the part
+        await do_parts(*arguments)
+
+    monkeypatch.setattr(TwoPhase, "_do_parts", after_a_reader)
+    done = await kv.transaction(then=[Put(prepared, "1"), Put(home, "1"), Get(prepared)])
+    assert done.results[2] == Record(b"1", version=1, create_revision=0, mod_revision=0)
+
+
+async def test_a_branch_without_operations_succeeds(kv: AsyncClient, tags: tuple[str, str]) -> None:
+    done = await kv.transaction(otherwise=[Put(tag, "1") for tag in tags])
+    assert (done.succeeded, done.results) == (True, [])
+
+
+async def test_gets_that_return_too_much_fail_only_their_own_transaction(
+    kv: AsyncClient, tags: tuple[str, str]
+) -> None:
+    prepared, home = tags
+    await kv.put(prepared, bytes(1 << 20))
+    large, small = await asyncio.gather(
+        kv.transaction(then=[*[Get(prepared)] * 33, Get(home)]),
+        kv.transaction(then=[Get(prepared), Get(home)]),
+        return_exceptions=True,
+    )
+    assert isinstance(large, ResourceExhausted)
+    assert not isinstance(small, BaseException)
