@@ -1,7 +1,7 @@
 """Commands: the writes to one partition that become one log entry (docs/format-command.md).
 
 ```
-u8 format = 3 | u8 flags: 1 = timed, 2 = knows holds | u16 reserved = 0 | u32 n
+u8 format = 3 | u8 flags: 1 = timed, 2 = knows holds | u16 rules | u32 n
 16 bytes client id | u64 sequence | u64 lowest | u64 opened after     zero: no session
 u64 clock ms                                                          zero until it is proposed
 n × u8 operation kind
@@ -9,9 +9,12 @@ list of n keys | list of n arguments                                  (codec/byt
 ```
 
 The client encodes a command once; leader and followers store and forward it undecoded, and each
-replica decodes it when it applies it. All that a leader adds is the time, to those that ask for it
-(`timed`): a lifetime begins at the moment that stands in the log, the same on every replica. Format
-2 is a mark (codec/scrub.py).
+replica decodes it when it applies it. A leader adds the time, to those that ask for it (`timed`): a
+lifetime begins at the moment that stands in the log, the same on every replica. Format 2 is a mark
+(codec/scrub.py).
+
+From feature level 2 on, the leader also adds the version of the *rules* by which replicas apply the
+command. So an entry keeps its meaning when a release corrects the state machine.
 
 A client that *knows holds* sends an operation again if a transaction held its key. For any other
 client, the partition refuses the whole command as if it had come too early.
@@ -28,10 +31,14 @@ from typing import Final
 from kvstore.codec.byteslist import CodecError, decode_list, encode_list
 
 COMMAND_FORMAT: Final = 3
+RULES: Final = 1
+"""The newest rules of apply. 0 are those of release 0.2.0; docs/format-command.md lists both."""
 CLIENT_ID_BYTES: Final = 16
 _TIMED: Final = 1
 _KNOWS_HOLDS: Final = 2
 _HEADER: Final = Struct("<BBHI16sQQQQ")
+_RULES: Final = Struct("<H")
+_RULES_AT: Final = 2
 _COUNT: Final = Struct("<I")
 _COUNT_AT: Final = 4
 _CLOCK: Final = Struct("<Q")
@@ -67,6 +74,9 @@ class OperationKind(IntEnum):
     RESOLVE = 10
     ABORT = 11
     FORGET = 12
+    YIELD = 13
+    """argument: a key or the name of a lock. Takes the place of a prepare that has to yield to a
+    waiting write, and is answered as if that key were held. Leaders only, from rules 1 on."""
 
 
 CLIENT_KINDS: Final = bytes(
@@ -90,7 +100,7 @@ SIMPLE_KINDS: Final = bytes((OperationKind.PUT, OperationKind.DELETE))
 HEAD_KINDS: Final = SIMPLE_KINDS + bytes((OperationKind.EXPIRE,))
 """Operations that need only the head of the record that they replace."""
 _BLIND_KINDS: Final = bytes((OperationKind.PUT,))
-_KINDS: Final = CLIENT_KINDS + STEP_KINDS + bytes((OperationKind.EXPIRE,))
+_KINDS: Final = CLIENT_KINDS + STEP_KINDS + bytes((OperationKind.EXPIRE, OperationKind.YIELD))
 ORDER: Final = bytes((OperationKind.HISTORY,))
 """The kinds of a command about the history."""
 
@@ -128,6 +138,8 @@ class Command:
     """The partition's clock when its leader proposed the command; 0: not timed."""
     knows_holds: bool = False
     """The client sends an operation again whose key was held."""
+    rules: int = 0
+    """The version of the rules by which replicas apply the command."""
 
     def __init__(
         self,
@@ -138,6 +150,7 @@ class Command:
         is_timed: bool = False,
         clock_ms: int = 0,
         knows_holds: bool = False,
+        rules: int = 0,
     ) -> None:
         self.kinds = kinds
         self.keys = keys
@@ -146,6 +159,7 @@ class Command:
         self.is_timed = is_timed
         self.clock_ms = clock_ms
         self.knows_holds = knows_holds
+        self.rules = rules
 
 
 def encode_command(
@@ -195,15 +209,28 @@ def with_clock(command: bytes, clock_ms: int) -> bytes:
     return command[:_CLOCK_AT] + _CLOCK.pack(clock_ms) + command[_HEADER.size :]
 
 
+def with_rules(command: bytes) -> bytes:
+    """`command`, marked with RULES. Nodes below feature level 2 cannot read the result."""
+    return command[:_RULES_AT] + _RULES.pack(RULES) + command[_COUNT_AT:]
+
+
+def with_operations(command: bytes, changed: Command) -> bytes:
+    """The header of `command` with the operations of `changed`, which has as many."""
+    lists = encode_list(changed.keys), encode_list(changed.arguments)
+    return b"".join((command[:BODY_AT], changed.kinds, *lists))
+
+
 def decode_command(data: bytes) -> Command:
     """The command in `data`; raises CodecError where it does not follow the format."""
     if len(data) < _HEADER.size:
         raise CodecError(f"a command of {len(data)} bytes is shorter than its header")
-    command_format, flags, reserved, count, client, sequence, lowest, opened_after, clock_ms = (
+    command_format, flags, rules, count, client, sequence, lowest, opened_after, clock_ms = (
         _HEADER.unpack_from(data)
     )
-    if command_format != COMMAND_FORMAT or flags & ~(_TIMED | _KNOWS_HOLDS) or reserved:
-        raise CodecError(f"command format {command_format}, flags {flags} are not known here")
+    if command_format != COMMAND_FORMAT or flags & ~(_TIMED | _KNOWS_HOLDS) or rules > RULES:
+        raise CodecError(
+            f"command format {command_format}, flags {flags}, rules {rules} are not known here"
+        )
     if client != _NO_CLIENT:
         if not 1 <= lowest <= sequence:
             raise CodecError(f"sequence {sequence} does not go with lowest {lowest}")
@@ -220,6 +247,5 @@ def decode_command(data: bytes) -> Command:
         raise CodecError("a command's lists differ in length or are followed by more bytes")
     if kinds.translate(None, _KINDS) and kinds != ORDER:
         raise CodecError("a command has an operation that is not known here")
-    return Command(
-        kinds, keys, arguments, stamp, bool(flags & _TIMED), clock_ms, bool(flags & _KNOWS_HOLDS)
-    )
+    timed, knows_holds = bool(flags & _TIMED), bool(flags & _KNOWS_HOLDS)
+    return Command(kinds, keys, arguments, stamp, timed, clock_ms, knows_holds, rules)

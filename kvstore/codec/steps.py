@@ -36,6 +36,10 @@ from kvstore.codec.transaction import Transaction, decode_transaction, encode_tr
 
 STEP_FORMAT: Final = 1
 ID_BYTES: Final = 16
+WRITES_MAX: Final = (1 << 32) - 1
+"""The largest count of writes that steps, answers and fates can carry."""
+HOLD_MS_MAX: Final = 2000
+"""Nodes abort a transaction that is undecided this long after a prepare, whatever it asked for."""
 
 _PREPARE: Final = Struct("<B16sIH")
 _COMMIT: Final = Struct("<B16sQII")

@@ -6,7 +6,7 @@ next.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import structlog
@@ -39,32 +39,36 @@ class Census:
         cluster_map = applied_map(self._host)
         if cluster_map is None or not self._host.replicas[META_GROUP].is_leader:
             return
-        command = self._missing(cluster_map)
-        if command is None:
-            return
-        try:
-            self._host.propose_meta(command)
-        except ProposalRefused:
-            return  # the next tick tries again
-        _log.info("the map is given what nodes say of themselves", command=command)
+        for command in self._missing(cluster_map):
+            try:
+                self._host.propose_meta(command)
+            except ProposalRefused:
+                return  # the next tick tries again
+            _log.info("the map is given what nodes say of themselves", command=command)
 
-    def _missing(self, cluster_map: ClusterMap) -> MetaCommand | None:
-        """The command for something that the map does not say yet; None: it says all."""
+    def _missing(self, cluster_map: ClusterMap) -> Sequence[MetaCommand]:
+        """The commands for something that the map does not say yet."""
         lives = {
             replica: said.life
             for replica, said in sorted(self._met.items())
             if (node := cluster_map.replica(replica)) is not None and not node.life
         }
         if lives:
-            return RecordLives(lives)
+            return [RecordLives(lives)]
         heard = {
             replica: said
             for replica, said in sorted(self._met.items())
             if self._host.contacts.is_heard(replica)
         }
         levels = {replica: said.level for replica, said in heard.items()}
-        if cluster_map.level < LEVEL and may_rise(cluster_map.level, cluster_map.members, levels):
-            return RaiseLevel(cluster_map.level + 1)
+        # All at once, so that a new cluster does not serve at a level in between.
+        raises = [
+            RaiseLevel(level + 1)
+            for level in range(cluster_map.level, LEVEL)
+            if may_rise(level, cluster_map.members, levels)
+        ]
+        if raises:
+            return raises
         addresses = {replica: said.address for replica, said in heard.items() if said.address}
         moved = moves_of(cluster_map, addresses)
-        return RecordAddresses(moved) if moved and cluster_map.level >= ELASTIC else None
+        return [RecordAddresses(moved)] if moved and cluster_map.level >= ELASTIC else []

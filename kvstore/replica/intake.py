@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from kvstore.cluster.ids import GroupId
+from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.codec.command import with_rules
 from kvstore.replica.admission import STOPPED
 from kvstore.replica.leadership_checks import LeadershipChecks
 from kvstore.replica.lifetimes import Lifetimes
@@ -22,6 +24,7 @@ class Intake:
 
     def __init__(self, shared: Shared, checks: LeadershipChecks, lifetimes: Lifetimes) -> None:
         self._replicas = shared.replicas
+        self._meta = shared.stores.meta
         self._admission = shared.admission
         self._agenda = shared.agenda
         self._participation = shared.participation
@@ -81,13 +84,21 @@ class Intake:
         may_all_commit = self._admission.may_all_commit()
         for group, replica in list(self._writers.items()):
             if may_all_commit or self._admission.may_commit(replica):
-                replica.propose_waiting(self._lifetimes.prepared)
+                replica.propose_waiting(self._prepared)
                 if replica.core.has_ready:
                     self._agenda.touch(replica)
             elif self._admission.reaches_majority(replica):
                 replica.refuse_writes(self._admission.out_of_space(replica))
             if not replica.waiting_writes:
                 del self._writers[group]
+
+    def _prepared(self, replica: Replica, command: bytes) -> bytes:
+        """The form in which `command` enters the log. Raises ProposalRefused."""
+        command = self._lifetimes.prepared(replica, command)
+        cluster_map = self._meta.map
+        if cluster_map is None or cluster_map.level < VERSIONED_RULES:
+            return command
+        return with_rules(command)
 
     def ask(self, replica: Replica, now_us: int | None) -> None:
         """Has all waiting reads of `replica` confirmed together. `now_us`: the time, for leases."""

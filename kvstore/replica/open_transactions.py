@@ -23,7 +23,7 @@ from kvstore.cluster.ids import GroupId, Index, PartitionId, group_of
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.routing import key_hash
-from kvstore.codec.steps import Fate, FateKind, Resolve, encode_forget, encode_resolve
+from kvstore.codec.steps import HOLD_MS_MAX, Fate, FateKind, Resolve, encode_forget, encode_resolve
 from kvstore.errors import KVStoreError
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
@@ -125,7 +125,7 @@ class OpenTransactions:
         try:
             (fate,) = await fates_of(self._client, home, [name], _ASK_S)
             age_ms = self._host.clock_ms(replica) - hold.clock_ms if replica.is_leader else 0
-            if fate is None and age_ms >= hold.step.patience_ms:
+            if fate is None and age_ms >= min(hold.step.patience_ms, HOLD_MS_MAX):
                 fate = await abort(self._client, home, name, _ASK_S)
         except KVStoreError as problem:
             detail = f"a transaction holds the key, and its home does not answer: {problem}"

@@ -65,6 +65,8 @@ def check_command(body: bytes, partition: PartitionId, partitions: int, limits: 
         raise InvalidArgument("a command has no operations; the least is 1")
     if command.clock_ms:
         raise InvalidArgument(f"clock is {command.clock_ms}; only a leader sets it")
+    if command.rules:
+        raise InvalidArgument(f"rules is {command.rules}; only a leader sets it")
     _check_keys(command.keys, partition, partitions, limits)
     if command.kinds.translate(None, SIMPLE_KINDS):
         timed = _check_operations(command, partition, partitions, limits)
@@ -134,6 +136,10 @@ def _check_step(
     elif kind == OperationKind.COMMIT:
         commit = decode_commit(argument)
         transaction = commit.transaction
+        if len(commit.keys) >= partitions:
+            raise InvalidArgument(
+                f"a commit names {len(commit.keys)} other partitions; the limit is {partitions - 1}"
+            )
         for key in commit.keys:
             limits.check_key(key)
     else:

@@ -52,7 +52,7 @@ from kvstore.storage.expiry import expiry_key
 from kvstore.storage.history import HistoryChanges
 from kvstore.storage.journal import Journal
 from kvstore.storage.partition_state import PartitionState
-from kvstore.storage.steps import Steps
+from kvstore.storage.steps import Pass, Steps
 from kvstore.storage.trial import Trial
 
 WORK_BYTES_MAX: Final = 32 << 20
@@ -61,6 +61,7 @@ WORK_BYTES_MAX: Final = 32 << 20
 _U64: Final = Struct("<Q")
 _KEEP_LIFETIME: Final = frozenset((Action.INCREMENT, Action.APPEND))
 _HELD: Final = ChangeAnswer(ChangeStatus.HELD)
+_STEPS: Final = STEP_KINDS + bytes((OperationKind.YIELD,))
 _WRITES_ONE: Final = bytes((OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE))
 
 
@@ -69,12 +70,15 @@ class PartitionChanges:
 
     __slots__ = (
         "_budget",
+        "_decoded",
         "_fences",
         "_history",
         "_holds",
         "_index",
+        "_is_prepared",
         "_journal",
         "_records",
+        "_rules",
         "_state",
         "_steps",
         "clock_ms",
@@ -90,14 +94,19 @@ class PartitionChanges:
         self._holds = state.holds
         self._steps = Steps(state.holds, state.fates, self._journal, self._attempt)
         self._index = Index(0)
+        self._rules = 0
         self._budget = 0
+        self._is_prepared = False
+        """The operations under way were checked by a prepare, and hold their keys."""
+        self._decoded: dict[bytes, tuple[bytes, Record]] = {}
+        """The last record that was decoded for each key: decoding copies the value."""
         self.revision = state.revision
         self.clock_ms = state.clock_ms
 
     def apply(self, command: Command, index: Index) -> bytes:
         """Does `command`, which stands in the entry `index`; returns its result
         (codec/results.py)."""
-        self._index = index
+        self._index, self._rules = index, command.rules
         if command.is_timed:
             self.clock_ms = max(self.clock_ms, command.clock_ms)
         self._budget = WORK_BYTES_MAX
@@ -165,10 +174,10 @@ class PartitionChanges:
         self, kind: int, key: bytes, argument: bytes
     ) -> tuple[bytes | None, ChangeAnswer | None]:
         """Does one operation; returns its answer, and why it could not be done."""
-        if kind in STEP_KINDS:
-            step = self._steps.apply(kind, argument, self._index, self.clock_ms)
+        if kind in _STEPS:
+            step = self._steps.apply(kind, argument, self._index, self.clock_ms, self._rules)
             return encode_step_answer(step), None
-        if len(self._holds) and self._is_held(kind, key):
+        if len(self._holds) and not self._is_prepared and self._is_held(kind, key):
             return encode_answer(_HELD), _HELD
         if kind == OperationKind.PUT:
             self._put(key, argument, 0)
@@ -225,9 +234,8 @@ class PartitionChanges:
     # --- changes
 
     def _change(self, key: bytes, change: Change) -> ChangeAnswer:
-        stored = self._records.get(key)
-        old = None if stored is None else decode_record(stored)
-        refusal = self._refusal(change, old)
+        stored, old, fence = self._records.get(key), self._record(key), change.fence
+        refusal = None if self._is_prepared else self._refusal(change, old)
         if refusal is not None:
             return refusal
         if not self._afford(change, stored):
@@ -235,19 +243,20 @@ class PartitionChanges:
         answer = self._act(key, change, old)
         if answer.status is not ChangeStatus.DONE:
             return answer
-        if change.fence is not None:
-            self._fences.set(change.fence.lock, change.fence.token)
+        if fence is not None:
+            self._fences.set(fence.lock, max(fence.token, self._token_seen(fence.lock)))
         previous = stored if change.returns_previous else None
         return ChangeAnswer(ChangeStatus.DONE, answer.number, previous)
 
     def _refusal(self, change: Change, old: Record | None) -> ChangeAnswer | None:
         fence = change.fence
         if fence is not None:
-            self._fences.fetch([fence.lock])
-            seen = self._fences.get(fence.lock) or 0
+            seen = self._token_seen(fence.lock)
             if seen > fence.token:
                 return ChangeAnswer(ChangeStatus.FENCED, seen)
             if self._holds.is_fenced(fence.lock, fence.token):
+                return _HELD
+            if self._rules and self._holds.has_other_token(fence.lock, fence.token):
                 return _HELD
         holds = (
             not (change.if_absent and old is not None)
@@ -257,6 +266,10 @@ class PartitionChanges:
         if holds:
             return None
         return ChangeAnswer(ChangeStatus.CONDITION_FAILED, 0 if old is None else old.mod_revision)
+
+    def _token_seen(self, lock: bytes) -> int:
+        self._fences.fetch([lock])
+        return self._fences.get(lock) or 0
 
     def _afford(self, change: Change, stored: bytes | None) -> bool:
         """Whether the command may still rewrite or give back this much."""
@@ -321,19 +334,24 @@ class PartitionChanges:
             self._journal.take_back(events)
         return revisions, extras, failure
 
-    def _attempt(self, transaction: Transaction, keeps: bool, clock_ms: int) -> StepAnswer:
+    def _attempt(self, transaction: Transaction, reason: Pass, clock_ms: int) -> StepAnswer:
         """See Attempt in storage/steps.py."""
-        self._records.fetch(
-            [*transaction.then.keys, *(each.key for each in transaction.comparisons)]
-        )
-        for place, each in enumerate(transaction.comparisons):
+        is_prepared = reason is Pass.REPEAT or reason is Pass.RESOLVE
+        keeps = reason is Pass.COMMIT or reason is Pass.RESOLVE
+        comparisons = () if is_prepared else transaction.comparisons
+        self._records.fetch([*transaction.then.keys, *(each.key for each in comparisons)])
+        for place, each in enumerate(comparisons):
             if not each.holds_for(self._record(each.key)):
                 return StepAnswer(StepStatus.CHANGED, place)
-        if keeps:
-            self._budget = WORK_BYTES_MAX  # what was prepared has to be done
-        now_ms, self.clock_ms = self.clock_ms, clock_ms
+        # A resolve has to be done, however much its command has used up.
+        granted = WORK_BYTES_MAX - self._budget
+        if reason is Pass.RESOLVE or (keeps and not self._rules):
+            self._budget += granted
+        now_ms, self.clock_ms, self._is_prepared = self.clock_ms, clock_ms, is_prepared
         revisions, extras, failure = self._do_all_or_none(transaction.then, keeps=keeps)
-        self.clock_ms = now_ms
+        self.clock_ms, self._is_prepared = now_ms, False
+        if reason is Pass.RESOLVE and self._rules:
+            self._budget = max(0, self._budget - granted)
         if failure is not None:
             return StepAnswer(StepStatus.FAILED, len(revisions), rest=encode_answer(failure))
         writes = sum(map(bool, revisions))
@@ -341,7 +359,12 @@ class PartitionChanges:
 
     def _record(self, key: bytes) -> Record | None:
         stored = self._records.get(key)
-        return None if stored is None else decode_record(stored)
+        if stored is None:
+            return None
+        known = self._decoded.get(key)
+        if known is None or known[0] is not stored:
+            known = self._decoded[key] = stored, decode_record(stored)
+        return known[1]
 
 
 def _expiry_of(stored: bytes | None) -> int:

@@ -18,13 +18,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from heapq import heapify, heappop, heappush
 from struct import Struct
 from typing import Final, TypeVar
 
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import decode_change
-from kvstore.codec.command import Command, OperationKind
+from kvstore.codec.command import CLIENT_KINDS, Command, OperationKind
 from kvstore.codec.steps import (
     Fate,
     FateKind,
@@ -34,8 +35,9 @@ from kvstore.codec.steps import (
     encode_fate,
     encode_prepare,
     keys_of,
+    transaction_in,
 )
-from kvstore.codec.transaction import Transaction
+from kvstore.codec.transaction import Operations, Transaction
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import Section
 from kvstore.storage.round_table import RoundTable
@@ -91,26 +93,50 @@ class Hold:
 
 def meets_hold(holds: Holds, command: Command) -> bool:
     """Whether `command` comes from a client that does not know holds, and meets one."""
-    return not command.knows_holds and any(
-        holds.holder(key) is not None for key in keys_of(command)
+    if command.knows_holds:
+        return False
+    if any(key in holds for key in keys_of(command)):
+        return True
+    return command.rules > 0 and any(
+        holds.has_other_token(lock, token)
+        for claims in claims_in(command)
+        for lock, token in claims.fences
     )
 
 
+def claims_in(command: Command) -> list[Claims]:
+    """What each operation of `command` may read and write."""
+    found: list[Claims] = []
+    for kind, key, argument in zip(command.kinds, command.keys, command.arguments, strict=True):
+        transaction = transaction_in(kind, argument)
+        if transaction is not None:
+            found.append(claims_of(transaction))
+        elif kind in CLIENT_KINDS:
+            found.append(_claims((), [Operations(bytes((kind,)), [key], [argument])]))
+        else:
+            found.append(Claims((), (), ()))
+    return found
+
+
 def claims_of(transaction: Transaction) -> Claims:
-    """What `transaction` reads and writes, each key once."""
-    operations = transaction.then
+    """What `transaction` may read and write, each key once."""
+    compared = [each.key for each in transaction.comparisons]
+    return _claims(compared, [transaction.then, transaction.otherwise])
+
+
+def _claims(compared: Sequence[bytes], branches: Sequence[Operations]) -> Claims:
     written: dict[bytes, None] = {}
-    read = dict.fromkeys(each.key for each in transaction.comparisons)
+    read = dict.fromkeys(compared)
     fences: dict[tuple[bytes, int], None] = {}
-    parts = zip(operations.kinds, operations.keys, operations.arguments, strict=True)
-    for kind, key, argument in parts:
-        if kind == OperationKind.GET:
-            read[key] = None
-            continue
-        written[key] = None
-        fence = decode_change(argument).fence if kind == OperationKind.CHANGE else None
-        if fence is not None:
-            fences[fence.lock, fence.token] = None
+    for branch in branches:
+        for kind, key, argument in zip(branch.kinds, branch.keys, branch.arguments, strict=True):
+            if kind == OperationKind.GET:
+                read[key] = None
+                continue
+            written[key] = None
+            fence = decode_change(argument).fence if kind == OperationKind.CHANGE else None
+            if fence is not None:
+                fences[fence.lock, fence.token] = None
     return Claims([key for key in read if key not in written], list(written), list(fences))
 
 
@@ -148,8 +174,8 @@ class Holds(RoundTable[Hold]):
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         self._writers: dict[bytes, Hold] = {}
         self._readers: dict[bytes, dict[bytes, Hold]] = {}
-        self._fenced: dict[bytes, dict[bytes, int]] = {}
-        """By lock and transaction: the token under which it is going to write."""
+        self._fenced: dict[bytes, dict[bytes, list[int]]] = {}
+        """By lock and transaction: the tokens under which it is going to write."""
         super().__init__(engine, group, generation, Section.HOLDS, _HoldForm())
 
     def __contains__(self, key: object) -> bool:
@@ -178,8 +204,16 @@ class Holds(RoundTable[Hold]):
         return min([hold.number for hold in self._writers.values()], default=0)
 
     def is_fenced(self, lock: bytes, token: int) -> bool:
-        """Whether one is going to write under an older token of `lock` than `token`."""
-        return any(older < token for older in self._fenced.get(lock, {}).values())
+        """Whether a transaction is going to write under an older token of `lock` than `token`.
+        As release 0.2.0 does, this looks only at the last token of each transaction."""
+        return any(tokens[-1] < token for tokens in self._fenced.get(lock, {}).values())
+
+    def has_other_token(self, lock: bytes, token: int) -> bool:
+        """Whether a write under `token` has to wait for a transaction with another token of `lock`.
+        An older token has to write first. A newer one may have committed already."""
+        return any(
+            other != token for tokens in self._fenced.get(lock, {}).values() for other in tokens
+        )
 
     def rival(self, claims: Claims) -> bytes | None:
         """The first key or lock for which another stands against `claims`; None: they can be
@@ -216,7 +250,7 @@ class Holds(RoundTable[Hold]):
             for key in value.claims.read:
                 self._readers.setdefault(key, {})[name] = value
             for lock, token in value.claims.fences:
-                self._fenced.setdefault(lock, {})[name] = token
+                self._fenced.setdefault(lock, {}).setdefault(name, []).append(token)
 
     def _let_go(self, name: bytes, claims: Claims) -> None:
         for key in claims.written:
@@ -238,6 +272,8 @@ class Fates(RoundTable[Fate]):
     """How the transactions ended that one partition has decided, by their ids."""
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
+        self._aborts: list[tuple[int, bytes]] = []
+        """A heap of all aborts by index and id. It may also have some that are forgotten."""
         super().__init__(engine, group, generation, Section.FATES, _FateForm())
 
     def transactions(self) -> list[tuple[bytes, Fate]]:
@@ -254,16 +290,12 @@ class Fates(RoundTable[Fate]):
         """Whether another one may come, with so many at `most`. The oldest aborts make way."""
         if len(self) < most:
             return True
-        aborts = [
-            (fate.index, name)
-            for name, fate in self.transactions()
-            if fate.kind is FateKind.ABORTED
-        ]
-        if not aborts:
-            return False
-        index, name = min(aborts)
-        self.forget(name, index)
-        return True
+        while self._aborts:
+            index, name = heappop(self._aborts)
+            if self._is_abort(name, index):
+                self.forget(name, index)
+                return True
+        return False
 
     def forget(self, name: bytes, index: int) -> None:
         """The fate that was decided at `index` is not needed any more."""
@@ -273,3 +305,15 @@ class Fates(RoundTable[Fate]):
         self.set(name, None)
         if fate.kind is FateKind.ABORTED and index > self.floor:
             self.set(_FLOOR, Fate(FateKind.ABORTED, index))
+
+    def _is_abort(self, name: bytes, index: int) -> bool:
+        fate = self.get(name)
+        return fate is not None and fate.kind is FateKind.ABORTED and fate.index == index
+
+    def _put(self, name: bytes, value: Fate | None) -> None:
+        super()._put(name, value)
+        if value is not None and value.kind is FateKind.ABORTED and name != _FLOOR:
+            heappush(self._aborts, (value.index, name))
+        if len(self._aborts) > 2 * len(self):
+            self._aborts = list({each for each in self._aborts if self._is_abort(each[1], each[0])})
+            heapify(self._aborts)

@@ -7,10 +7,12 @@ and none waits: where another transaction stands in the way, the answer names it
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import Enum
 
 from kvstore.cluster.ids import Index
 from kvstore.codec.command import OperationKind
 from kvstore.codec.steps import (
+    WRITES_MAX,
     Fate,
     FateKind,
     StepAnswer,
@@ -28,9 +30,23 @@ from kvstore.errors import InvariantViolation
 from kvstore.storage.holds import FATES_MAX, HOLDS_MAX, Claims, Fates, Hold, Holds, claims_of
 from kvstore.storage.journal import Journal
 
-Attempt = Callable[[Transaction, bool, int], StepAnswer]
-"""Does a transaction whose comparisons hold, as if the clock showed so many milliseconds. What it
-has changed is taken back unless it is to be kept."""
+
+class Pass(Enum):
+    """The reason for which a transaction's part in one partition is run."""
+
+    PREPARE = 1
+    """Checks everything, and takes the changes back."""
+    COMMIT = 2
+    """Checks everything, and keeps the changes."""
+    REPEAT = 3
+    """Gives the results of a prepared part once more, and takes the changes back."""
+    RESOLVE = 4
+    """Keeps the changes of a prepared part. Other partitions have done theirs, so nothing may
+    refuse it: its comparisons, conditions and fences were checked by the prepare."""
+
+
+Attempt = Callable[[Transaction, Pass, int], StepAnswer]
+"""Runs a transaction's part, as if the clock showed so many milliseconds."""
 
 
 class Steps:
@@ -42,10 +58,14 @@ class Steps:
         self._journal = journal
         self._attempt = attempt
 
-    def apply(self, kind: int, argument: bytes, index: Index, clock_ms: int) -> StepAnswer:
+    def apply(
+        self, kind: int, argument: bytes, index: Index, clock_ms: int, rules: int
+    ) -> StepAnswer:
         """Does the step that stands in the entry `index`, at `clock_ms` of the partition."""
         if kind == OperationKind.PREPARE:
-            return self._prepare(argument, index, clock_ms)
+            return self._prepare(argument, index, clock_ms, rules)
+        if kind == OperationKind.YIELD:
+            return StepAnswer(StepStatus.HELD, rest=argument)
         if kind == OperationKind.COMMIT:
             return self._commit(argument, index, clock_ms)
         if kind == OperationKind.RESOLVE:
@@ -55,10 +75,10 @@ class Steps:
         self._fates.forget(*decode_forget(argument))
         return StepAnswer(StepStatus.DONE)
 
-    def _prepare(self, argument: bytes, index: Index, clock_ms: int) -> StepAnswer:
+    def _prepare(self, argument: bytes, index: Index, clock_ms: int, rules: int) -> StepAnswer:
         """Holds the keys, unless another transaction does. Asked again, it answers the same."""
         step = decode_prepare(argument)
-        hold = self._holds.get(step.id)
+        hold, reason = self._holds.get(step.id), Pass.PREPARE
         if hold is None:
             claims = claims_of(step.transaction)
             rival = self._rival(claims)
@@ -67,9 +87,12 @@ class Steps:
             if len(self._holds) >= HOLDS_MAX:
                 return StepAnswer(StepStatus.FULL)
             hold = Hold(index, clock_ms, step, claims)
+        elif rules:
+            reason = Pass.REPEAT
         else:
-            self._holds.set(step.id, None)  # its own keys are not in its way
-        answer = self._attempt(hold.step.transaction, False, hold.clock_ms)
+            # Release 0.2.0 checks it anew, and loses the hold if that fails.
+            self._holds.set(step.id, None)
+        answer = self._attempt(hold.step.transaction, reason, hold.clock_ms)
         if answer.status is not StepStatus.DONE:
             return answer
         self._holds.set(step.id, hold)
@@ -90,10 +113,10 @@ class Steps:
         if not self._fates.has_room(FATES_MAX):
             return StepAnswer(StepStatus.FULL)
         first = len(self._journal)
-        answer = self._attempt(step.transaction, True, clock_ms)
+        answer = self._attempt(step.transaction, Pass.COMMIT, clock_ms)
         if answer.status is not StepStatus.DONE:
             return answer
-        writes = step.writes + answer.writes
+        writes = min(step.writes + answer.writes, WRITES_MAX)
         self._journal.note_transaction(first, shown_name(step.id), writes)
         if step.keys:  # else nobody else needs to know
             self._fates.set(step.id, Fate(FateKind.COMMITTED, index, writes, step.holds, step.keys))
@@ -109,7 +132,7 @@ class Steps:
         if not step.writes or hold.number != step.hold:
             return StepAnswer(StepStatus.DONE)
         first = len(self._journal)
-        answer = self._attempt(hold.step.transaction, True, hold.clock_ms)
+        answer = self._attempt(hold.step.transaction, Pass.RESOLVE, hold.clock_ms)
         if answer.status is not StepStatus.DONE:
             raise InvariantViolation(
                 f"transaction {step.id.hex()} has committed, and its part of entry {hold.number} "

@@ -345,7 +345,7 @@ def test_what_is_no_group_is_refused(command: Command, data: Path, group: str) -
 
 
 def test_a_newer_format_is_refused(command: Command, data: Path) -> None:
-    identity = json.loads((data / "IDENTITY").read_text()) | {"format": 4}
+    identity = json.loads((data / "IDENTITY").read_text()) | {"format": 5}
     del identity["crc32c"]
     canonical = json.dumps(identity, sort_keys=True, separators=(",", ":"))
     import google_crc32c
@@ -353,7 +353,7 @@ def test_a_newer_format_is_refused(command: Command, data: Path) -> None:
     identity["crc32c"] = f"{google_crc32c.value(canonical.encode()):08x}"
     (data / "IDENTITY").write_text(json.dumps(identity))
     finished = command("inspect", str(data))
-    assert "has format 4, and this release knows only 3" in one_sentence(finished)
+    assert "has format 5, and this release knows only 4" in one_sentence(finished)
     assert finished.code == 2
 
 

@@ -110,6 +110,7 @@ def test_the_numbers_of_operations_are_forever() -> None:
         "RESOLVE": 10,
         "ABORT": 11,
         "FORGET": 12,
+        "YIELD": 13,
     }
 
 
@@ -176,7 +177,7 @@ def test_any_bytes_are_refused_by_codec_error_alone(data: bytes) -> None:
         pytest.param(GOLDEN, 0, 1, id="a format of before the first release"),
         pytest.param(GOLDEN, 0, 0, id="format zero"),
         pytest.param(GOLDEN, 1, 4, id="an unknown flag"),
-        pytest.param(GOLDEN, 2, 1, id="reserved bits"),
+        pytest.param(GOLDEN, 2, 2, id="newer rules"),
         pytest.param(GOLDEN, 4, 1, id="fewer operations than keys"),
         pytest.param(GOLDEN, 4, 3, id="more operations than keys"),
         pytest.param(GOLDEN, 8, 1, id="a client without a sequence"),

@@ -18,7 +18,7 @@ from kvstore.codec.change import (
     encode_change,
     increment_operand,
 )
-from kvstore.codec.command import OperationKind, Stamp, encode_command, with_clock
+from kvstore.codec.command import OperationKind, Stamp, encode_command, with_clock, with_rules
 from kvstore.codec.limits import Limits
 from kvstore.codec.routing import key_hash
 from kvstore.codec.transaction import (
@@ -128,6 +128,8 @@ REFUSED = {
     ),
     "an expiry": (encode_command(bytes((EXPIRE,)), [KEY], [bytes(8)]), "may not ask for"),
     "an order about the history": (encode_command(bytes((HISTORY,)), [KEY], [b""]), "may not"),
+    "rules": (with_rules(change(SOON)), "rules is 1; only a leader sets it"),
+    "a yield": (encode_command(b"\x0d", [KEY], [KEY]), "clients may not ask for"),
     "a clock": (with_clock(change(SOON), 5), "only a leader sets it"),
     "a clock where no time is needed": (
         with_clock(encode_command(b"\1", [KEY], [b""]), 5),

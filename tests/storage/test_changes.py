@@ -21,7 +21,7 @@ from kvstore.codec.change import (
     encode_change,
     increment_operand,
 )
-from kvstore.codec.command import OperationKind, encode_command, with_clock
+from kvstore.codec.command import OperationKind, encode_command, with_clock, with_rules
 from kvstore.codec.record import Record, decode_record
 from kvstore.codec.results import Results, decode_results
 from kvstore.codec.transaction import (
@@ -96,6 +96,8 @@ def transaction(
 class Partition:
     """One that is given a command at a time."""
 
+    marks_rules = False
+
     def __init__(self) -> None:
         self.engine = MemoryEngine()
         self.state = PartitionState(self.engine, GROUP)
@@ -105,7 +107,7 @@ class Partition:
         data = encode_command(parts.kinds, parts.keys, parts.arguments, timed=clock_ms is not None)
         if clock_ms is not None:
             data = with_clock(data, clock_ms)
-        work = [(self.state.applied_index + 1, data)]
+        work = [(self.state.applied_index + 1, with_rules(data) if self.marks_rules else data)]
         [[result]] = apply_commands(self.engine, [(self.state, work)])
         results = decode_results(result)
         assert isinstance(results, Results)
