@@ -16,7 +16,6 @@ from kvstore.replica.lifetimes import Lifetimes
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Answer, ReadRequest, Status, WriteRequest
 from kvstore.replica.shared import Shared
-from kvstore.replica.space import Space
 
 
 class Intake:
@@ -47,7 +46,7 @@ class Intake:
         replica = self._led(group, request)
         if replica is None:
             return
-        if self._space.space is not Space.ENOUGH:
+        if not self._space.accepts(request.command):
             request.settle(self._out_of_space())
             return
         self._admission.expire_in(request, expires_in_ticks)

@@ -1,0 +1,107 @@
+"""A cluster that is short of space accepts the writes that make room, and refuses the others."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvstore.cluster.ids import GroupId
+from kvstore.codec.change import Action, Change, encode_change
+from kvstore.codec.command import OperationKind, encode_command
+from kvstore.codec.steps import Prepare, encode_abort, encode_prepare
+from kvstore.codec.transaction import Operations, Transaction, encode_transaction
+from kvstore.replica.requests import Status
+from kvstore.replica.space import Space
+from tests.replica.world import World, value_of
+from tests.storage.commands import Operation, delete, put
+
+GROUP = GroupId(1)
+KEY = b"key"
+RESERVE_BYTES = 1 << 20
+
+
+def change(action: Action, operand: bytes = b"", lifetime_ms: int | None = None) -> Operation:
+    argument = encode_change(Change(action, operand, lifetime_ms=lifetime_ms, if_value=b"old"))
+    return OperationKind.CHANGE, KEY, argument
+
+
+def branch(operation: Operation) -> Operations:
+    return Operations(bytes([operation[0]]), [operation[1]], [operation[2]])
+
+
+def transaction(then: Operation, otherwise: Operation) -> Operation:
+    argument = encode_transaction(Transaction([], branch(then), branch(otherwise)))
+    return OperationKind.TRANSACTION, KEY, argument
+
+
+def prepare(operation: Operation) -> Operation:
+    step = Prepare(b"t" * 16, 1000, b"home", Transaction([], branch(operation), Operations()))
+    return OperationKind.PREPARE, KEY, encode_prepare(step)
+
+
+def write(world: World, *operations: Operation) -> Status | None:
+    kinds, keys, arguments = zip(*operations, strict=True)
+    leader = world.leader_of(GROUP)
+    assert leader is not None
+    written = world.write(GROUP, encode_command(bytes(kinds), keys, arguments, timed=True), leader)
+    world.run()
+    return written.status
+
+
+def leave_free(world: World, free_bytes: int, space: Space) -> None:
+    for member in world.nodes:
+        member.files.capacity_bytes = member.files.used_bytes + free_bytes
+    world.until(lambda: all(member.host.space.space is space for member in world.nodes))
+    world.tick(50)  # the nodes tell each other, and try to hand over their leaderships
+
+
+@pytest.fixture
+def world() -> World:
+    world = World(partitions=1, disk_reserve_bytes=RESERVE_BYTES)
+    world.until(world.serves)
+    assert write(world, put(KEY, b"old")) is Status.OK
+    return world
+
+
+@pytest.mark.parametrize(
+    "deletion",
+    [delete(KEY), change(Action.DELETE), transaction(delete(KEY), change(Action.DELETE))],
+    ids=["plain", "conditional", "transaction"],
+)
+def test_deletes_are_applied(world: World, deletion: Operation) -> None:
+    leave_free(world, RESERVE_BYTES * 3 // 4, Space.SHORT)
+    assert write(world, deletion) is Status.OK
+    found = world.get(KEY)
+    world.run()
+    assert value_of(found) is None
+
+
+def test_a_transaction_over_partitions_may_prepare_deletes_and_end(world: World) -> None:
+    leave_free(world, RESERVE_BYTES * 3 // 4, Space.SHORT)
+    assert write(world, prepare(delete(KEY))) is Status.OK
+    assert write(world, (OperationKind.ABORT, KEY, encode_abort(b"t" * 16))) is Status.OK
+
+
+def test_no_value_is_stored_beside_a_delete(world: World) -> None:
+    leave_free(world, RESERVE_BYTES * 3 // 4, Space.SHORT)
+    for storing in (
+        put(KEY),
+        change(Action.PUT, b"new"),
+        transaction(delete(KEY), put(KEY)),
+        transaction(change(Action.PUT, b"new"), delete(KEY)),
+        prepare(put(KEY)),
+    ):
+        assert write(world, delete(b"other"), storing) is Status.OVERLOADED
+
+
+def test_keys_still_expire(world: World) -> None:
+    assert write(world, change(Action.PUT, b"new", lifetime_ms=8000)) is Status.OK
+    leave_free(world, RESERVE_BYTES * 3 // 4, Space.SHORT)
+    state = world.nodes[0].host.replicas[GROUP].state
+    assert state is not None
+    assert state.get_many([KEY]) != [None]
+    world.until(lambda: state.get_many([KEY]) == [None])
+
+
+def test_below_half_of_the_reserve_deletes_are_refused_too(world: World) -> None:
+    leave_free(world, RESERVE_BYTES // 4, Space.NONE)
+    assert write(world, delete(KEY)) is Status.OVERLOADED
