@@ -28,7 +28,7 @@ from enum import IntEnum, unique
 from struct import Struct
 from typing import Final
 
-from kvstore.codec.byteslist import CodecError, decode_list, encode_list
+from kvstore.codec.byteslist import ABSENT, CodecError, decode_list, encode_list
 
 COMMAND_FORMAT: Final = 3
 RULES: Final = 1
@@ -220,8 +220,9 @@ def with_operations(command: bytes, changed: Command) -> bytes:
     return b"".join((command[:BODY_AT], changed.kinds, *lists))
 
 
-def decode_command(data: bytes) -> Command:
-    """The command in `data`; raises CodecError where it does not follow the format."""
+def decode_command(data: bytes, operations_max: int = ABSENT) -> Command:
+    """The command in `data`; raises CodecError where it does not follow the format, or has more
+    than `operations_max` operations."""
     if len(data) < _HEADER.size:
         raise CodecError(f"a command of {len(data)} bytes is shorter than its header")
     command_format, flags, rules, count, client, sequence, lowest, opened_after, clock_ms = (
@@ -241,8 +242,8 @@ def decode_command(data: bytes) -> Command:
         stamp = None
     start = _HEADER.size
     kinds = data[start : start + count]
-    keys, position = decode_list(data, start + count)
-    arguments, position = decode_list(data, position)
+    keys, position = decode_list(data, start + count, operations_max)
+    arguments, position = decode_list(data, position, operations_max)
     if not len(kinds) == len(keys) == len(arguments) == count or position != len(data):
         raise CodecError("a command's lists differ in length or are followed by more bytes")
     if kinds.translate(None, _KINDS) and kinds != ORDER:

@@ -372,7 +372,7 @@ def _places(data: bytes, at: int, count: int) -> tuple[Sequence[int], list[bytes
     """Holds, a key for each, and where they end."""
     if at + 8 * count > len(data):
         raise CodecError(f"{count} holds do not fit in {len(data)} bytes")
-    keys, end = decode_list(data, at + 8 * count)
+    keys, end = decode_list(data, at + 8 * count, count)
     if len(keys) != count:
         raise CodecError(f"{len(keys)} keys go with {count} holds")
     return u64s(count).unpack_from(data, at), keys, end

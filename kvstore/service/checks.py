@@ -28,7 +28,7 @@ from kvstore.codec.command import (
     OperationKind,
     decode_command,
 )
-from kvstore.codec.limits import Limits
+from kvstore.codec.limits import SECTION_OPERATIONS_MAX, Limits
 from kvstore.codec.routing import key_hash
 from kvstore.codec.scan import Scan, decode_scan
 from kvstore.codec.steps import (
@@ -55,31 +55,48 @@ _DECODERS: Final[dict[int, Callable[[bytes], object]]] = {
 
 
 def check_command(body: bytes, partition: PartitionId, partitions: int, limits: Limits) -> Command:
-    """Everything that must hold of a command before it is proposed. Gives it decoded."""
+    """Everything that must hold of a command before it is proposed. Gives it decoded.
+
+    A large command goes through the same three steps in slices (`batch_waves.py`).
+    """
+    command = command_in(body, limits)
+    check_timed(command, check_slice(command, partition, partitions, limits))
+    return command
+
+
+def command_in(body: bytes, limits: Limits) -> Command:
+    """Decodes a command, and checks its size and its header."""
     if len(body) > limits.batch_bytes_max:
         raise InvalidArgument(
             f"a partition's section has {len(body)} bytes; the limit is {limits.batch_bytes_max}"
         )
-    command = decode_command(body)
+    command = decode_command(body, SECTION_OPERATIONS_MAX)
     if not command.keys:
         raise InvalidArgument("a command has no operations; the least is 1")
     if command.clock_ms:
         raise InvalidArgument(f"clock is {command.clock_ms}; only a leader sets it")
     if command.rules:
         raise InvalidArgument(f"rules is {command.rules}; only a leader sets it")
+    return command
+
+
+def check_slice(command: Command, partition: PartitionId, partitions: int, limits: Limits) -> bool:
+    """Checks the operations of a command, or of a slice of one; says whether any is timed."""
     _check_keys(command.keys, partition, partitions, limits)
     if command.kinds.translate(None, SIMPLE_KINDS):
-        timed = _check_operations(command, partition, partitions, limits)
-    else:
-        timed = False
-        for argument in command.arguments:
-            limits.check_value(argument)
-        if _DELETE in command.kinds:
-            _check_deletes(command)
+        return _check_operations(command, partition, partitions, limits)
+    for argument in command.arguments:
+        limits.check_value(argument)
+    if _DELETE in command.kinds:
+        _check_deletes(command)
+    return False
+
+
+def check_timed(command: Command, timed: bool) -> None:
+    """Checks that the flag of `command` says whether any of its operations is timed."""
     if timed is not command.is_timed:
         begins = "begins a lifetime" if timed else "begins no lifetime"
         raise InvalidArgument(f"timed is {command.is_timed}, and the command {begins}")
-    return command
 
 
 def _check_keys(
@@ -199,7 +216,7 @@ def question_of(kind: int, body: bytes, limits: Limits) -> list[bytes] | Scan:
 
 def keys_in(body: bytes, limits: Limits) -> list[bytes]:
     """The keys of a section that is a list of them."""
-    keys, end = decode_list(body)
+    keys, end = decode_list(body, 0, SECTION_OPERATIONS_MAX)
     if end != len(body) or not keys:
         raise CodecError("a read is a list of one key or more, and nothing else")
     for key in keys:
@@ -209,7 +226,7 @@ def keys_in(body: bytes, limits: Limits) -> list[bytes]:
 
 def names_in(body: bytes) -> list[bytes]:
     """The ids of transactions that a section asks about."""
-    names, end = decode_list(body)
+    names, end = decode_list(body, 0, SECTION_OPERATIONS_MAX)
     if end != len(body) or not names or any(len(each) != ID_BYTES for each in names):
         raise CodecError("a question about transactions is a list of their ids, and nothing else")
     return names
