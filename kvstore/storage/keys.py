@@ -78,6 +78,12 @@ def section_end(group: GroupId, generation: int, section: Section) -> bytes:
     return _PARTITION_KEY.pack(_PARTITION, group, generation, section + 1)
 
 
+def is_data_key(key: bytes) -> bool:
+    """Whether `key` is that of a user's record."""
+    size = _PARTITION_KEY.size
+    return len(key) >= size and key[0] == _PARTITION and key[size - 1] == Section.DATA
+
+
 def replica_prefix(group: GroupId, generation: int) -> bytes:
     """The prefix of all keys of one generation of `group`."""
     return _PARTITION_KEY.pack(_PARTITION, group, generation, 0)[:-1]

@@ -24,7 +24,9 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 from weakref import WeakSet
 
@@ -32,7 +34,9 @@ from rocksdict import (
     AccessType,
     BlockBasedIndexType,
     BlockBasedOptions,
+    BottommostLevelCompaction,
     Cache,
+    CompactOptions,
     DataBlockIndexType,
     DbClosedError,
     DBCompressionType,
@@ -50,8 +54,12 @@ from kvstore.errors import (
     InvariantViolation,
     ResourceExhausted,
 )
+from kvstore.storage.empty_ranges import RANGES_MAX, EmptyRanges
 from kvstore.storage.engine import EnginePage, EngineStopped, WriteBatch
+from kvstore.storage.garbage import TableFile
+from kvstore.storage.reclaimer import Reclaimer, free_bytes_at
 from kvstore.storage.rocks_errors import Recovery, opening_error, operating_error
+from kvstore.storage.rocks_pages import PageReader
 
 FLUSH_BYTES: Final = 32 << 20
 """Four flushes are merged at once into all of a level that they touch, be they large or small."""
@@ -62,6 +70,7 @@ MEMTABLE_BYTES: Final = FLUSH_BYTES // MEMTABLES_PER_FLUSH
 MEMTABLES_MAX: Final = 3 * MEMTABLES_PER_FLUSH
 BLOCK_CACHE_BYTES: Final = 32 << 20
 
+_VIEW_PARTS_MAX: Final = 16
 _FOLDER_MODE: Final = 0o700
 _BLOOM_BITS_PER_KEY: Final = 10
 _METADATA_BLOCK_BYTES: Final = 4096
@@ -78,20 +87,32 @@ _MANIFEST_BYTES_MAX: Final = 16 << 20
 
 
 class RocksBatch:
-    """See WriteBatch. `put` and `delete` are the native methods: a batch is on the hot path."""
+    """See WriteBatch. `put` is the native method where possible: a batch is on the hot path."""
 
-    __slots__ = ("delete", "native", "put")
+    __slots__ = ("deleted_keys", "deleted_ranges", "native", "put", "put_keys")
 
-    def __init__(self) -> None:
-        self.native = NativeBatch(raw_mode=True)
-        self.put: Callable[[bytes, bytes], None] = self.native.put
-        self.delete: Callable[[bytes], None] = self.native.delete
+    def __init__(self, *, lists_puts: bool) -> None:
+        self.native = native = NativeBatch(raw_mode=True)
+        self.deleted_keys: list[bytes] = []
+        self.deleted_ranges: list[tuple[bytes, bytes]] = []
+        self.put_keys: list[bytes] | None = None
+        """The keys that were put, if the batch `lists_puts`."""
+        self.put: Callable[[bytes, bytes], None] = native.put
+        if lists_puts:
+            self.put_keys = []
+            self.put = _listing(native.put, self.put_keys.append)
+
+    def delete(self, key: bytes, /) -> None:
+        """See WriteBatch."""
+        self.native.delete(key)
+        self.deleted_keys.append(key)
 
     def delete_range(self, start: bytes, end: bytes, /) -> None:
         """See WriteBatch."""
         if start > end:
             raise ValueError(f"range {start!r} to {end!r} ends before it starts")
         self.native.delete_range(start, end)
+        self.deleted_ranges.append((start, end))
 
     def __len__(self) -> int:
         return len(self.native)
@@ -101,16 +122,30 @@ class RocksBatch:
         return self.native.size_in_bytes()
 
 
+def _listing(
+    put: Callable[[bytes, bytes], None], note: Callable[[bytes], None]
+) -> Callable[[bytes, bytes], None]:
+    def put_and_note(key: bytes, value: bytes) -> None:
+        put(key, value)
+        note(key)
+
+    return put_and_note
+
+
 class RocksView:
-    """See EngineView: an iterator, which RocksDB keeps as of the moment in which it was made."""
+    """See EngineView: iterators, which RocksDB keeps as of the moment in which they were made.
+
+    There is one for each of the `parts` of the range. No keys are between the parts.
+    """
 
     def __init__(
-        self, engine: RocksEngine, iterator: RdictIter, options: ReadOptions, end: bytes | None
+        self, engine: RocksEngine, database: Rdict, parts: list[tuple[bytes, bytes]]
     ) -> None:
         self._engine = engine
-        self._iterator: RdictIter | None = iterator
-        self._options = options  # has to live as long as the iterator: it owns the bound
-        self._end = end
+        self._parts = parts
+        # They have to live as long as the iterators: they own the bounds.
+        self._options = [_range_options(end) for _, end in parts]
+        self._iterators: list[RdictIter] | None = [database.iter(each) for each in self._options]
 
     def scan(
         self,
@@ -123,24 +158,23 @@ class RocksView:
         reverse: bool = False,
     ) -> EnginePage:
         """See EngineView."""
-        if self._engine.is_closed or self._iterator is None:
+        if self._engine.is_closed or self._iterators is None:
             raise InvariantViolation("a view was used after it or its engine was closed")
+        reader = PageReader(limit=limit, bytes_max=bytes_max, keys_only=keys_only, reverse=reverse)
+        places = range(len(self._parts))
         try:
-            return _page(
-                self._iterator,
-                start,
-                None if end == self._end else end,
-                limit=limit,
-                bytes_max=bytes_max,
-                keys_only=keys_only,
-                reverse=reverse,
-            )
+            for place in reversed(places) if reverse else places:
+                low, high = self._parts[place]
+                until = None if end is None or end >= high else end
+                if start < high and (end is None or low < end) and not reader.more:
+                    reader.read(self._iterators[place], max(start, low), until)
         except Exception as problem:
             raise self._engine.error(problem) from problem.with_traceback(None)
+        return reader.page
 
     def close(self) -> None:
         """See EngineView."""
-        self._iterator = None
+        self._iterators = None
 
 
 class RocksEngine:
@@ -149,11 +183,16 @@ class RocksEngine:
     With `read_only` nothing is written to the engine's own files, and `write` raises OSError; but
     rocksdict rewrites its configuration beside them (`read_only.open_read_only` copes).
 
+    With `reserve_bytes`, the free space that the node keeps on the disk, a thread gives back the
+    space of deleted keys until the engine is closed.
+
     Opening raises ConfigurationError when the folder is in use or cannot be read by this version,
     and CorruptionError when its files are damaged.
     """
 
-    def __init__(self, path: str, *, read_only: bool = False) -> None:
+    def __init__(
+        self, path: str, *, read_only: bool = False, reserve_bytes: int | None = None
+    ) -> None:
         self._path = path
         self._closed = False
         self._recovery = Recovery(path, FLUSH_BYTES, _write_table)
@@ -178,6 +217,13 @@ class RocksEngine:
         # The stub says what get gives for one key; for a list of keys it is a list.
         self._get: Callable[[list[bytes]], list[bytes | None]] = database.get  # type: ignore[assignment]
         self._write: Callable[[NativeBatch], None] = database.write
+        self._empty = EmptyRanges()
+        self._compacted: deque[tuple[bytes, bytes]] = deque(maxlen=RANGES_MAX)
+        """Ranges that have lost their tombstones since the last scan. Jumps gain nothing there."""
+        self._reclaimer: Reclaimer | None = None
+        if reserve_bytes is not None:
+            self._reclaimer = Reclaimer(self, partial(free_bytes_at, path), reserve_bytes)
+            self._reclaimer.start()
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         """See Engine."""
@@ -197,32 +243,59 @@ class RocksEngine:
         reverse: bool = False,
     ) -> EnginePage:
         """See Engine."""
-        return self.view(start, end).scan(
-            start, limit=limit, bytes_max=bytes_max, keys_only=keys_only, reverse=reverse
-        )
-
-    def view(self, start: bytes, end: bytes | None) -> RocksView:
-        """See Engine."""
+        reader = PageReader(limit=limit, bytes_max=bytes_max, keys_only=keys_only, reverse=reverse)
         try:
-            options = _range_options(end)
-            view = RocksView(self, self._database.iter(options), options, end)
-            self._views.add(view)
-            return view
+            self._read(reader, start, end)
+        except Exception as problem:
+            raise self.error(problem) from problem.with_traceback(None)
+        return reader.page
+
+    def _read(self, reader: PageReader, start: bytes, end: bytes | None) -> None:
+        if end is None:
+            reader.read(self._database.iter(), start)
+            return
+        if self._closed:  # also where no iterator is needed
+            raise DbClosedError
+        while self._compacted:
+            self._empty.forget(*self._compacted.popleft())
+        reader.read_around(self._empty, self._iterator, start, end)
+
+    @contextlib.contextmanager
+    def _iterator(self, end: bytes, skipped_max: int) -> Iterator[RdictIter]:
+        options = _range_options(end, skipped_max)  # owns the bound, so it outlives the iterator
+        yield self._database.iter(options)
+
+    def view(self, start: bytes, end: bytes) -> RocksView:
+        """See Engine."""
+        # A view cannot record the tombstones that it meets, so scans look for those at its ends.
+        with contextlib.suppress(CorruptionError):  # the view raises it when it gets that far
+            self.scan(start, end, limit=1, bytes_max=0, keys_only=True)
+            self.scan(start, end, limit=1, bytes_max=0, keys_only=True, reverse=True)
+        try:
+            view = RocksView(self, self._database, self._empty.parts(start, end, _VIEW_PARTS_MAX))
         except Exception as problem:
             raise self.error(problem) from problem
+        self._views.add(view)
+        return view
 
     def new_batch(self) -> RocksBatch:
         """See Engine."""
-        return RocksBatch()
+        return RocksBatch(lists_puts=len(self._empty) > 0)
 
     def write(self, batch: WriteBatch) -> None:
         """See Engine."""
         if not isinstance(batch, RocksBatch):
             raise TypeError("a batch is written by the engine that made it")
+        if batch.put_keys is not None:
+            self._empty.note_puts(batch.put_keys)
+        elif len(self._empty):  # a scan has found the first range since the batch was made
+            self._empty.clear()
         try:
             self._write(batch.native)
         except Exception as problem:
             raise self._write_error(problem) from problem
+        if self._reclaimer is not None:
+            self._reclaimer.note(batch.deleted_keys, batch.deleted_ranges)
 
     def flush(self) -> None:
         """See Engine."""
@@ -230,6 +303,33 @@ class RocksEngine:
             self._database.flush()
         except Exception as problem:
             raise self._write_error(problem) from problem
+
+    def table_files(self) -> list[TableFile]:
+        """See Compactable."""
+        return [
+            TableFile(
+                level=file["level"],
+                first=file["start_key"],
+                last=file["end_key"],
+                size=file["size"],
+                entries=file["num_entries"],
+                tombstones=file["num_deletions"],
+            )
+            for file in self._database.live_files()
+        ]
+
+    def compact(self, start: bytes, end: bytes) -> None:
+        """See Compactable. May run in another thread, like `flush`."""
+        options = CompactOptions()
+        options.set_exclusive_manual_compaction(False)
+        # Otherwise a file that is moved to the deepest level as it is keeps its tombstones.
+        options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
+        errors = self.number("background-errors")
+        self.flush()
+        self._database.compact_range(start, end, options)
+        if self.number("background-errors") > errors:  # rocksdict drops the status
+            raise ResourceExhausted(f"a compaction failed; the file LOG in {self._path} says why")
+        self._compacted.append((start, end))
 
     def approximate_bytes(self) -> int:
         """See Engine."""
@@ -239,6 +339,8 @@ class RocksEngine:
         """See Engine."""
         if not self._closed:
             self._closed = True
+            if self._reclaimer is not None:
+                self._reclaimer.stop(partial(self._database.cancel_all_background, False))
             for view in list(self._views):
                 view.close()
             try:
@@ -247,7 +349,9 @@ class RocksEngine:
                 error = self.error(problem)
                 # It tries to flush, which is not promised: the commit log has it all. Nor is it
                 # news that the engine is damaged: compactions have failed, and so does every write.
-                if not isinstance(error, (ResourceExhausted, CorruptionError)):
+                # Once the reclaimer is interrupted, RocksDB refuses that flush, too.
+                is_expected = isinstance(error, (ResourceExhausted, CorruptionError))
+                if not is_expected and "Shutdown in progress" not in str(problem):
                     raise error from problem
 
     @property
@@ -299,82 +403,13 @@ def _close_to_others(path: str) -> None:
         os.chmod(path, _FOLDER_MODE)
 
 
-def _range_options(end: bytes | None) -> ReadOptions:
+def _range_options(end: bytes | None, skipped_max: int = 0) -> ReadOptions:
     options = ReadOptions()
+    options.set_max_skippable_internal_keys(skipped_max)
     if end is not None:
         # Not only a comparison saved: without it, the iterator walks on through deleted keys.
         options.set_iterate_upper_bound(end)
     return options
-
-
-def _page(
-    iterator: RdictIter,
-    start: bytes,
-    end: bytes | None,
-    *,
-    limit: int,
-    bytes_max: int,
-    keys_only: bool,
-    reverse: bool,
-) -> EnginePage:
-    """A page of the range from `iterator`; without an `end`, up to the iterator's own bound."""
-    valid, key_of, value_of = iterator.valid, iterator.key, iterator.value
-    step = iterator.prev if reverse else iterator.next
-    seek = _seek_last if reverse else _seek_first
-    has_any, final = seek(iterator, start, end)
-    keys: list[bytes] = []
-    values: list[bytes] = []
-    size = 0
-    while has_any and valid():
-        if len(keys) == limit:
-            return EnginePage(keys, values, more=True)
-        key = key_of()
-        value = b"" if keys_only else value_of()
-        size += len(key) + len(value)
-        if keys and size > bytes_max:
-            return EnginePage(keys, values, more=True)
-        keys.append(key)
-        if not keys_only:
-            values.append(value)
-        if key == final:
-            break
-        step()
-    iterator.status()
-    return EnginePage(keys, values, more=False)
-
-
-def _seek_first(iterator: RdictIter, start: bytes, end: bytes | None) -> tuple[bool, bytes | None]:
-    """Goes to the first key of the range. Returns whether there is one, and the last key; None: the
-    iterator ends there by itself."""
-    final = None
-    if end is not None:
-        final = _key_before(iterator, end)
-        if final is None or final < start:
-            return False, None
-    iterator.seek(start)
-    return True, final
-
-
-def _seek_last(iterator: RdictIter, start: bytes, end: bytes | None) -> tuple[bool, bytes | None]:
-    """Goes to the last key of the range. Returns whether there is one, and the first key: a step
-    below it may lead through any number of deleted keys."""
-    iterator.seek(start)
-    final = iterator.key() if iterator.valid() else None
-    if final is None or (end is not None and final >= end):
-        return False, None
-    _key_before(iterator, end)
-    return True, final
-
-
-def _key_before(iterator: RdictIter, end: bytes | None) -> bytes | None:
-    """The last key before `end`, to which it goes; None where there is none."""
-    if end is None:
-        iterator.seek_to_last()
-    else:
-        iterator.seek_for_prev(end)
-        if iterator.valid() and iterator.key() == end:
-            iterator.prev()
-    return iterator.key() if iterator.valid() else None
 
 
 def _options() -> Options:

@@ -1,0 +1,111 @@
+"""Ranges of the engine that are known to hold no keys, so that scans can jump over them.
+
+RocksDB keeps a tombstone for each deleted key until a compaction removes it, and an iterator visits
+every tombstone on its way. The head of a queue and the start of the expiry index collect them by
+the thousand. The first scan that meets such a run records it here.
+
+This is a cache: forgetting a range costs one slow scan, and never changes a result.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
+from typing import Final
+
+RANGES_MAX: Final = 4096
+"""Beyond this number, the oldest range is forgotten."""
+SPLITS_MAX: Final = 4
+"""A put splits a range in two. After so many splits the pieces are forgotten: a range that fills up
+again must not cost a scan one jump for each key."""
+
+
+class EmptyRanges:
+    """Disjoint ranges, each with start ≤ key < end."""
+
+    def __init__(self) -> None:
+        self._bounds: list[bytes] = []
+        """Start, end, start, end, … in ascending order. A key is in a range if an odd number of
+        bounds are at or below it."""
+        self._splits: dict[bytes, int] = {}
+        """How many splits led to each range, by its start. The oldest range comes first."""
+
+    def __len__(self) -> int:
+        return len(self._splits)
+
+    def add(self, start: bytes, end: bytes) -> None:
+        """Records that the range has no keys, and merges it with the ranges that it touches."""
+        if start >= end:
+            return
+        bounds = self._bounds
+        first, last = bisect_left(bounds, start), bisect_right(bounds, end)
+        if first % 2:
+            start = bounds[first - 1]
+        if last % 2:
+            end = bounds[last]
+        self._replace(first, last, [(start, end)], 0)
+
+    def note_puts(self, keys: Iterable[bytes]) -> None:
+        """Takes `keys` out of the ranges, because they have values now."""
+        bounds = self._bounds
+        for key in keys:
+            place = bisect_right(bounds, key)
+            if place % 2:
+                start, end = bounds[place - 1], bounds[place]
+                splits = self._splits[start] + 1
+                pieces = [(start, key), (key + b"\0", end)] if splits <= SPLITS_MAX else []
+                self._replace(place, place, pieces, splits)
+
+    def forget(self, start: bytes, end: bytes) -> None:
+        """Forgets the ranges that overlap this one."""
+        self._replace(bisect_right(self._bounds, start), bisect_left(self._bounds, end), [], 0)
+
+    def clear(self) -> None:
+        """Forgets all ranges."""
+        self._replace(0, len(self._bounds), [], 0)
+
+    def first_part(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
+        """The lowest part of a range that may hold keys. If there is none, its start ≥ its end."""
+        bounds = self._bounds
+        place = bisect_right(bounds, start)
+        if place % 2:
+            start = bounds[place]
+            place += 1
+        return start, min(end, bounds[place]) if place < len(bounds) else end
+
+    def last_part(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
+        """The highest part of a range that may hold keys. If there is none, its start ≥ its end."""
+        bounds = self._bounds
+        place = bisect_left(bounds, end)
+        if place % 2:
+            place -= 1
+            end = bounds[place]
+        return max(start, bounds[place - 1]) if place else start, end
+
+    def parts(self, start: bytes, end: bytes, count_max: int) -> list[tuple[bytes, bytes]]:
+        """The parts of a range that may hold keys. If there are too many, the last are joined."""
+        parts: list[tuple[bytes, bytes]] = []
+        end = self.last_part(start, end)[1]
+        while start < end:
+            low, high = self.first_part(start, end)
+            start = high if len(parts) + 1 < count_max else end
+            parts.append((low, start))
+        return parts
+
+    def _replace(
+        self, first: int, last: int, ranges: list[tuple[bytes, bytes]], splits: int
+    ) -> None:
+        """Puts `ranges` in place of all ranges between two places in the list of bounds."""
+        bounds = self._bounds
+        first, last = first - first % 2, last + last % 2
+        for start in bounds[first:last:2]:
+            del self._splits[start]
+        added: list[bytes] = []
+        for start, end in ranges:
+            if start < end:
+                added += (start, end)
+                self._splits[start] = splits
+        bounds[first:last] = added
+        if len(self._splits) > RANGES_MAX:
+            oldest = bisect_right(bounds, next(iter(self._splits)))
+            self._replace(oldest, oldest, [], 0)
