@@ -7,12 +7,16 @@ question. After a few ticks it refuses them as BEHIND: other replicas may do bet
 
 The age of a stale read counts up to the moment when the read came in. So one that waits for the
 answer to a later question has age 0, and every bound can be met.
+
+A transaction over several partitions that holds a key may have committed already. If a read would
+have to see that write, a follower waits for the hold to end, and the leader reads linearizably.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from dataclasses import replace
 from random import Random
 from typing import Final
 
@@ -25,7 +29,7 @@ from kvstore.replica.held_reads import met_holds
 from kvstore.replica.read_points import PointExchange, Points, Read
 from kvstore.replica.read_server import found
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import Answer, LevelRead, SessionRead, StaleRead, Status
+from kvstore.replica.requests import Answer, LevelRead, ReadRequest, SessionRead, StaleRead, Status
 from kvstore.replica.shared import Shared
 from kvstore.storage.partition_state import PartitionState
 
@@ -39,6 +43,31 @@ _LEFT: Final = Answer(
 _INSTALLING: Final = Answer(
     Status.UNAVAILABLE, detail="this replica is taking over a state from another one"
 )
+_HELD: Final = Answer(
+    Status.BEHIND,
+    detail="a transaction over several partitions holds a key, and its outcome is not known here",
+)
+
+
+class _AsLinearizable:
+    """Answers a session or stale read by the answer to a linearizable one."""
+
+    def __init__(self, request: LevelRead) -> None:
+        self._request = request
+
+    def read(self) -> ReadRequest:
+        """The linearizable read. These levels do not promise one moment for a scan."""
+        read = ReadRequest(self, 0, self._request.scan or self._request.keys)
+        read.is_atomic = False
+        return read
+
+    def settle(self, slot: int, answer: Answer) -> None:
+        """See Reply."""
+        if answer.status is Status.NOT_LEADER:
+            answer = _HELD
+        elif answer.status is Status.OK and isinstance(self._request, StaleRead):
+            answer = replace(answer, result=with_bound(0, answer.result))
+        self._request.settle(answer)
 
 
 class _Reader:
@@ -52,30 +81,38 @@ class _Reader:
     def serve(self, request: LevelRead) -> bool:
         """Answers `request`; False: the state is not new enough."""
         state = self.state
-        if isinstance(request, SessionRead):
-            # A replica that has nothing yet would say of every key that there is none.
-            if not 0 < state.applied_index >= request.min_index:
-                return False
-            age_ms = None
-        else:
-            age_s = self._age_s(request)
-            if age_s > request.max_staleness_s:
-                return False
-            age_ms = math.ceil(age_s * 1000)
-        if len(state.holds) and met_holds(state, request):
+        if not self._is_new_enough(request) or self.meets_hold(request):
             return False
         try:
             result = found(state, request)
         except ResourceExhausted as problem:
             request.settle(Answer(Status.OVERLOADED, detail=str(problem)))
             return True
-        told = result if age_ms is None else with_bound(age_ms, result)
+        told = with_bound(request.age_ms, result) if isinstance(request, StaleRead) else result
         where = state.applied_index, state.term, state.revision
         request.settle(Answer(Status.OK, told, "", None, *where))
         return True
 
+    def meets_hold(self, request: LevelRead) -> bool:
+        """Whether `request` may have to see a transaction whose writes are not applied here."""
+        return bool(len(self.state.holds) and met_holds(self.state, request))
+
+    def _is_new_enough(self, request: LevelRead) -> bool:
+        if isinstance(request, SessionRead):
+            # A replica that has nothing yet would say of every key that there is none.
+            return 0 < self.state.applied_index >= request.min_index
+        if request.min_index is None:  # a later point would bring later holds to wait for
+            age_s = self._age_s(request)
+            if age_s > request.max_staleness_s:
+                return False
+            request.min_index, request.age_ms = self.points.index, math.ceil(age_s * 1000)
+        return True
+
     def refuse(self, request: LevelRead, problem: str) -> None:
         """Says what the state lacks for `request`, and why it does not catch up."""
+        if self._is_new_enough(request) and self.meets_hold(request):
+            request.settle(_HELD)
+            return
         if isinstance(request, SessionRead):
             applied = self.state.applied_index
             has = f"has applied entry {applied}, and {request.min_index} is asked for"
@@ -99,6 +136,7 @@ class FollowerReads:
     ) -> None:
         """`read` takes linearizable reads, by which this node answers the questions of others.
         `catch_up` applies committed entries that were delayed."""
+        self._read = read
         self._catch_up = catch_up
         self._replicas = shared.replicas
         self._wait_ticks = shared.config.heartbeat_ticks + WAIT_TICKS_MORE
@@ -110,7 +148,7 @@ class FollowerReads:
         self._closed = False
 
     def read(self, group: GroupId, request: LevelRead, expires_in_ticks: int) -> None:
-        """Takes a read; answers it within a few ticks, and at the latest when it expires."""
+        """Takes a read; answers it at the latest when it expires, as a rule within a few ticks."""
         replica = self._replicas.get(group)
         if replica is None or replica.state is None:
             request.settle(STOPPED if self._closed else _NO_REPLICA)
@@ -125,7 +163,9 @@ class FollowerReads:
         if isinstance(request, StaleRead):
             request.came_s = self._monotonic_s()
         if not self._serve_or_catch_up(reader, request):
-            if self._ask(reader):
+            if replica.is_leader and reader.meets_hold(request):
+                self._read(group, _AsLinearizable(request).read(), expires_in_ticks)
+            elif self._ask(reader):
                 within = max(1, min(self._wait_ticks, expires_in_ticks))
                 replica.level_reads.append((self._ticks + within, request))
             else:

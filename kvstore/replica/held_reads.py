@@ -5,6 +5,10 @@ decides. So such a read waits until the home was asked. If the transaction has c
 is done here first. If not, the value that is there is right, provided that the hold still stands
 when this node has confirmed its leadership once more: the home forgets a transaction only when no
 hold of it is left.
+
+That is enough for each key by itself. A scan shows one moment, so its answers from the homes count
+only while nothing is written here: a write may have been caused by a transaction that committed
+after its home was asked. If something was written, the scan pauses the writes and asks again.
 """
 
 from __future__ import annotations
@@ -13,8 +17,9 @@ from collections.abc import Callable, Sequence
 
 from kvstore.cluster.ids import GroupId, Index
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import Excuses, ReadRequest, SessionRead
+from kvstore.replica.requests import Excuses, ReadRequest, SessionRead, StaleRead
 from kvstore.replica.shared import Shared
+from kvstore.replica.write_pauses import WritePauses
 from kvstore.storage.holds import Hold
 from kvstore.storage.partition_state import PartitionState
 
@@ -25,7 +30,8 @@ Ask = Callable[[Replica, Hold], None]
 class HeldReads:
     """See the module."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: Shared, pauses: WritePauses) -> None:
+        self._pauses = pauses
         self._agenda = shared.agenda
         self._admission = shared.admission
         self._waiting: dict[tuple[GroupId, bytes], list[ReadRequest]] = {}
@@ -37,17 +43,25 @@ class HeldReads:
         """Whether `request`, which could be answered now, has to wait; it is taken care of then."""
         if request.view is not None:
             return False  # it reads what was there before
-        excused = {} if request.excuses is None else request.excuses.holds
-        unknown = [
-            hold for hold in met_holds(state, request) if excused.get(hold.step.id) != hold.number
-        ]
-        if not unknown or self.ask is None:
+        met = met_holds(state, request)
+        if not met or self.ask is None:
             return False
-        request.excuses = Excuses(excused, len(unknown))
+        excuses = request.excuses
+        if excuses is not None and request.is_atomic and excuses.revision != state.revision:
+            self._pauses.begin(replica, request)
+            excuses = None
+        if excuses is None:
+            excuses = request.excuses = Excuses(state.applied_index, state.revision)
+        unknown = [
+            hold
+            for hold in met
+            if hold.number <= excuses.index and excuses.holds.get(hold.step.id) != hold.number
+        ]
+        excuses.unknown = len(unknown)
         for hold in unknown:
             self._waiting.setdefault((replica.group, hold.step.id), []).append(request)
             self.ask(replica, hold)
-        return True
+        return bool(unknown)
 
     def take(self, group: GroupId, name: bytes) -> list[ReadRequest]:
         """Those that wait to hear of the transaction `name`. The question to its home has to come
@@ -81,7 +95,8 @@ class HeldReads:
 def met_holds(state: PartitionState, request: ReadRequest) -> list[Hold]:
     """The holds of transactions that may have written, by now, what `request` asks for.
 
-    A session that has not seen the entry of a hold has not seen its transaction commit either.
+    A session that has not seen the entry of a hold has not seen its transaction commit either. And
+    a stale read may miss a transaction whose hold is younger than the age that the read states.
     """
     holds = state.holds
     if request.scan is not None:
@@ -89,6 +104,5 @@ def met_holds(state: PartitionState, request: ReadRequest) -> list[Hold]:
     else:
         found = {key: hold for key in request.keys if (hold := holds.writer(key)) is not None}
         met = list({hold.step.id: hold for hold in found.values()}.values())
-    if isinstance(request, SessionRead):
-        return [hold for hold in met if hold.number <= request.min_index]
-    return met
+    min_index = request.min_index if isinstance(request, (SessionRead, StaleRead)) else None
+    return met if min_index is None else [hold for hold in met if hold.number <= min_index]

@@ -15,13 +15,21 @@ from kvstore.replica.leadership_checks import LeadershipChecks
 from kvstore.replica.lifetimes import Lifetimes
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Answer, ReadRequest, Status, WriteRequest
+from kvstore.replica.reservations import Reservations
 from kvstore.replica.shared import Shared
 
 
 class Intake:
     """See the module."""
 
-    def __init__(self, shared: Shared, checks: LeadershipChecks, lifetimes: Lifetimes) -> None:
+    def __init__(
+        self,
+        shared: Shared,
+        checks: LeadershipChecks,
+        lifetimes: Lifetimes,
+        reservations: Reservations,
+    ) -> None:
+        self._reservations = reservations
         self._replicas = shared.replicas
         self._meta = shared.stores.meta
         self._admission = shared.admission
@@ -82,6 +90,8 @@ class Intake:
         """
         may_all_commit = self._admission.may_all_commit()
         for group, replica in list(self._writers.items()):
+            if replica.is_paused:
+                continue
             if may_all_commit or self._admission.may_commit(replica):
                 replica.propose_waiting(self._prepared)
                 if replica.core.has_ready:
@@ -94,10 +104,10 @@ class Intake:
     def _prepared(self, replica: Replica, command: bytes) -> bytes:
         """The form in which `command` enters the log. Raises ProposalRefused."""
         command = self._lifetimes.prepared(replica, command)
-        cluster_map = self._meta.map
-        if cluster_map is None or cluster_map.level < VERSIONED_RULES:
+        cluster_map, state = self._meta.map, replica.state
+        if state is None or cluster_map is None or cluster_map.level < VERSIONED_RULES:
             return command
-        return with_rules(command)
+        return with_rules(self._reservations.admitted(state, command))
 
     def ask(self, replica: Replica, now_us: int | None) -> None:
         """Has all waiting reads of `replica` confirmed together. `now_us`: the time, for leases."""

@@ -33,6 +33,7 @@ from kvstore.codec.record import HEADER_BYTES, is_over, record_expiry_ms, with_t
 from kvstore.codec.steps import keys_of
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest
+from kvstore.replica.reservations import Reservations
 from kvstore.replica.shared import Shared
 from kvstore.storage.expiry import living_records
 
@@ -76,7 +77,8 @@ class _Reign:
 class Lifetimes:
     """See the module."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: Shared, reservations: Reservations) -> None:
+        self._reservations = reservations
         self._replicas = shared.replicas
         self._monotonic_s = shared.monotonic_s
         self._agenda = shared.agenda
@@ -113,9 +115,16 @@ class Lifetimes:
         core, reign = replica.core, self._reign(replica)
         places, entries = reign.places, reign.entries
         while entries and entries[0][0] <= core.applied:
-            for each in entries.popleft()[1]:
-                del places[each]
-        fresh = [each for each in dict.fromkeys(due) if each not in places]
+            applied, ended = entries.popleft()
+            for each in ended:
+                if places.get(each) == applied:
+                    del places[each]
+        held: Container[bytes] = ()
+        if replica.state is not None:
+            held = replica.state.holds
+            self._reservations.note_expiries(replica.state, [key for key, _ in due])
+        # An entry under way does not end a key that is held. The hold may end right after it.
+        fresh = [each for each in dict.fromkeys(due) if each not in places or each[0] in held]
         if due and not fresh:
             return max([places[each] for each in due])
         command = encode_command(
@@ -158,7 +167,8 @@ class Lifetimes:
         due: list[Due] = []
         for start in range(0, len(keys), _LOOKED_UP_AT_ONCE):
             some = keys[start : start + _LOOKED_UP_AT_ONCE]
-            due += _due(some, state.get_many(some), clock_ms, state.holds)
+            # Held keys, too: an entry under way may end their hold before this command.
+            due += _due(some, state.get_many(some), clock_ms, ())
         if due:
             self._end(replica, due, clock_ms)
 
@@ -219,7 +229,9 @@ class Lifetimes:
             reign = self._reign(replica)
             clock_ms = reign.clock_ms
             is_ending = reign.last_of_tick > replica.core.applied
-            if not may_propose or is_ending or not self._admission.may_commit(replica):
+            if is_ending or replica.is_paused:
+                continue
+            if not may_propose or not self._admission.may_commit(replica):
                 continue
             due = state.expiries.due(clock_ms, room) if room else []
             is_behind = clock_ms - state.clock_ms >= CLOCK_BEHIND_MS_MAX

@@ -31,6 +31,8 @@ ANSWER_BYTES_MAX: Final = 8 << 20
 """An answer to one section has so many bytes of records, or one record. Clients ask again."""
 KEYS_AT_ONCE: Final = 64
 """Keys in one read of the engine, which tells only then how large their records are."""
+_PAGE_COST_BYTES: Final = 1 << 20
+"""One round answers about ANSWER_BYTES_MAX for a partition. A page of a scan counts for so much."""
 
 ReadMany = Callable[[Sequence[bytes]], list[bytes | None]]
 """Finds the records of some keys."""
@@ -75,8 +77,10 @@ def encoded(records: Sequence[bytes | None]) -> bytes:
 
 
 VIEWS_MAX: Final = 64
-"""A node keeps so many views, or two for each of its partitions where that is more. While a view is
-open, the disk does not get back the room of deleted keys."""
+"""A node keeps so many views for one user, or two for each of its partitions where that is more.
+While a view is open, the disk does not get back the room of deleted keys."""
+VIEW_SHARES: Final = 8
+"""All users together may have this many times the views of one."""
 IDLE_TICKS_MAX: Final = 600
 """A view is closed after so many ticks without a question: 30 s with the usual tick of 50 ms."""
 
@@ -96,22 +100,25 @@ class ScanViews:
         self._replicas = shared.replicas
         self._admission = shared.admission
         self._ticks = 0
-        # The one that was asked last stands last.
-        self._views: dict[tuple[GroupId, int], tuple[PartitionView, int]] = {}
+        # Each with the tick of its last use, and its user. The one that was used last stands last.
+        self._views: dict[tuple[GroupId, int], tuple[PartitionView, int, str]] = {}
 
     def __len__(self) -> int:
         """How many there are."""
         return len(self._views)
 
-    def open(self, group: GroupId, state: PartitionState, scan: Scan) -> Answer:
+    def open(self, group: GroupId, state: PartitionState, scan: Scan, user: str) -> Answer:
         """Opens a view of the present `state`, unless it is open, and answers with its first page.
         To be called when a read of `state` would be linearizable."""
         if (group, scan.view) not in self._views:
             views_max = max(VIEWS_MAX, 2 * len(self._replicas))
-            if len(self._views) >= views_max:
-                detail = f"{views_max} views are being read from this node by scans already"
-                return Answer(Status.OVERLOADED, detail=detail)
-            self._views[group, scan.view] = state.view(scan.start, scan.end), self._ticks
+            own = sum([owner == user for _view, _last, owner in self._views.values()])
+            if own >= views_max or len(self._views) >= VIEW_SHARES * views_max:
+                count = own if own >= views_max else len(self._views)
+                whose = f" of user {user}" if user and own >= views_max else ""
+                detail = f"{count} views are being read from this node by scans{whose} already"
+                return Answer(Status.OVERLOADED, detail=f"{detail}: finish or close some")
+            self._views[group, scan.view] = state.view(scan.start, scan.end), self._ticks, user
         return self.answer(group, scan)
 
     def answer(self, group: GroupId, scan: Scan) -> Answer:
@@ -125,11 +132,11 @@ class ScanViews:
             replica = self._replicas.get(group)
             leads = replica is not None and replica.is_leader
             return GONE if leads else self._admission.refusal(replica)
-        view, _last = found
+        view, _last, user = found
         if scan.view_action is ViewAction.CLOSE:
             view.close()
             return CLOSED
-        self._views[key] = view, self._ticks
+        self._views[key] = view, self._ticks, user
         page = _NOTHING if scan.view_action is ViewAction.KEEP else view.scan(scan)
         return Answer(Status.OK, encode_page(page))
 
@@ -142,7 +149,7 @@ class ScanViews:
         """Time passes: lets go of those that nothing is asked of."""
         self._ticks += 1
         while self._views:
-            key, (view, last) = next(iter(self._views.items()))
+            key, (view, last, _user) = next(iter(self._views.items()))
             if self._ticks - last <= IDLE_TICKS_MAX:
                 return
             del self._views[key]
@@ -191,13 +198,18 @@ class ReadServer:
         over_ms = lifetimes.over_ms(replica)
         position = 0
         where = state.applied_index, state.term, state.revision
+        room = ANSWER_BYTES_MAX
         for request in requests:
             scan = request.scan
-            if scan is not None and scan.view_action is ViewAction.OPEN:
-                request.settle(self._views.open(replica.group, state, scan))
+            if room <= 0 and (scan is not None or not at_once):
+                replica.wait_for(state.applied_index, request)  # for the next round
                 continue
             if scan is not None:
-                _scan(replica, state, request, scan)
+                room -= _PAGE_COST_BYTES
+                if scan.view_action is ViewAction.OPEN:
+                    request.settle(self._views.open(replica.group, state, scan, request.user))
+                else:
+                    _scan(replica, state, request, scan)
                 continue
             if at_once:
                 end = position + len(request.keys)
@@ -206,18 +218,24 @@ class ReadServer:
             else:
                 own = first_records(state.get_many, request.keys)
             if not own and isinstance(request, TransactionsRead):
-                if request.partitions:
-                    clock_ms = lifetimes.clock_ms(replica)
-                    found = state.holders_of(request.names, clock_ms, request.partitions)
-                else:
-                    found = state.fates_of(request.names)
+                found = self._transactions(replica, state, request)
                 request.settle(Answer(Status.OK, encoded(found), "", None, *where))
                 continue
             told = lifetimes.living(replica, request, own, over_ms) if over_ms else own
             if told is not None and request.wants_lifetimes:
                 told = lifetimes.left(replica, told)
             if told is not None:
-                request.settle(Answer(Status.OK, encoded(told), "", None, *where))
+                result = encoded(told)
+                room -= len(result)
+                request.settle(Answer(Status.OK, result, "", None, *where))
+
+    def _transactions(
+        self, replica: Replica, state: PartitionState, request: TransactionsRead
+    ) -> list[bytes | None]:
+        if not request.partitions:
+            return state.fates_of(request.names)
+        clock_ms = self._lifetimes.clock_ms(replica)
+        return state.holders_of(request.names, clock_ms, request.partitions)
 
 
 def _scan(replica: Replica, state: PartitionState, request: ReadRequest, scan: Scan) -> None:

@@ -49,6 +49,8 @@ class Replica:
         """Calls wait here for what is applied."""
         self.is_installing = False
         """A state from elsewhere is taking the place of its own."""
+        self.is_paused = False
+        """Writes and expiries wait for a scan (write_pauses.py)."""
         self.waiting_writes: deque[WriteRequest] = deque()
         self.waiting_reads: list[ReadRequest] = []
         self.level_reads: list[tuple[int, LevelRead]] = []

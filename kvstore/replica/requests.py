@@ -132,6 +132,10 @@ class WriteRequest(Request):
 class Excuses:
     """What a read knows of the transactions that hold its keys."""
 
+    index: int
+    """The last applied entry when the read began to ask. Later holds cannot have committed then."""
+    revision: int
+    """The partition's revision then."""
     holds: dict[bytes, int] = field(default_factory=dict)
     """By transaction: the hold with which it had not committed."""
     unknown: int = 0
@@ -141,12 +145,16 @@ class Excuses:
 class ReadRequest(Request):
     """Keys to look up (`keys`) or a range to scan (`scan`), linearizably."""
 
-    __slots__ = ("excuses", "keys", "scan", "view", "wants_lifetimes")
+    __slots__ = ("excuses", "is_atomic", "keys", "scan", "user", "view", "wants_lifetimes")
 
     def __init__(self, reply: Reply, slot: int, question: list[bytes] | Scan) -> None:
         super().__init__(reply, slot)
         self.keys: list[bytes] = question if isinstance(question, list) else []
         self.scan: Scan | None = question if isinstance(question, Scan) else None
+        self.is_atomic = self.scan is not None
+        """The answer shows one moment. Otherwise each key may have a moment of its own."""
+        self.user = ""
+        """The user who is charged for a view that the scan opens."""
         self.view: PartitionView | None = None
         """Where the scan goes on, if it takes several rounds to find a key."""
         self.wants_lifetimes = False
@@ -194,7 +202,7 @@ class StaleRead(ReadRequest):
     """Keys to look up, or a range to scan, in a state that lacks only what was committed within
     `max_staleness_s` before the read came in."""
 
-    __slots__ = ("came_s", "max_staleness_s")
+    __slots__ = ("age_ms", "came_s", "max_staleness_s", "min_index")
 
     def __init__(
         self, reply: Reply, slot: int, question: list[bytes] | Scan, max_staleness_s: float
@@ -203,6 +211,10 @@ class StaleRead(ReadRequest):
         self.max_staleness_s: Final = max_staleness_s
         self.came_s = 0.0
         """By this node's clock; set when it comes in."""
+        self.min_index: Index | None = None
+        """Once the state is new enough: all that was committed `age_ms` before the read came in is
+        at or below this index."""
+        self.age_ms = 0
 
 
 LevelRead = SessionRead | StaleRead

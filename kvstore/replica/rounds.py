@@ -31,11 +31,13 @@ from kvstore.replica.log_pipeline import LogPipeline, Pending
 from kvstore.replica.read_points import Read
 from kvstore.replica.read_server import ReadServer, ScanViews
 from kvstore.replica.replica import Replica
+from kvstore.replica.reservations import Reservations
 from kvstore.replica.scrubber import Scrubber, ScrubPolicy
 from kvstore.replica.shared import Shared
 from kvstore.replica.state_installer import StateInstaller
 from kvstore.replica.state_receiver import StateReceiver
 from kvstore.replica.state_sender import StateSender
+from kvstore.replica.write_pauses import WritePauses
 from kvstore.system.histogram import Histogram
 
 
@@ -65,10 +67,12 @@ class Rounds:
             shared.replicas, stores.apply_round, stores.meta, self._have_applied, shared.on_map
         )
         self.checks: Final = LeadershipChecks(shared, self._serve)
-        self.lifetimes: Final = Lifetimes(shared)
-        self.intake: Final = Intake(shared, self.checks, self.lifetimes)
+        self._reservations = Reservations(shared)
+        self._pauses = WritePauses(shared)
+        self.lifetimes: Final = Lifetimes(shared, self._reservations)
+        self.intake: Final = Intake(shared, self.checks, self.lifetimes, self._reservations)
         self.scan_views: Final = ScanViews(shared)
-        self.held_reads: Final = HeldReads(shared)
+        self.held_reads: Final = HeldReads(shared, self._pauses)
         self._reads = ReadServer(self.scan_views, self.lifetimes, self.held_reads)
         self.follower_reads: Final = FollowerReads(shared, random, read, self.applies.catch_up)
         self.histories: Final = Histories(shared, self.lifetimes, history)
@@ -96,6 +100,8 @@ class Rounds:
 
     def tick(self) -> None:
         """Time passes: what was refused or lost is tried again."""
+        self._reservations.tick()
+        self._pauses.end_finished()
         self.sender.tick()
         self.receiver.tick()
         self.installer.steps.tick()
@@ -185,6 +191,8 @@ class Rounds:
             self.applies.catch_up(replica.group)
         if replica.has_readable:
             self._reads.serve(replica)
+            if replica.is_paused:
+                self._pauses.end_finished()
             if replica.has_readable:  # a long scan, which lets others have their turn
                 self._agenda.touch(replica)
 

@@ -37,7 +37,8 @@ BEGIN_S_MAX: Final = 2.0
 """A backup waits so long for the node to make sure that it leads."""
 SILENCE_S_MAX: Final = 30.0
 """If the caller takes no chunk for so long, the node closes the view."""
-_ANYTHING: Final = Scan(b"", None, limit=1, bytes_max=1, keys_only=True)
+_ANYTHING: Final = Scan(b"", None, limit=1, bytes_max=1, count=True)
+"""Meets every hold of the partition, and is answered in one round."""
 
 
 class BackupService:
@@ -92,17 +93,18 @@ class BackupService:
         if self._under_way >= BACKUPS_MAX:
             raise ResourceExhausted(f"{BACKUPS_MAX} backups are being read from this node already")
         self._under_way += 1
+        opened: list[PartitionView] = []
         try:
-            await confirm_leadership(self._view, group, BEGIN_S_MAX, _ANYTHING)
-            view = self._open(group)
-            try:
-                async for chunk in self._read(view):
-                    yield chunk
-            finally:
-                self._views.pop(view, None)
-                view.close()
+            await confirm_leadership(
+                self._view, group, BEGIN_S_MAX, _ANYTHING, lambda: opened.append(self._open(group))
+            )
+            async for chunk in self._read(opened[0]):
+                yield chunk
         finally:
             self._under_way -= 1
+            for view in opened:
+                self._views.pop(view, None)
+                view.close()
 
     def _open(self, group: GroupId) -> PartitionView:
         replica = self._view.host.replicas.get(group)

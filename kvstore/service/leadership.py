@@ -7,36 +7,59 @@ old. So a service confirms the leadership before it says anything about the stat
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.scan import Scan
-from kvstore.errors import Unavailable
+from kvstore.errors import ResourceExhausted, Unavailable
 from kvstore.replica.requests import Answer, ReadRequest, Status
-from kvstore.service.batch import BatchReply
 from kvstore.service.node_view import NodeView
 
 
+class _Confirmation:
+    """Waits for the answer to one read, and runs an action in the round that gives it."""
+
+    def __init__(self, action: Callable[[], None] | None) -> None:
+        self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._action = action
+
+    def settle(self, slot: int, answer: Answer) -> None:
+        """See Reply."""
+        if self.done.done():
+            return
+        try:
+            if answer.status is not Status.OK:
+                raise Unavailable(_refusal(answer))
+            if self._action is not None:
+                self._action()
+        except (Unavailable, ResourceExhausted) as problem:
+            self.done.set_exception(problem)
+        else:
+            self.done.set_result(None)
+
+
 async def confirm_leadership(
-    view: NodeView, group: GroupId, within_s: float, question: Scan | None = None
+    view: NodeView,
+    group: GroupId,
+    within_s: float,
+    question: Scan | None = None,
+    action: Callable[[], None] | None = None,
 ) -> None:
     """Returns when this node has applied everything that `group` had committed before the call.
 
     A `question` also waits for transactions over several partitions that have written what it asks
-    for. Raises Unavailable.
+    for. `action` runs on the very state that answers the question. Raises Unavailable.
     """
-    reply = BatchReply(asyncio.get_running_loop().create_future(), 1)
-    request = ReadRequest(reply, 0, [] if question is None else question)
+    confirmation = _Confirmation(action)
+    request = ReadRequest(confirmation, 0, [] if question is None else question)
     view.host.read(group, request, int(within_s * 1000 / view.tick_ms))
     try:
-        await reply.done
+        await confirmation.done
     finally:
         request.abandon()
-    (answer,) = reply.answers
-    if answer is None or answer.status is not Status.OK:
-        raise Unavailable(_refusal(answer))
 
 
-def _refusal(answer: Answer | None) -> str:
-    if answer is None or answer.status is Status.NOT_LEADER:
+def _refusal(answer: Answer) -> str:
+    if answer.status is Status.NOT_LEADER:
         return "this node does not lead the group"
     return answer.detail or answer.status.name

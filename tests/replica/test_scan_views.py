@@ -9,7 +9,7 @@ from kvstore.codec.record import record_value
 from kvstore.codec.scan import Page, Scan, ViewAction, decode_page
 from kvstore.errors import CorruptionError
 from kvstore.replica import read_server
-from kvstore.replica.read_server import IDLE_TICKS_MAX, VIEWS_MAX
+from kvstore.replica.read_server import IDLE_TICKS_MAX, VIEW_SHARES, VIEWS_MAX
 from kvstore.replica.requests import ReadRequest, Status
 from tests.replica.world import LONG_TICKS, Answers, World, value_of
 
@@ -246,3 +246,18 @@ def test_other_reads_go_on_beside_views(stage: Stage) -> None:
     read = stage.world.get(stage.keys[0])
     stage.world.until(lambda: read.answer is not None)
     assert value_of(read) == b"after"
+
+
+def test_a_user_cannot_take_the_views_of_others_and_all_together_are_bounded() -> None:
+    stage = Stage()
+    host = stage.world.members[stage.leader].host
+    state = host.replicas[GROUP].state
+    numbers = iter(range(1, 10_000))
+
+    def opens(user: str) -> bool:
+        scan = Scan(b"", None, 10, U32_MAX, view_action=ViewAction.OPEN, view=next(numbers))
+        return host.scan_views.open(GROUP, state, scan, user).status is Status.OK
+
+    for user in range(VIEW_SHARES):
+        assert [opens(f"user{user}") for _ in range(VIEWS_MAX + 1)] == [True] * VIEWS_MAX + [False]
+    assert not opens("one more")

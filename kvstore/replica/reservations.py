@@ -1,0 +1,137 @@
+"""Gives a write its turn at a key that transactions over several partitions keep holding.
+
+Readers share a hold. With enough of them a key is never free, so nobody could write it, and it
+would never expire. When a leader proposes a write or an expiry of a held key, it therefore
+*reserves* the key: new prepares yield, the holds drain, and the retry of the write gets through.
+The same goes for a lock whose former holder keeps preparing under its older token.
+
+Reservations exist only in the leader's memory. A prepare that yields enters the log as a YIELD
+operation, so the other operations of its command go on, and all replicas give the same answer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Final
+
+from kvstore.cluster.ids import GroupId
+from kvstore.codec.command import SIMPLE_KINDS, OperationKind, decode_command, with_operations
+from kvstore.replica.shared import Shared
+from kvstore.storage.holds import Claims, Holds, claims_in
+from kvstore.storage.partition_state import PartitionState
+
+RESERVED_S: Final = 0.4
+"""A reservation ends this long after the last try of its write. Clients retry sooner."""
+
+
+@dataclass(slots=True)
+class _Reserved:
+    """The reservations of one partition, each with the time at which it ends."""
+
+    from_readers: dict[bytes, float] = field(default_factory=dict)
+    """Keys that prepares may not read."""
+    from_writers: dict[bytes, float] = field(default_factory=dict)
+    """Keys that prepares may not write either."""
+    locks: dict[bytes, tuple[int, float]] = field(default_factory=dict)
+    """By lock: the token that waits for older ones."""
+
+    def obstacle(self, claims: Claims) -> bytes | None:
+        """The reserved key or lock to which a prepare with `claims` yields; None: it may go on."""
+        for key in claims.read:
+            if key in self.from_readers:
+                return key
+        for key in claims.written:
+            if key in self.from_writers:
+                return key
+        for lock, token in claims.fences:
+            if lock in self.locks and token < self.locks[lock][0]:
+                return lock
+        return None
+
+    def note_writes(self, keys: Iterable[bytes], holds: Holds, until_s: float) -> None:
+        """Writes that their client repeats until the key is free: they precede all prepares."""
+        for key in keys:
+            if key in holds:
+                self.from_readers[key] = self.from_writers[key] = until_s
+            elif key in self.from_readers:
+                del self.from_readers[key]
+                self.from_writers.pop(key, None)
+
+    def note_step(self, keys: Iterable[bytes], holds: Holds, until_s: float) -> None:
+        """Writes of a prepare or commit. They precede readers, and compete with other writers."""
+        for key in keys:
+            if key in holds and holds.writer(key) is None:
+                self.from_readers[key] = until_s
+            elif key not in holds and key not in self.from_writers:
+                self.from_readers.pop(key, None)
+
+    def note_fences(self, claims: Claims, holds: Holds, until_s: float) -> None:
+        """Fenced writes precede prepares under older tokens."""
+        for lock, token in claims.fences:
+            if holds.is_fenced(lock, token):
+                self.locks[lock] = token, until_s
+
+    def end_until(self, now_s: float) -> bool:
+        """Ends the reservations whose time is over; says whether any are left."""
+        self.from_readers = {key: end for key, end in self.from_readers.items() if end > now_s}
+        self.from_writers = {key: end for key, end in self.from_writers.items() if end > now_s}
+        self.locks = {lock: each for lock, each in self.locks.items() if each[1] > now_s}
+        return bool(self.from_readers or self.locks)
+
+
+class Reservations:
+    """The keys and locks that are reserved for waiting writes, in the partitions led here."""
+
+    def __init__(self, shared: Shared) -> None:
+        self._monotonic_s = shared.monotonic_s
+        self._groups: dict[GroupId, _Reserved] = {}
+
+    def note_expiries(self, state: PartitionState, keys: Iterable[bytes]) -> None:
+        """The expiry of `keys` is proposed."""
+        reserved = self._of(state)
+        if reserved is not None:
+            reserved.note_writes(keys, state.holds, self._monotonic_s() + RESERVED_S)
+
+    def admitted(self, state: PartitionState, data: bytes) -> bytes:
+        """The command `data` as it is proposed next, with a YIELD for each prepare that yields.
+        Reserves the held keys that the command writes, and releases the free ones."""
+        reserved = self._of(state)
+        if reserved is None:
+            return data
+        command, holds = decode_command(data), state.holds
+        until_s = self._monotonic_s() + RESERVED_S
+        if not command.kinds.translate(None, SIMPLE_KINDS):
+            reserved.note_writes(command.keys, holds, until_s)
+            return data
+        kinds = bytearray(command.kinds)
+        for place, claims in enumerate(claims_in(command)):
+            is_prepare = kinds[place] == OperationKind.PREPARE
+            obstacle = reserved.obstacle(claims) if is_prepare else None
+            if obstacle is not None:
+                kinds[place], command.arguments[place] = OperationKind.YIELD, obstacle
+                continue
+            if is_prepare or kinds[place] == OperationKind.COMMIT:
+                reserved.note_step(claims.written, holds, until_s)
+            else:
+                reserved.note_writes(claims.written, holds, until_s)
+            reserved.note_fences(claims, holds, until_s)
+        if kinds == command.kinds:
+            return data
+        command.kinds = bytes(kinds)
+        return with_operations(data, command)
+
+    def tick(self) -> None:
+        """Ends the reservations of writes that did not come again."""
+        if self._groups:
+            now_s = self._monotonic_s()
+            self._groups = {
+                group: each for group, each in self._groups.items() if each.end_until(now_s)
+            }
+
+    def _of(self, state: PartitionState) -> _Reserved | None:
+        """None in a partition where nothing is held or reserved."""
+        reserved = self._groups.get(state.group)
+        if reserved is None and len(state.holds):
+            reserved = self._groups[state.group] = _Reserved()
+        return reserved

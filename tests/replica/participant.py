@@ -1,0 +1,104 @@
+"""A partition that takes part in transactions, whose homes the test plays."""
+
+from __future__ import annotations
+
+from kvstore.cluster.ids import META_GROUP, Index, PartitionId, group_of
+from kvstore.cluster.levels import LEVEL
+from kvstore.cluster.partition.meta import RaiseLevel
+from kvstore.codec.change import ChangeStatus, decode_answer, needs_clock
+from kvstore.codec.command import TIMED_STEPS, OperationKind, encode_command
+from kvstore.codec.results import decode_results
+from kvstore.codec.steps import (
+    Prepare,
+    Resolve,
+    decode_step_answer,
+    encode_prepare,
+    encode_resolve,
+)
+from kvstore.codec.transaction import Operations, Transaction
+from kvstore.replica.requests import Status
+from tests.replica.world import LONG_TICKS, RAFT, Answers, World
+from tests.storage.test_changes import operations
+
+GROUP = group_of(PartitionId(0))
+
+
+def prepare(name, *steps):
+    part = Transaction([], operations(*steps), Operations())
+    step = Prepare(name.ljust(16), 1000, b"home", part)
+    return OperationKind.PREPARE, b"any", encode_prepare(step)
+
+
+def resolve(name, hold=0):
+    """Ends the hold of `name`; with the number of the hold, the transaction has committed."""
+    step = Resolve(name.ljust(16), hold, int(hold > 0))
+    return OperationKind.RESOLVE, b"any", encode_resolve(step)
+
+
+def command_of(*steps):
+    parts = operations(*steps)
+    timed = any(
+        kind in TIMED_STEPS or (kind == OperationKind.CHANGE and needs_clock(argument))
+        for kind, _key, argument in steps
+    )
+    return encode_command(parts.kinds, parts.keys, parts.arguments, timed=timed, knows_holds=True)
+
+
+class Participant(World):
+    """Three nodes with one partition."""
+
+    def __init__(self, level=LEVEL):
+        super().__init__(partitions=1)
+        self.until(self.serves)
+        self.tick(RAFT.election_ticks_max)
+        for each in range(level):
+            self.members[self.leader_of(META_GROUP)].host.propose_meta(RaiseLevel(each + 1))
+        self.until(lambda: all(each.host.meta.map.level == level for each in self.nodes))
+        self.leader = self.leader_of(GROUP)
+        self.follower = next(each for each in self.members if each != self.leader)
+        self.host = self.members[self.leader].host
+        self.replica = self.host.replicas[GROUP]
+        self.asked = {}
+        """The holds whose homes the leader asks, by the names of their transactions."""
+        self.host.held_reads.ask = lambda _replica, hold: self.asked.update(
+            {hold.step.id.strip(): hold}
+        )
+
+    def send(self, *steps):
+        answers = self.write(GROUP, command_of(*steps), self.leader)
+        self.run()
+        return answers
+
+    def do(self, *steps):
+        """The extras of the results of a command."""
+        answers = self.send(*steps)
+        assert answers.status is Status.OK
+        return decode_results(answers.answer.result).extras or [None] * len(steps)
+
+    def step(self, step):
+        return decode_step_answer(self.do(step)[0])
+
+    def is_held(self, write):
+        """Whether `write` is refused because of a hold."""
+        (extra,) = self.do(write)
+        return extra is not None and decode_answer(extra).status is ChangeStatus.HELD
+
+    def read(self, make, at=None):
+        """Sends the read that `make` builds: linearizable, or to the replica `at`."""
+        answers = Answers()
+        if at is None:
+            self.host.read(GROUP, make(answers), LONG_TICKS)
+        else:
+            self.members[at].host.read_anywhere(GROUP, make(answers), LONG_TICKS)
+        self.run()
+        return answers
+
+    def home_answers(self, name, *, committed):
+        """Does what the leader does when the home of `name` has answered."""
+        hold = self.asked.pop(name)
+        done_at = Index(0)
+        if committed:
+            done_at = self.host.propose(self.replica, command_of(resolve(name, hold.number)))
+        held_reads = self.host.held_reads
+        held_reads.settle(self.replica, hold, held_reads.take(GROUP, hold.step.id), done_at)
+        self.run()

@@ -1,0 +1,114 @@
+"""Transactions that keep holding a key cannot keep it from being written, or from expiring."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+
+from kvstore.cluster.levels import ELASTIC
+from kvstore.cluster.raft.messages import AppendRequest
+from kvstore.codec.change import Action, Fence
+from kvstore.codec.steps import StepStatus, decode_step_answer
+from kvstore.replica.reservations import RESERVED_S
+from tests.replica.participant import GROUP, Participant, command_of, prepare, resolve
+from tests.replica.world import TICK_MS, TICK_S, Wire, value_of
+from tests.storage.test_changes import K, change, get, increment, put, transaction
+
+DONE, HELD = StepStatus.DONE, StepStatus.HELD
+
+
+@pytest.fixture
+def world():
+    return Participant()
+
+
+@pytest.mark.parametrize("first", [get(K), put(K, b"1")], ids=["reader", "writer"])
+@pytest.mark.parametrize("later", [get(K), put(K, b"1")], ids=["reader", "writer"])
+@pytest.mark.parametrize("write", [put(K, b"2"), increment(K, 1)], ids=["put", "increment"])
+def test_prepares_yield_until_a_refused_write_has_had_its_turn(world, first, later, write):
+    world.step(prepare(b"first", first))
+    assert world.is_held(write)
+    world.step(resolve(b"first"))
+    yielded = world.step(prepare(b"later", later))
+    assert (yielded.status, yielded.rest) == (HELD, K)
+    assert not world.is_held(write)
+    assert world.step(prepare(b"later", later)).status is DONE
+
+
+@pytest.mark.parametrize(
+    "write", [prepare(b"writer", put(K, b"1")), transaction([], [put(K, b"1")])]
+)
+def test_readers_yield_to_a_transaction_that_writes(world, write):
+    world.step(prepare(b"first", get(K)))
+    world.do(write)
+    assert world.step(prepare(b"later", get(K))).status is HELD
+    world.step(resolve(b"first"))
+    world.do(write)
+    world.step(resolve(b"writer"))
+    assert world.step(prepare(b"later", get(K))).status is DONE
+
+
+def test_the_rest_of_a_command_goes_on_and_all_replicas_agree(world):
+    world.step(prepare(b"first", get(K)))
+    assert world.is_held(put(K, b"1"))
+    extras = world.do(
+        prepare(b"later", get(K)), resolve(b"first"), prepare(b"other", get(b"b")), put(b"c", b"1")
+    )
+    assert [decode_step_answer(each).status for each in extras[:3]] == [HELD, DONE, DONE]
+    world.tick(10)
+    for member in world.nodes:
+        state = member.host.replicas[GROUP].state
+        assert (state.holds.held_keys(), state.revision) == ({b"b"}, 1)
+
+
+def test_a_write_that_does_not_come_again_loses_its_reservation(world):
+    world.step(prepare(b"first", get(K)))
+    assert world.is_held(put(K, b"1"))
+    world.tick(math.ceil(RESERVED_S / TICK_S) + 1)
+    assert world.step(prepare(b"later", get(K))).status is DONE
+
+
+def test_a_key_expires_although_readers_overlap(world):
+    world.do(change(K, Action.PUT, b"v", lifetime_ms=4 * TICK_MS))
+    world.step(prepare(b"0", get(K)))
+    for number in range(1, 8):
+        world.tick()
+        world.do(prepare(b"%d" % number, get(K)), resolve(b"%d" % (number - 1)))
+    assert world.replica.state.get_many([K]) == [None]
+    assert world.step(prepare(b"later", get(K))).status is DONE
+
+
+def test_a_write_right_behind_the_last_resolve_does_not_revive_an_expired_key(world):
+    world.do(change(K, Action.PUT, b"v", lifetime_ms=TICK_MS))
+    world.step(prepare(b"reader", get(K)))
+    world.tick(3)
+    for steps in ([resolve(b"reader")], [change(K, Action.TOUCH)]):
+        world.write(GROUP, command_of(*steps), world.leader)
+    world.run()
+    found = world.get(K)
+    world.run()
+    assert value_of(found) is None
+
+
+def test_a_former_holder_of_a_lock_cannot_keep_the_present_one_waiting(world):
+    def fenced(key, token):
+        return change(key, Action.PUT, b"v", fence=Fence(b"lock", token))
+
+    world.step(prepare(b"first", fenced(b"a", 1)))
+    assert world.is_held(fenced(K, 2))
+    yielded = world.step(prepare(b"later", fenced(b"b", 1)))
+    assert (yielded.status, yielded.rest) == (HELD, b"lock")
+    world.step(resolve(b"first"))
+    assert not world.is_held(fenced(K, 2))
+
+
+def test_while_older_nodes_may_run_the_log_has_what_the_client_sent():
+    world = Participant(ELASTIC)
+    world.step(prepare(b"first", get(K)))
+    assert world.is_held(put(K, b"1"))
+    assert world.step(prepare(b"later", get(K))).status is DONE
+    wire = Wire(world)
+    world.do(put(b"other", b"1"))
+    sent = {entry.data for each in wire.heard_of(AppendRequest) for entry in each.entries}
+    assert sent == {command_of(put(b"other", b"1"))}
