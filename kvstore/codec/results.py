@@ -23,6 +23,8 @@ from typing import Final
 from kvstore.codec.byteslist import CodecError, decode_optional_list, encode_optional_list, u64s
 
 RESULTS_FORMAT: Final = 2
+LARGE_BYTES: Final = 1024
+"""See `is_large`. Apply depends on this number, so it never changes."""
 _EXTRAS: Final = 1
 _HEAD: Final = Struct("<BBBI")
 _REFUSED: Final = Struct("<BBQ")
@@ -39,7 +41,7 @@ class CommandOutcome(IntEnum):
     SESSION_UNKNOWN = 1
     """The partition does not know the session, and may have forgotten it."""
     FORGOTTEN = 2
-    """The client had said that it would not ask for this sequence any more."""
+    """The result is gone: the client had released it, or it was large and the client was idle."""
     WINDOW_FULL = 3
     """The sequence is too far above the lowest one."""
 
@@ -80,6 +82,11 @@ def encode_results(revisions: Sequence[int], extras: Sequence[bytes | None] | No
 def has_extras(results: bytes) -> bool:
     """Whether an operation of encoded `results` has an extra."""
     return results[_FLAGS_AT] == _EXTRAS
+
+
+def is_large(results: bytes) -> bool:
+    """Whether encoded `results` may hold so many bytes of values that they should not stay."""
+    return len(results) >= LARGE_BYTES and has_extras(results)
 
 
 def encode_refusal(outcome: CommandOutcome, index: int) -> bytes:
