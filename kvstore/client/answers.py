@@ -5,6 +5,7 @@
 | refused by the node, or never sent | tried again, then definite | tried again |
 | sent, and no answer | tried again under the same stamp, then unknown | tried again elsewhere |
 | answered, but no room for it in the message | the same | tried again |
+| invalid, or too large for a proxy | halved, until one fails alone | the same |
 
 And of writes alone, where the partition itself refuses a command:
 
@@ -41,6 +42,7 @@ from kvstore.errors import (
     SessionExpired,
 )
 from kvstore.generated.kvstore.v1 import kv_pb2
+from kvstore.net.status import CallFailed
 
 REDIRECTS_MAX: Final = 2
 """Followed at once, in a row; then with backoff, so that nodes that disagree are not hammered."""
@@ -49,7 +51,6 @@ _OK: Final = int(kv_pb2.SECTION_STATUS_OK)
 _VERDICTS: Final[dict[int, Verdict]] = {
     kv_pb2.SECTION_STATUS_UNAVAILABLE: Verdict.AGAIN,
     kv_pb2.SECTION_STATUS_OVERLOADED: Verdict.OVERLOADED,
-    kv_pb2.SECTION_STATUS_INVALID: Verdict.INVALID,
     kv_pb2.SECTION_STATUS_UNKNOWN: Verdict.UNKNOWN,
     kv_pb2.SECTION_STATUS_EXPIRED: Verdict.EXPIRED,
     kv_pb2.SECTION_STATUS_DENIED: Verdict.DENIED,
@@ -93,7 +94,14 @@ class AnsweredLane(Lane):
 
     def _failed(self, parts: Parts, error: BaseException) -> None:
         """See Lane."""
+        if not isinstance(error, CallFailed) and any(_why_not_encoded(each) for _, each in parts):
+            self._not_encoded(parts)
+            return
         failure = judge(error, self.name)
+        if failure.request_too_large and self._learn_request_too_large(parts):
+            for queue, section in parts:
+                self._regroup(queue, section)
+            return
         if not self.kind.is_write:
             # Also where it took too long: the answer may have been on its way for all that time.
             fewer = self._learn_too_large(sum([len(section) for _, section in parts]))
@@ -107,6 +115,15 @@ class AnsweredLane(Lane):
         for queue, section in parts:
             self._section_failed(queue, section, failure)
         self._ask_for_map()
+
+    def _not_encoded(self, parts: Parts) -> None:
+        """The call was not sent, because some of its sections cannot be encoded."""
+        for queue, section in parts:
+            problem = _why_not_encoded(section)
+            if problem:
+                self._invalid(queue, section, problem)
+            else:
+                self._regroup(queue, section)
 
     def _answered(self, parts: Parts, response: kv_pb2.BatchResponse) -> None:
         """See Lane. Each section is answered for itself."""
@@ -137,8 +154,7 @@ class AnsweredLane(Lane):
             if isinstance(rest, Refusal):
                 self._not_applied(queue, section, rest)
                 continue
-            queue.failures = 0
-            queue.failure = None
+            queue.succeeded()
             if rest is not section:
                 queue.settle(section)
             if isinstance(rest, WriteSection) and rest.was_held:
@@ -178,6 +194,8 @@ class AnsweredLane(Lane):
         said = f"{self.name}, partition {queue.partition}: {detail or 'no details'}"
         if status == kv_pb2.SECTION_STATUS_DENIED:
             self._denied(queue, section, response.results[number], said)
+        elif status == kv_pb2.SECTION_STATUS_INVALID:
+            self._invalid(queue, section, said)
         elif status == kv_pb2.SECTION_STATUS_NO_ROOM:
             if queue.returned(section, said):
                 # Others of the call were answered: each try gets further than the one before.
@@ -196,12 +214,32 @@ class AnsweredLane(Lane):
             if verdict in (Verdict.AGAIN, Verdict.UNKNOWN):
                 self._ask_for_map()
 
+    def _invalid(self, queue: Queue, section: Section, said: str) -> None:
+        """An operation breaks a rule, and the answer does not say which. So the section is sent in
+        halves until that operation is alone."""
+        if len(section) > 1 and section.doubt is None:
+            queue.operations_max = len(section) // 2
+            self._regroup(queue, section)
+        else:
+            self._section_failed(queue, section, Failure(said, Verdict.INVALID))
+
+    def _regroup(self, queue: Queue, section: Section) -> None:
+        """A try was not applied. Its operations go again at once, in new sections unless an earlier
+        try may have been applied."""
+        if not queue.returned(section, None):
+            return
+        if section.doubt is None:
+            queue.settle(section)
+            section = section.without([False] * len(section))
+        queue.give_back(section)
+        self._dispatcher.resubmit(queue)
+
     def _denied(self, queue: Queue, section: Section, result: bytes, said: str) -> None:
         """The user may not do all of a section: those who asked for that are told, and the others
         go on without them."""
         failure = Failure(said, Verdict.DENIED)
         places = frozenset(decode_places(result))
-        if isinstance(section, WriteSection) and section.doubt is not None:
+        if section.doubt is not None:
             self._section_failed(queue, section, failure)
         elif queue.returned(section, None):
             denied = [place in places or not places for place in range(len(section))]
@@ -293,7 +331,7 @@ class AnsweredLane(Lane):
 
     def _end(self, queue: Queue, section: Section, error: Callable[[], KVStoreError]) -> None:
         """It is not sent again: tells the callers what is known."""
-        if isinstance(section, WriteSection) and section.doubt is not None:
+        if section.doubt is not None:
             problem = error()
             if not isinstance(problem, OutcomeUnknown):
                 words = (
@@ -302,3 +340,12 @@ class AnsweredLane(Lane):
                 error = partial(OutcomeUnknown, words)
         section.fail(error)
         queue.settle(section)
+
+
+def _why_not_encoded(section: Section) -> str:
+    """Empty if `section` can be encoded."""
+    try:
+        section.body()
+    except Exception as problem:  # codecs raise several kinds, such as struct.error
+        return f"the operation cannot be encoded: {problem}; nothing was applied"
+    return ""

@@ -32,6 +32,8 @@ CALLS_MAX: Final = 8
 """Under way at once on one lane; probes leave one of them to the main call."""
 MAINS_MAX: Final = 2
 CALL_BYTES_MAX: Final = 8 << 20
+SMALL_CALLS_S: Final = 60.0
+"""After a proxy has refused a large call, calls stay smaller for so long."""
 CALL_OPERATIONS_MAX: Final = 16_384
 HALVES_OPERATIONS_MIN: Final = 512
 """Where so many wait, a main call takes half of the partitions; what a call costs by itself does
@@ -109,6 +111,9 @@ class Lane(ABC):
         self.connection = connection
         self.operations_max = CALL_OPERATIONS_MAX
         """In one call. For reads and scans it follows the size of the answers."""
+        self._bytes_max = CALL_BYTES_MAX
+        """Of one call, unless it has a single section that cannot be split."""
+        self._small_until_s = 0.0
         self._queues: dict[PartitionId, Queue] = {}
         self._calls: dict[Call, None] = {}
         self._mains: dict[Call, None] = {}
@@ -188,6 +193,8 @@ class Lane(ABC):
             # back here, it is certain that it was not sent.
             self._connecting = self._loop.create_task(self._connect())
             return
+        if self._bytes_max < CALL_BYTES_MAX and self._loop.time() >= self._small_until_s:
+            self._bytes_max = CALL_BYTES_MAX
         while self._queues and len(self._mains) < MAINS_MAX and len(self._calls) < CALLS_MAX:
             main = self._send(self._gather())
             if main is None:
@@ -202,7 +209,7 @@ class Lane(ABC):
         """What the next main call carries: a section of each queue, within bounds."""
         parts: Parts = []
         free = self._free()
-        room = CALL_BYTES_MAX
+        room = self._bytes_max
         waiting = sum([len(queue.section) for queue in free])
         if self._mains and waiting < SECOND_OPERATIONS_MIN:
             return parts
@@ -212,7 +219,7 @@ class Lane(ABC):
         for queue in free:
             if waiting <= rest_min:
                 break  # they go with the other call
-            while room > 0 and count > 0:
+            while count > 0 and (not parts or queue.least_cost_bytes() < room):
                 section = self._take(queue, room, 1 if is_single else count)
                 if section is None:
                     break
@@ -248,6 +255,8 @@ class Lane(ABC):
                 # All were in a hurry. The next one finds out anew how it is, or none ever would.
                 queue.failures = 0
         room = min(room, self._routing.limits.batch_bytes_max)
+        if queue.operations_max:
+            count = min(count, queue.operations_max)
         section: Section | None = queue.take(room, count)
         if queue.waits:
             # The others first next time.
@@ -363,11 +372,21 @@ class Lane(ABC):
             if partition not in self._suspects or self._suspects[partition] is not None:
                 continue
             count = 1 if self.kind.is_single else self.operations_max
-            section = self._take(queue, CALL_BYTES_MAX, count)
+            section = self._take(queue, self._bytes_max, count)
             if section is not None:
                 self._suspects[partition] = self._send([(queue, section)])
 
-    # --- answers of reads
+    # --- sizes of calls
+
+    def _learn_request_too_large(self, parts: Parts) -> bool:
+        """A proxy has refused a call; whether its operations can go in smaller ones."""
+        first = parts[0][1]
+        if len(parts) == 1 and (len(first) == 1 or first.doubt is not None):
+            return False
+        cost_bytes = sum([section.cost_bytes() for _, section in parts])
+        self._bytes_max = min(self._bytes_max, cost_bytes // 2)
+        self._small_until_s = self._loop.time() + SMALL_CALLS_S
+        return True
 
     def _learn_answer_size(self, operations: int, answer_bytes: int) -> None:
         """Reads and scans: aims at answers of READ_ANSWER_BYTES_AIM, by halves and doubles."""

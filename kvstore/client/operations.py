@@ -103,6 +103,11 @@ class Section(ABC):
         """Nobody waits for any of it."""
         return all(map(_done, self.futures))
 
+    @property
+    def doubt(self) -> str | None:
+        """Why an earlier try may have changed something; None: none has."""
+        return None
+
     def columns(self) -> tuple[list[Any], ...]:
         """The parallel lists."""
         return (self.keys, self.futures, self.deadlines, self.bounds)
@@ -110,6 +115,10 @@ class Section(ABC):
     def cost_bytes(self) -> int:
         """What the section counts for in bounds; see OPERATION_COST_BYTES."""
         return sum(map(len, self.keys)) + OPERATION_COST_BYTES * len(self.futures)
+
+    def first_cost_bytes(self) -> int:
+        """What its first operation counts for; 0: it is empty."""
+        return self._cost_of(0) if self.futures else 0
 
     def drop_done(self) -> int:
         """Drops operations that nobody waits for; says what they counted for."""

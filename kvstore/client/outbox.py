@@ -43,6 +43,7 @@ class PartitionQueue(Generic[S]):
         "failures",
         "lane",
         "listed",
+        "operations_max",
         "outbox",
         "partition",
         "section",
@@ -63,11 +64,17 @@ class PartitionQueue(Generic[S]):
         """In a row, since the partition last answered this kind."""
         self.failure: Failure | None = None
         """The last of them."""
+        self.operations_max = 0
+        """In one section, while the client looks for an operation that nodes refuse; 0: any."""
 
     @property
     def waits(self) -> bool:
         """Whether there is anything in it."""
         return bool(self.section.futures)
+
+    def least_cost_bytes(self) -> int:
+        """What the next section counts for at least."""
+        return self.section.first_cost_bytes()
 
     def take(self, cost_bytes_max: int, count_max: int) -> S | None:
         """The next operations, at least one, to be sent now; None when nobody waits."""
@@ -96,6 +103,14 @@ class PartitionQueue(Generic[S]):
         """The partition did not do what it was asked to."""
         self.failures += 1
         self.failure = failure
+
+    def succeeded(self) -> None:
+        """The partition has answered a section."""
+        self.failures = 0
+        self.failure = None
+        if self.operations_max:
+            doubled = 2 * self.operations_max
+            self.operations_max = doubled if doubled < len(self.section) else 0
 
     def returned(self, section: S, doubt: str | None) -> bool:
         """One try of `section` has failed; whether the next step is up to who learns that.

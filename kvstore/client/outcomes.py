@@ -69,6 +69,8 @@ class Failure:
     """The answer may have been larger than a message can be."""
     again_in_s: float = 0.0
     """The node asks the client to wait so long."""
+    request_too_large: bool = False
+    """A proxy has refused the request, perhaps for its size."""
 
     @property
     def is_final(self) -> bool:
@@ -131,7 +133,9 @@ def judge(error: BaseException, where: str = "") -> Failure:
         verdict = _NO_RIGHTS.get(said.get(REASON_KEY, "")) or _DEFINITE.get(code, Verdict.AGAIN)
         # What is wrong with an argument concerns its caller, whichever node says it.
         detail = error.details if verdict is Verdict.INVALID else at + error.details
-        return Failure(detail, verdict, again_in_s=_pushback_s(said.get(PUSHBACK_KEY, "")))
+        pushback_s = _pushback_s(said.get(PUSHBACK_KEY, ""))
+        too_large = code is Code.UNKNOWN
+        return Failure(detail, verdict, again_in_s=pushback_s, request_too_large=too_large)
     detail = f"{at}{code.name}: {error.details}" if where else error.details
     return Failure(detail, Verdict.UNKNOWN, code is Code.RESOURCE_EXHAUSTED)
 

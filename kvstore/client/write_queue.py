@@ -129,6 +129,10 @@ class WriteQueue(PartitionQueue[WriteSection]):
 
     # --- taken, and come back
 
+    def least_cost_bytes(self) -> int:
+        """See PartitionQueue."""
+        return self.again[0].cost_bytes() if self.again else self.section.first_cost_bytes()
+
     def take(self, cost_bytes_max: int, count_max: int) -> WriteSection | None:
         """See PartitionQueue. What is sent again is whole, whatever the bounds."""
         self._drop_abandoned()

@@ -267,8 +267,8 @@ def _decode_operations(data: bytes, at: int) -> tuple[Operations, int]:
     _check_count(count)
     at += _U32.size
     kinds = data[at : at + count]
-    keys, at = decode_list(data, at + count)
-    arguments, at = decode_list(data, at)
+    keys, at = decode_list(data, at + count, OPERATIONS_MAX)
+    arguments, at = decode_list(data, at, OPERATIONS_MAX)
     if not len(kinds) == len(keys) == len(arguments) == count:
         raise CodecError("the lists of a transaction differ in length")
     if kinds.translate(None, _KINDS):
