@@ -33,6 +33,7 @@ from kvstore.codec.command import (
 from kvstore.codec.results import Refusal, decode_results
 from kvstore.codec.steps import StepStatus, decode_step_answer
 from kvstore.codec.transaction import MAY_REPEAT, decode_transaction, why_repeat
+from kvstore.codec.weight import count_that_fits
 from kvstore.generated.kvstore.v1 import kv_pb2
 
 T = TypeVar("T")
@@ -135,6 +136,10 @@ class Section(ABC):
         for mine, theirs in zip(self.columns(), newer.columns(), strict=True):
             mine.extend(theirs)
         self.wants_receipt |= newer.wants_receipt
+
+    def count_that_fits(self, count_max: int) -> int:
+        """Lowers `count_max` if a node would not take that many of the operations at once."""
+        return count_max
 
     def split(self, cost_bytes_max: int, count_max: int) -> Self:
         """Cuts off as many first operations as keep the bounds, at least one, and gives them."""
@@ -290,6 +295,12 @@ class WriteSection(Section):
     def cost_bytes(self) -> int:
         """Keys and values, and a constant for each operation."""
         return super().cost_bytes() + sum(map(len, self.arguments))
+
+    def count_that_fits(self, count_max: int) -> int:
+        """The parts of transactions count toward the limit of a command."""
+        if len(self.codes) == 1:
+            return count_max
+        return count_that_fits(bytes(self.codes[:count_max]), self.arguments[:count_max])
 
     def _cost_of(self, position: int) -> int:
         return super()._cost_of(position) + len(self.arguments[position])

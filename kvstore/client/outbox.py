@@ -82,6 +82,7 @@ class PartitionQueue(Generic[S]):
         self.outbox.cost_bytes -= section.drop_done()
         if not section.futures:
             return None
+        count_max = section.count_that_fits(count_max)
         cost = section.cost_bytes()
         if cost <= cost_bytes_max and len(section) <= count_max:
             self.section = self.outbox.kind()
