@@ -21,7 +21,8 @@ HEAD: Final = '''\
 # Written by tools/generate_sync_client.py from async_reader.py, async_client.py and lock.py.
 """The client for programs without asyncio: the methods of AsyncClient and Lock, for threads."""
 '''
-_ASYNC_ONLY: Final = frozenset({"aclose", "backup", "run"})
+_NOT_GENERATED: Final = frozenset({"aclose", "backup", "run", "acquire", "release"})
+"""Methods that threads do not have, or that threads.py has in another form."""
 _FOR_THREADS: Final = {
     "AsyncScan": ("SyncScan", "SyncScan({}, self._background.iterate)"),
     "AsyncTransaction": ("Transaction", "Transaction({}, self._background)"),
@@ -110,7 +111,7 @@ def _type_variables(trees: list[ast.Module]) -> Iterator[str]:
 def _methods(source: ast.ClassDef) -> Iterator[Function]:
     for each in source.body:
         if isinstance(each, Function) and not each.name.startswith("_"):
-            yield from () if each.name in _ASYNC_ONLY else (each,)
+            yield from () if each.name in _NOT_GENERATED else (each,)
 
 
 def _method(method: Function, held: str) -> str:

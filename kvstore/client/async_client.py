@@ -193,7 +193,7 @@ class AsyncClient(AsyncReader[V]):
         not expire, even if it did before. The call raises ConditionFailed if the key exists
         (`if_absent`), has another revision (`if_revision`; 0 means absent) or another value
         (`if_value`). With `return_previous` it returns a PutResult with the replaced record. With
-        `fence`, it raises Fenced if a later holder of the lock has written to this partition. It
+        `fence`, it raises Fenced if the partition knows a later holder of the lock (see Lock). It
         appends a receipt to `receipts`, also if the partition refuses the write.
         """
         if (

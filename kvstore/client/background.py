@@ -96,7 +96,7 @@ class Background:
             if self.process is process and self.handover is not None:
                 # Not waited for: a generator may be collected on any thread.
                 with contextlib.suppress(ClientClosed):
-                    self.handover.begin(lambda: asyncio.ensure_future(source.aclose()))
+                    self.handover.begin(lambda: asyncio.ensure_future(_close(source)))
 
     def close(self, last: Coroutine[Any, Any, None]) -> None:
         """Runs `last` on the loop, then ends it and its thread."""
@@ -136,10 +136,20 @@ class Background:
             self._thread = threading.Thread(
                 target=_work, args=(loop, self._stop, handover), name="kvstore-client", daemon=True
             )
-            self._thread.start()
-            handover.loop_thread = self._thread.ident
+            try:
+                self._thread.start()
+                handover.loop_thread = self._thread.ident
+            except BaseException:  # such as Ctrl-C; the next call starts another thread
+                loop.call_soon_threadsafe(self._stop.set)
+                raise
             self._loop, self.handover = loop, handover
             return handover
+
+
+async def _close(scan: AsyncScan[Any]) -> None:
+    # An interrupted caller leaves a fetch under way. That is cancelled, which closes the scan.
+    with contextlib.suppress(RuntimeError):
+        await scan.aclose()
 
 
 def _work(loop: asyncio.AbstractEventLoop, stop: asyncio.Event, handover: Handover) -> None:

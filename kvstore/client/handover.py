@@ -7,6 +7,10 @@ client sends these calls together.
 
 Calls that wait for a node to answer others go out behind the next calls of the threads that got
 these answers. If threads do not call again soon, nobody waits for them.
+
+A signal handler may raise an exception between any two steps of a thread, as Ctrl-C does. That
+thread may then fail to wake the event loop or the next thread. So it wakes the event loop on its
+way out, and no thread waits longer than RECHECK_S without checking for itself.
 """
 
 from __future__ import annotations
@@ -27,12 +31,13 @@ LOOK_S: Final = 0.002
 do, or to call again. The time counts from the last thread that was woken."""
 LOOKS_MAX: Final = 10
 """While threads go on waking each other, new calls wait for at most so many times LOOK_S."""
+RECHECK_S: Final = 0.25
 
 
 class Call:
     """What a thread asks the event loop for, and waits for."""
 
-    __slots__ = ("arrived", "begin", "future", "problem")
+    __slots__ = ("arrived", "begin", "future", "is_done", "problem")
 
     def __init__(self, begin: Callable[[], Future[Any]]) -> None:
         self.begin = begin
@@ -40,6 +45,7 @@ class Call:
         """None: it has not begun."""
         self.problem: Exception | None = None
         """Why it could not begin."""
+        self.is_done = False
         self.arrived = Lock()
         """Held until there is a result."""
         self.arrived.acquire()
@@ -76,30 +82,34 @@ class Handover:
     # --- threads
 
     def ask(self, begin: Callable[[], Future[Any]]) -> Any:
-        """Has the event loop call `begin`, and waits for the result of that."""
+        """Has the event loop call `begin`, and waits for the result. An interruption cancels it."""
         if get_ident() == self.loop_thread:
             raise RuntimeError("Client must not be called from its own thread; use AsyncClient")
-        return self.result(self.begin(begin))
+        call = Call(begin)
+        try:
+            self._submit(call)
+            return self.result(call)
+        except BaseException:  # whatever a signal handler raises
+            self._soon(partial(self._cancel, call))
+            raise
 
     def begin(self, begin: Callable[[], Future[Any]]) -> Call:
         """Has the event loop call `begin`. Raises ClientClosed."""
         call = Call(begin)
+        self._submit(call)
+        return call
+
+    def _submit(self, call: Call) -> None:
         with self._lock:
             if self._is_closed:
                 raise ClientClosed("the client is closed; nothing was done")
             self._begun.append(call)
         if not self._done:
             self._call_loop()
-        return call
 
     def result(self, call: Call) -> Any:
-        """Waits for `call`; returns or raises what came of it. An interruption cancels it."""
-        try:
-            self._wait(call)
-        except BaseException:  # whatever a signal handler raises
-            with suppress(RuntimeError):  # the event loop has ended
-                self._loop.call_soon_threadsafe(self._cancel, call)
-            raise
+        """Waits for `call`; returns or raises what came of it."""
+        self._wait(call)
         if call.problem is not None:
             raise call.problem
         if call.future is None or call.future.cancelled():
@@ -108,7 +118,11 @@ class Handover:
 
     def _wait(self, call: Call) -> None:
         try:
-            call.arrived.acquire()
+            while not call.arrived.acquire(True, RECHECK_S):
+                if call.is_done or self._loop.is_closed():
+                    break
+                if self._begun:
+                    self._soon(self.take)
         finally:
             if not self._wake_next():
                 self._is_waking = False
@@ -132,8 +146,11 @@ class Handover:
     def _call_loop(self) -> None:
         if not self._is_called:
             self._is_called = True
-            with suppress(RuntimeError):  # it has ended
-                self._loop.call_soon_threadsafe(self.take)
+            self._soon(self.take)
+
+    def _soon(self, function: Callable[[], object]) -> None:
+        with suppress(RuntimeError):  # the event loop has ended
+            self._loop.call_soon_threadsafe(function)
 
     def _wake_next(self) -> bool:
         """Wakes a thread; False if there is none."""
@@ -182,6 +199,7 @@ class Handover:
             call.future.cancel()
 
     def _end(self, call: Call, _future: Future[Any] | None = None) -> None:
+        call.is_done = True
         if self._awaited_since_s is None:
             self._awaited_since_s = monotonic()
         if not self._is_waking:

@@ -28,7 +28,7 @@ from kvstore.client.reads import kind_of_scans
 from kvstore.client.scan_part import LAST_WORD_S, Asking, Part, say
 from kvstore.codec.scan import Page, Scan, ViewAction
 from kvstore.codec.tokens import Cursor, encode_cursor
-from kvstore.errors import InvalidArgument, ResourceExhausted
+from kvstore.errors import InvalidArgument, ResourceExhausted, ScanExpired
 from kvstore.operations.arguments import checked_flag
 
 T = TypeVar("T")
@@ -71,6 +71,7 @@ class Merge:
         self._is_pinned = False
         """Another scan will go on in the view: it stays open when this one ends."""
         self._is_over = False
+        self.was_cancelled = False
         self._given = 0
         self._parts: list[Part] = []
         self._paused_s = 0.0
@@ -99,7 +100,11 @@ class Merge:
     ) -> AsyncGenerator[T, None]:
         """The results of `convert`, in order. It gets each key without its first `cut` bytes, and
         the record."""
-        dispatcher = await start()
+        try:
+            dispatcher = await start()
+        except asyncio.CancelledError:
+            self.was_cancelled = True
+            raise
         parts = self._parts = self._begin(dispatcher)
         if self.is_consistent:
             self._keep_alive_later(dispatcher)
@@ -127,6 +132,7 @@ class Merge:
                 else:
                     heapreplace(heap, (order(row[0]), number, row))
         except asyncio.CancelledError:
+            self.was_cancelled = True
             self._close(dispatcher)
             raise
         finally:
@@ -193,6 +199,14 @@ class Merge:
         return close_views(dispatcher, self._since.view, len(parts))
 
 
+def interrupted() -> ScanExpired:
+    """The error of a scan that is asked for more after an interruption. To end in silence would
+    make it look complete."""
+    return ScanExpired(
+        "the scan was interrupted, and cannot go on; continue with `scan(cursor=…)` and its cursor"
+    )
+
+
 def close_views(dispatcher: Dispatcher, view: int, partitions: int) -> list[Future[Page]]:
     """Tells the nodes to let go of the views of that number."""
     said: list[Future[Page]] = []
@@ -224,6 +238,7 @@ class AsyncScan(Generic[T]):
         if views is not None and not since.view:
             since = replace(since, view=views.getrandbits(63) + 1)
         self._prefix = prefix
+        self._first = since.last
         # Apart from the scan, so that it and its generator make no cycle: one that nobody holds any
         # more ends at once.
         self._merge = Merge(wanted, since, asking)
@@ -233,6 +248,8 @@ class AsyncScan(Generic[T]):
         return self
 
     def __anext__(self) -> Coroutine[Any, Any, T]:
+        if self._merge.was_cancelled:
+            raise interrupted()
         return self._entries.__anext__()
 
     async def aclose(self) -> None:
@@ -245,6 +262,11 @@ class AsyncScan(Generic[T]):
         client of the same cluster, at any time, and it goes on there. It holds range and direction,
         not the limit; what was written meanwhile is seen or not as its place in the order says."""
         return self._merge.cursor(self._merge.last)
+
+    @property
+    def _first_cursor(self) -> str:
+        """`cursor`, as if no entry had been given yet."""
+        return self._merge.cursor(self._first)
 
     def cursor_behind(self, key: bytes) -> str:
         """`cursor`, as if `key` were the last one that was given."""

@@ -522,7 +522,7 @@ class Client(ThreadedClient[V]):
         not expire, even if it did before. The call raises ConditionFailed if the key exists
         (`if_absent`), has another revision (`if_revision`; 0 means absent) or another value
         (`if_value`). With `return_previous` it returns a PutResult with the replaced record. With
-        `fence`, it raises Fenced if a later holder of the lock has written to this partition. It
+        `fence`, it raises Fenced if the partition knows a later holder of the lock (see Lock). It
         appends a receipt to `receipts`, also if the partition refuses the write.
         """
         return self._do(
@@ -886,11 +886,3 @@ class SyncLock(ThreadedLock):
     def check(self) -> None:
         """Raises LockLost unless the lock is held."""
         return self._lock.check()
-
-    def acquire(self) -> None:
-        """Waits until the lock is held; raises LockTimeout where another has it for too long."""
-        return self._background.run(self._lock.acquire())
-
-    def release(self) -> None:
-        """Lets others have the lock; does nothing where it is not held. Raises no KVStoreError."""
-        return self._background.run(self._lock.release())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import threading
 import time
@@ -20,12 +21,12 @@ from kvstore.client.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, Core
 from kvstore.client.levels import Level
 from kvstore.client.lock import Lock
 from kvstore.client.process import tell_in_child
-from kvstore.client.scan import AsyncScan
+from kvstore.client.scan import AsyncScan, interrupted
 from kvstore.client.transaction import AsyncTransaction
 from kvstore.client.transaction_writes import TransactionWrites
 from kvstore.client.tries import Tries
 from kvstore.client.view import ByKey, V
-from kvstore.errors import ClientClosed, InvalidArgument, InvariantViolation
+from kvstore.errors import ClientClosed, InvalidArgument, InvariantViolation, KVStoreError
 from kvstore.operations.arguments import checked_fence
 from kvstore.security.tls import Tls
 
@@ -262,13 +263,23 @@ class SyncScan(Generic[E]):
         self._source = source
         self._entries = iterate(source)
         self._last: bytes | None = None
+        self._is_stepping = False
+        """Stays True if a step is interrupted, as by Ctrl-C."""
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> E:
-        entry = next(self._entries)
+        if self._is_stepping:
+            raise interrupted()
+        self._is_stepping = True
+        try:
+            entry = next(self._entries)
+        except (StopIteration, KVStoreError):
+            self._is_stepping = False
+            raise
         self._last = entry if isinstance(entry, bytes) else entry[0]
+        self._is_stepping = False
         return entry
 
     def close(self) -> None:
@@ -279,7 +290,7 @@ class SyncScan(Generic[E]):
     def cursor(self) -> str:
         """See AsyncScan.cursor."""
         last = self._last
-        return self._source.cursor if last is None else self._source.cursor_behind(last)
+        return self._source._first_cursor if last is None else self._source.cursor_behind(last)
 
     @property
     def revisions(self) -> dict[int, int]:
@@ -379,8 +390,31 @@ class ThreadedLock:
         return repr(self._lock).replace("Lock", "SyncLock", 1)
 
     def __enter__(self) -> Self:
-        self._background.run(self._lock.acquire())
+        self.acquire()
         return self
 
     def __exit__(self, *_error: object) -> None:
-        self._background.run(self._lock.release())
+        self.release()
+
+    def acquire(self) -> None:
+        """Waits until the lock is held; raises LockTimeout where another has it for too long."""
+        self._release_if_interrupted(self._lock.acquire())
+
+    def release(self) -> None:
+        """Lets others have the lock; does nothing where it is not held."""
+        self._release_if_interrupted(self._lock.release())
+
+    def _release_if_interrupted(self, job: Coroutine[Any, Any, None]) -> None:
+        """After Ctrl-C nobody holds this lock, but the event loop would keep it alive for ever."""
+        try:
+            self._background.run(job)
+        except (KVStoreError, RuntimeError):
+            raise
+        except BaseException:
+            with suppress(ClientClosed):
+                self._background.run(self._release_after_cancel())
+            raise
+
+    async def _release_after_cancel(self) -> None:
+        await asyncio.sleep(0)  # the interrupted job is cancelled in this turn of the event loop
+        await self._lock.release()
