@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore import Client, LocalCluster
+from kvstore import Client, LocalCluster, ScrubVerdict
 from kvstore.cluster.levels import LEVEL
 from tests.compat import released
 from tests.compat.released import V0_2, Release, for_each_release
@@ -67,6 +67,21 @@ def test_cursors_users_and_roles_of_a_release_still_work(tmp_path: Path, command
         assert {user["user"]: user["roles"] for user in users} == stored["users"]
         roles = json.loads(command("role", "list", *at).out)["roles"]
         assert roles == [{"role": "app", "read": ["app/"], "write": ["app/"], "admin": False}]
+
+
+def test_a_cluster_that_fenced_transactions_stopped_starts_again(tmp_path: Path) -> None:
+    """Its log holds a committed and a refused transaction, on which nodes of 0.2.0 stop."""
+    with (
+        V0_2.cluster(tmp_path, "stopped_cluster") as cluster,
+        Client(cluster.endpoints, timeout_s=30) as kv,
+    ):
+        assert dict(kv.scan(prefix="{")) == {b"{%c}/present" % tag: b"x" for tag in b"abcdef"}
+        assert {*kv.scan_keys(prefix="order/")} == {b"order/%d" % number for number in range(100)}
+        _wait_until(lambda: all(node.open_transactions == 0 for node in kv.status().nodes))
+        kv.put_many({f"{{{tag}}}/former": "free again" for tag in "abcdef"})
+        _wait_until(lambda: {group.verdict for group in kv.scrub()} == {ScrubVerdict.AGREED})
+        nodes = kv.status().nodes
+        assert [(node.scrub_mismatches, node.rebuilds) for node in nodes] == [(0, 0)] * 3
 
 
 @for_each_release

@@ -1,6 +1,6 @@
 """Nodes of a release are replaced one by one by those of today, while clients of both use them.
 
-`make test-upgrade` installs the release and runs this.
+`make test-upgrade` installs the last release and runs this; `RELEASE=COMMIT` names another.
 """
 
 from __future__ import annotations
@@ -8,9 +8,12 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import subprocess
-from collections.abc import AsyncIterator
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
@@ -19,7 +22,8 @@ from opentelemetry.sdk.trace import TracerProvider
 from kvstore import AsyncClient, ClientTraces, LocalCluster
 from kvstore.client.scrub import ScrubVerdict
 from kvstore.cluster.levels import LEVEL
-from tests.compat import older_program
+from tests.compat import upgrade_load
+from tests.compat.released import RELEASES
 from tests.process.test_traces import Collector
 from tests.support.agreement import all_vote
 from tests.support.moving import move, new_addresses
@@ -27,37 +31,74 @@ from tests.support.registers import Workload
 
 RELEASED = os.environ.get("KVSTORE_RELEASED_PYTHON", "")
 """The interpreter of an environment in which the release is installed."""
+RELEASE = {each.commit: each for each in RELEASES}[
+    os.environ.get("RELEASED_COMMIT", RELEASES[-1].commit)
+]
 REGISTERS = 32
+STEPS_BETWEEN = 10
 WRITES_BETWEEN = 500
 
 pytestmark = [pytest.mark.chaos, pytest.mark.process, pytest.mark.timeout(600)]
 
 
 @pytest.fixture
-def released_cluster(tmp_path: Path) -> LocalCluster:
+def released_cluster(tmp_path: Path) -> Iterator[LocalCluster]:
     """Three nodes of the release, started by its own command."""
     assert RELEASED, "run this by `make test-upgrade`"
     folder = tmp_path / "cluster"
     command = "-P", "-m", "kvstore", "local", "up", "--base-port", "0", "--data-dir", str(folder)
     subprocess.run((RELEASED, *command), check=True, cwd=tmp_path)
-    return LocalCluster.attach(folder)
+    cluster = LocalCluster.attach(folder)
+    yield cluster
+    cluster.down()
 
 
 @asynccontextmanager
-async def older_client(endpoints: str) -> AsyncIterator[None]:
-    """Runs older_program.py; at the end the counters have to hold what it was promised."""
+async def program(
+    python: str, name: str, kv: AsyncClient, endpoints: str
+) -> AsyncIterator[Callable[[], Awaitable[None]]]:
+    """Runs upgrade_load.py, and yields a function that waits until all of its work has advanced.
+    At the end, its counters must hold what it was promised."""
+    counters = upgrade_load.counters_of(name, RELEASE.level)
     process = await asyncio.create_subprocess_exec(
-        *(RELEASED, "-P", older_program.__file__, endpoints),
+        *(python, "-P", upgrade_load.__file__, endpoints, name, str(RELEASE.level)),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
     )
-    yield
-    out, _ = await process.communicate(b"")
+
+    async def read() -> dict[str, int]:
+        return {key: int(await kv.get(key) or 0) for key in counters}
+
+    async def advances() -> None:
+        before = await read()
+        async with asyncio.timeout(120):
+            while any(count < before[key] + STEPS_BETWEEN for key, count in (await read()).items()):
+                assert process.returncode is None, f"the program {name!r} has failed"
+                await asyncio.sleep(0.1)
+
+    try:
+        yield advances
+        out, _ = await process.communicate(b"")
+    finally:
+        if process.returncode is None:
+            process.kill()
+            await process.communicate()
     assert process.returncode == 0
-    async with AsyncClient(endpoints, timeout_s=30) as kv:
-        for key, (done, unknown) in json.loads(out).items():
-            assert done > 0
-            assert done <= int(await kv.get(key) or 0) <= done + unknown
+    counts = await read()
+    for key, (done, unknown) in json.loads(out).items():
+        assert 0 < done <= counts[key] <= done + unknown, key
+
+
+async def _level_reaches(kv: AsyncClient, level: int) -> None:
+    async with asyncio.timeout(60):
+        while (await kv.status()).level != level:
+            await asyncio.sleep(0.05)
+
+
+async def _ttls_expire(kv: AsyncClient) -> None:
+    async with asyncio.timeout(60):
+        while await kv.count(prefix="brief/"):
+            await asyncio.sleep(0.1)
 
 
 async def _replicas_agree(kv: AsyncClient) -> None:
@@ -72,7 +113,7 @@ def _the_release_refuses(data: Path) -> None:
     command = (RELEASED, "-P", "-m", "kvstore", "inspect", str(data))
     refused = subprocess.run(command, capture_output=True, text=True, check=False, cwd=data)
     assert refused.returncode == 2
-    assert "has format 3, and this release knows only 2: start" in refused.stderr
+    assert re.search(r"has format \d+, and this release knows only .*: start", refused.stderr)
 
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
@@ -80,38 +121,47 @@ async def test_nodes_are_replaced_one_by_one_under_load(
     released_cluster: LocalCluster, how: str
 ) -> None:
     cluster = released_cluster
-    try:
+    async with AsyncClient(cluster.endpoints, timeout_s=60) as kv:
+        await _level_reaches(kv, RELEASE.level)
         async with (
-            AsyncClient(cluster.endpoints, timeout_s=30) as kv,
-            older_client(cluster.endpoints),
+            program(RELEASED, "old", kv, cluster.endpoints) as old_advances,
+            program(sys.executable, "new", kv, cluster.endpoints) as new_advances,
         ):
-            load = Workload(kv, REGISTERS, pause_s=0.01)
+            load = Workload(kv, REGISTERS, timeout_s=60, pause_s=0.01)
+
+            async def all_advance() -> None:
+                writes = load.acknowledges_more(WRITES_BETWEEN)
+                await asyncio.gather(writes, old_advances(), new_advances())
+
             load.start()
-            await load.acknowledges_more(WRITES_BETWEEN)
+            await all_advance()
             for place, node in enumerate(cluster.node_ids):
                 status = await kv.status()
-                assert status.level == 0
+                assert status.level == RELEASE.level
                 assert status.older_nodes == (cluster.node_ids[place:] if place else ())
                 await asyncio.to_thread(getattr(cluster, how), node)
-                await load.acknowledges_more(WRITES_BETWEEN)
+                await all_advance()
                 await asyncio.to_thread(cluster.start, node)
                 await all_vote(cluster.addresses)
-                await load.acknowledges_more(WRITES_BETWEEN)
+                await all_advance()
                 await _replicas_agree(kv)
-            while (await kv.status()).level < LEVEL:
-                await asyncio.sleep(0.05)
+            await _level_reaches(kv, LEVEL)
+            assert {node.version for node in (await kv.status()).nodes} == {version("kvstore")}
             async with kv.watch("watched") as changes:
                 await kv.put("watched", "by all")
                 assert (await anext(aiter(changes))).value == b"by all"
-            await load.acknowledges_more(WRITES_BETWEEN)
-            await _replicas_agree(kv)
+            await all_advance()
             await load.finish()
             await load.verify()
-        assert load.tally.refused == 0
-        await asyncio.to_thread(cluster.stop, "n1")
-        _the_release_refuses(cluster.data_dir / "n1" / "data")
-    finally:
-        await asyncio.to_thread(cluster.down)
+        await _ttls_expire(kv)
+        await _replicas_agree(kv)
+        # A replica that differs is rebuilt from its peers, so a later scrub would not show it.
+        assert {(node.scrub_mismatches, node.rebuilds) for node in (await kv.status()).nodes} == {
+            (0, 0)
+        }
+    assert load.tally.refused == 0
+    await asyncio.to_thread(cluster.stop, "n1")
+    _the_release_refuses(cluster.data_dir / "n1" / "data")
 
 
 async def test_nodes_of_the_release_pass_over_traces(
@@ -124,20 +174,18 @@ async def test_nodes_of_the_release_pass_over_traces(
         monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", collector.endpoint)
         monkeypatch.setenv("OTEL_BSP_SCHEDULE_DELAY", "100")
         traces = ClientTraces(TracerProvider())
-        try:
-            await asyncio.to_thread(cluster.stop, "n1")
-            await asyncio.to_thread(cluster.start, "n1")
-            async with AsyncClient(cluster.endpoints, timeout_s=30, traces=traces) as kv:
-                while not collector.named("commit"):  # n1 leads again
-                    await kv.put_many({f"key/{number}": "value" for number in range(64)})
-                await _replicas_agree(kv)
-            assert {"write", "wait", "log write on n1"} <= {
-                span.name for span in list(collector.spans.values())
-            }
-            for node in cluster.node_ids:
-                assert "not known here" not in cluster.logs(node)
-        finally:
-            await asyncio.to_thread(cluster.down)
+        await asyncio.to_thread(cluster.stop, "n1")
+        await asyncio.to_thread(cluster.start, "n1")
+        async with AsyncClient(cluster.endpoints, timeout_s=30, traces=traces) as kv:
+            while not collector.named("commit"):  # n1 leads again
+                await kv.put_many({f"key/{number}": "value" for number in range(64)})
+            await _replicas_agree(kv)
+        assert {"write", "wait", "log write on n1"} <= {
+            span.name for span in list(collector.spans.values())
+        }
+        for node in cluster.node_ids:
+            assert "not known here" not in cluster.logs(node)
+        await asyncio.to_thread(cluster.down)  # while the collector still listens
 
 
 async def test_clients_of_the_release_find_nodes_that_move(tmp_path: Path) -> None:
@@ -145,12 +193,12 @@ async def test_clients_of_the_release_find_nodes_that_move(tmp_path: Path) -> No
     which is down for a while."""
     with LocalCluster(3, data_dir=tmp_path / "cluster") as cluster:
         async with AsyncClient(cluster.endpoints, timeout_s=30) as kv:
-            while (await kv.status()).level < LEVEL:
-                await asyncio.sleep(0.05)
+            await _level_reaches(kv, LEVEL)
             # For some seconds there is no majority.
             load = Workload(kv, REGISTERS, timeout_s=60, pause_s=0.01)
-            async with older_client(cluster.endpoints):
+            async with program(RELEASED, "old", kv, cluster.endpoints) as old_advances:
                 load.start()
+                await old_advances()
                 (place,), before = new_addresses(1), cluster.addresses
                 for node in ("n2", "n3"):
                     await asyncio.to_thread(cluster.stop, node)
@@ -160,6 +208,7 @@ async def test_clients_of_the_release_find_nodes_that_move(tmp_path: Path) -> No
                     await load.acknowledges_more(WRITES_BETWEEN)
                 await asyncio.to_thread(cluster.kill, "n1")
                 await load.acknowledges_more(WRITES_BETWEEN)
+                await old_advances()
             await load.finish()
             await load.verify()
         assert load.tally.refused == 0
