@@ -1,9 +1,9 @@
 # One node, or the command line: `docker run --network … kvstore get …`.
 
-# Compiles kvstore, which takes five minutes at first and whenever its source changes. An image with
-# the interpreted form is there in one: --build-arg KVSTORE_FORM=interpreted.
+# The image is interpreted, and builds in a minute. --build-arg KVSTORE_FORM=compiled gives nodes that
+# are up to 1.3 times as fast, and takes five minutes more whenever the source has changed.
 FROM python:3.11 AS build
-ARG KVSTORE_FORM=compiled
+ARG KVSTORE_FORM=interpreted
 
 # Where pip needs a mirror or other certificates: --build-arg PIP_INDEX_URL=… and the like. Build
 # arguments can be read from the image's history: no passwords.
@@ -19,9 +19,11 @@ COPY pyproject.toml README.md LICENSE ./
 COPY tools/build_wheel.sh tools/
 COPY cluster cluster
 COPY kvstore kvstore
-RUN if [ "$KVSTORE_FORM" = compiled ]; \
-    then tools/build_wheel.sh /dist /opt/build/bin/python; \
-    else /opt/build/bin/python -m build --wheel --outdir /dist; fi
+RUN case "$KVSTORE_FORM" in \
+    interpreted) /opt/build/bin/python -m build --wheel --outdir /dist ;; \
+    compiled) tools/build_wheel.sh /dist /opt/build/bin/python ;; \
+    *) echo "KVSTORE_FORM is $KVSTORE_FORM; it must be interpreted or compiled" >&2; exit 2 ;; \
+    esac
 RUN python -m venv /opt/kvstore \
     && /opt/kvstore/bin/pip install --no-cache-dir "$(ls /dist/*.whl)[telemetry]"
 

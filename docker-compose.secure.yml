@@ -18,7 +18,7 @@ x-node: &node
 
 services:
   certs:
-    build: .
+    build: {context: ., args: {KVSTORE_FORM: "${KVSTORE_FORM:-interpreted}"}}
     image: kvstore
     user: root
     network_mode: none

@@ -7,10 +7,13 @@
 # Other nodes and clients are told the containers' own addresses. Where those cannot be reached, as
 # with Docker Desktop, a client goes to each node by its published port.
 # KVSTORE_NET chooses another network when 172.28.70.0/24 is taken, also later.
+#
+# The image is interpreted. KVSTORE_FORM=compiled docker-compose up -d --build compiles kvstore, which
+# takes five minutes and makes nodes up to 1.3 times as fast.
 version: "3.8"
 
 x-node: &node
-  build: .
+  build: {context: ., args: {KVSTORE_FORM: "${KVSTORE_FORM:-interpreted}"}}
   image: kvstore
   init: true
   restart: unless-stopped

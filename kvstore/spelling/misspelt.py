@@ -21,7 +21,7 @@ _OF_COMMANDS: Final = (
     "TLS_KEY",
 )
 _ELSEWHERE: Final = re.compile(
-    r"(NET|MUTANTS|REWRITE_SCRIPTS|RELEASED_PYTHON|CHAOS_.*)=.*"  # docker-compose.yml and tests
+    r"(NET|FORM|MORE|MUTANTS|REWRITE_SCRIPTS|RELEASED_PYTHON|CHAOS_.*)=.*"  # Compose and tests
     # Kubernetes and Docker set these for services and containers whose names begin with kvstore.
     r"|(.+_)?SERVICE_(HOST|PORT(_.+)?)=.*"
     r"|(.+_)?PORT(_\d+_[A-Z]+)?=[a-z]+://.*"

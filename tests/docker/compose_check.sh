@@ -4,8 +4,8 @@
 # all containers are made anew under other addresses, one more under load, and the two nodes leave.
 # In the end all get certificates, by docker-compose.secure.yml.
 #
-# Takes some ten minutes, most of them to compile kvstore, and longer where Docker and the base images
-# have to be made first.
+# Takes some five minutes, and longer where Docker and the base images have to be made first.
+# KVSTORE_FORM=compiled checks the compiled image, which takes five minutes more.
 # KVSTORE_NET and OTHER_NET choose its two networks. With
 # COMPOSE_FILE=docker-compose.yml:docker-compose.secure.yml all connections are encrypted throughout.
 #
@@ -24,6 +24,7 @@ engine=
 composed=
 is_cut=
 net=${KVSTORE_NET:-172.28.70}
+form=${KVSTORE_FORM:-interpreted}
 other_net=${OTHER_NET:-172.28.71}
 
 skip() {
@@ -100,7 +101,7 @@ make_image() {
     # pip in the image is told what pip here is told by its environment, as far as that makes sense
     # elsewhere: files of this machine are not there, but for the certificates put in above.
     local arguments=() name
-    for name in PIP_INDEX_URL PIP_EXTRA_INDEX_URL PIP_TRUSTED_HOST PIP_CERT; do
+    for name in KVSTORE_FORM PIP_INDEX_URL PIP_EXTRA_INDEX_URL PIP_TRUSTED_HOST PIP_CERT; do
         if [ -n "${!name:-}" ] && [[ ${!name} != file:* ]]; then
             arguments+=(--build-arg "$name=${!name}")
         fi
@@ -130,7 +131,7 @@ await() {
 }
 # Of 16 partitions with 3 replicas each, one of 4 or 5 nodes gets at least 9.
 has_its_share() { "$kvstore" nodes | grep -Eq "^$1 .* partitions=(9|1[0-9]) coming=0 "; }
-are_compiled() { [ "$("$kvstore" status | grep -c " form=compiled")" -eq 3 ]; }
+have_the_form() { [ "$("$kvstore" status | grep -c " form=$form")" -eq 3 ]; }
 write_until_enough() {
     local number=0
     until [ -e "$scratch/enough" ]; do
@@ -198,7 +199,7 @@ say "starting it again"
 compose start "$leader"
 wait_healthy 127.0.0.1:7001 127.0.0.1:7002 127.0.0.1:7003
 "$kvstore" status
-await are_compiled
+await have_the_form
 expect Oldenburg "$("$kvstore" get city)"
 
 say "two nodes join"

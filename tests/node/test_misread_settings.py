@@ -50,6 +50,8 @@ def test_a_variable_that_is_no_setting_is_named_with_the_nearest_one(
         "KVSTORE_ENDPOINTS=h:1",
         "KVSTORE_CONFIG=/etc/kvstore.toml",
         "KVSTORE_NET=172.28.70",
+        "KVSTORE_FORM=compiled",
+        "KVSTORE_MORE=2",
         "KVSTORE_CHAOS_ROUNDS=3",
         "KVSTORE_SERVICE_HOST=10.0.0.1",
         "KVSTORE_SERVICE_PORT=7001",
