@@ -6,7 +6,9 @@ import ast
 import asyncio
 import subprocess
 import sys
+from collections.abc import Iterable
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -26,6 +28,27 @@ def test_a_mistake_fits_the_sources_and_changes_what_they_do(mutant: Mutant, sou
     path, text = mutate(mutant, sources)
     assert ast.dump(ast.parse(text)) != ast.dump(ast.parse(sources[path]))
     assert all((ROOT / tests).exists() for tests in mutant.tests)
+
+
+def lint(mutants: Iterable[Mutant], sources: dict, folder: Path) -> str:
+    """The linter's findings in the changed modules, without those about style or unused code."""
+    for mutant in mutants:
+        (folder / f"{mutant.name}.py").write_text(mutate(mutant, sources)[1])
+    rules = ("--select", "F,PLE", "--ignore", "F401,F841")
+    command = [sys.executable, "-m", "ruff", "check", "--isolated", "--no-cache", "--quiet", *rules]
+    command += ["--target-version", "py311", "--output-format", "concise"]
+    linted = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+    return linted.stdout + linted.stderr
+
+
+def test_every_mistake_passes_the_linter(sources: dict, tmp_path: Path) -> None:
+    """Any test finds a NameError, whether or not it checks the rule that the mistake breaks."""
+    assert lint(CATALOGUE.values(), sources, tmp_path) == ""
+
+
+def test_the_linter_finds_an_undefined_name(sources: dict, tmp_path: Path) -> None:
+    mutant = replace(CATALOGUE["unavailable-sent-again"], new="if nowhere:")
+    assert "F821 Undefined name `nowhere`" in lint([mutant], sources, tmp_path)
 
 
 def test_code_that_stands_elsewhere_too_is_refused(sources: dict) -> None:
