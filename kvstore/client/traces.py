@@ -37,7 +37,7 @@ class ClientTraces:
     of the span in which the program calls. If that is sampled, nodes that run with --traces on add
     their part. Spans never contain keys or values.
 
-    Raises ImportError without OpenTelemetry: `pip install 'kvstore[telemetry]'`.
+    Raises ImportError without OpenTelemetry: `pip install opentelemetry-sdk`.
     """
 
     def __init__(self, tracer_provider: Any = None) -> None:
@@ -45,7 +45,7 @@ class ClientTraces:
             from opentelemetry import trace  # noqa: PLC0415 - an extra
         except ImportError as problem:
             raise ImportError(
-                "ClientTraces needs OpenTelemetry: pip install 'kvstore[telemetry]'"
+                "ClientTraces needs OpenTelemetry: pip install opentelemetry-sdk"
             ) from problem
         self._api: Any = trace
         self._tracer = trace.get_tracer("kvstore", tracer_provider=tracer_provider)

@@ -150,4 +150,4 @@ except ImportError as problem:
     print(problem)
 """
     ran = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
-    assert "pip install 'kvstore[telemetry]'" in ran.stdout
+    assert "pip install opentelemetry-sdk" in ran.stdout
