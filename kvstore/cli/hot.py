@@ -28,7 +28,7 @@ def add_hot(parser: Parser) -> None:
       kvstore hot --by bytes --output json
     """
     add_measure(parser, "What counts.")
-    parser.option("--limit N", "How many keys: up to 64. [default: 10]", whole(), default=10)
+    parser.option("--limit N", "How many keys: up to 64.", whole(), default=10)
     parser.set_defaults(run=_hot)
 
 
@@ -36,7 +36,7 @@ def add_measure(parser: Parser, text: str) -> None:
     """Adds --by: by what keys are hot."""
     measures = ("reads", "writes", "bytes")
     name = f"--by {'|'.join(measures)}"
-    parser.option(name, f"{text} [default: reads]", choices=measures, default="reads")
+    parser.option(name, text, choices=measures, default="reads")
 
 
 def _hot(options: Options, typed: Namespace) -> None:
