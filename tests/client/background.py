@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
+from typing import Any
 
 from tests.client.fake_cluster import FakeCluster, running
 
@@ -22,24 +23,32 @@ class Background:
         async def act() -> None:
             action()
 
-        asyncio.run_coroutine_threadsafe(act(), self.loop).result(10)
+        asyncio.run_coroutine_threadsafe(act(), self.loop).result(60)
 
 
 @contextmanager
 def in_background() -> Iterator[Background]:
-    """Runs one."""
+    """Runs a fake cluster in a thread. An unhandled exception in its loop fails the test."""
     ready: Future[Background] = Future()
     stop = threading.Event()
+    unhandled: list[dict[str, Any]] = []
+
+    def note(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        # Loops of one process share gRPC's wake-up socket: one may find it emptied by another.
+        if not isinstance(context.get("exception"), BlockingIOError):
+            unhandled.append(context)
 
     async def serve() -> None:
-        # Loops of one process share gRPC's wake-up socket: one may find it emptied by another.
-        asyncio.get_running_loop().set_exception_handler(lambda *_: None)
+        asyncio.get_running_loop().set_exception_handler(note)
         async with running() as cluster:
             ready.set_result(Background(asyncio.get_running_loop(), cluster))
             await asyncio.to_thread(stop.wait)
 
     thread = threading.Thread(target=lambda: asyncio.run(serve()))
     thread.start()
-    yield ready.result(10)
-    stop.set()
-    thread.join(10)
+    try:
+        yield ready.result(60)
+    finally:
+        stop.set()
+        thread.join(60)
+    assert unhandled == []

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import ast
 import asyncio
+import gc
 import inspect
 import re
-from collections.abc import Callable
 from pathlib import Path
 from types import CodeType
 from typing import Any
@@ -44,7 +44,17 @@ def _compiled(block: str) -> CodeType:
     return code
 
 
-async def _run(block: str, endpoints: str) -> None:
+def _run(block: str, endpoints: str) -> None:
+    """Runs an example. An exception in one of its tasks or callbacks fails the test, too."""
+    unhandled: list[dict[str, Any]] = []
+    with asyncio.Runner() as runner:
+        runner.get_loop().set_exception_handler(lambda _loop, context: unhandled.append(context))
+        runner.run(_execute(block, endpoints))
+    gc.collect()  # a task reports an exception that nobody retrieved when it is collected
+    assert unhandled == []
+
+
+async def _execute(block: str, endpoints: str) -> None:
     async with asyncio.timeout(_TIMEOUT_S), AsyncClient(endpoints, timeout_s=20) as kv:
         names: dict[str, Any] = {"kv": kv, "endpoints": endpoints}
         code = _compiled(block)
@@ -64,22 +74,23 @@ def test_there_are_examples_of_everything() -> None:
 
 
 @pytest.mark.parametrize("block", EXAMPLES)
-def test_it_does_what_it_says_on_the_model(block: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_it_does_what_it_says_on_the_model(block: str) -> None:
     with in_background() as background:
-        _in_loop(lambda: _run(block, ",".join(background.cluster.endpoints)))
-    assert "Traceback" not in capsys.readouterr().err
+        _run(block, ",".join(background.cluster.endpoints))
 
 
 @pytest.mark.process
 @pytest.mark.parametrize("block", EXAMPLES + _examples(TRANSACTIONS))
 def test_it_does_what_it_says_on_a_real_cluster(cluster: LocalCluster, block: str) -> None:
-    _in_loop(lambda: _run(block, cluster.endpoints))
+    _run(block, cluster.endpoints)
 
 
-def _in_loop(work: Callable[[], Any]) -> None:
-    async def run() -> None:
-        # Loops of one process share gRPC's wake-up socket: one may find it emptied by another.
-        asyncio.get_running_loop().set_exception_handler(lambda *_: None)
-        await work()
-
-    asyncio.run(run())
+@pytest.mark.parametrize(
+    "start",
+    ["get_running_loop().call_soon(lambda: 1 / 0)", "create_task(asyncio.sleep('1 s'))"],
+    ids=["callback", "task"],
+)
+def test_an_example_fails_by_an_exception_that_only_the_loop_sees(start: str) -> None:
+    block = f"import asyncio\nasyncio.{start}\nawait asyncio.sleep(0)"
+    with in_background() as background, pytest.raises(AssertionError, match="Error"):
+        _run(block, ",".join(background.cluster.endpoints))
