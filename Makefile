@@ -27,8 +27,9 @@ COMPILED_PYTHON := $(CURDIR)/$(COMPILED)/venv/bin/python
 RUN_COMPILED := cd $(COMPILED) && $(COMPILED_PYTHON) -m
 SOURCES := $(shell find cluster kvstore -name '*.py')
 
-# What nodes of today have to work with, from this repository's own history.
-RELEASE := f8b6424
+# What nodes of today have to work with, from this repository's own history: 0.2.0. For
+# 0.1.0: make test-upgrade RELEASE=f8b6424
+RELEASE := 6831d8e8
 RELEASED := build/released-$(RELEASE)
 RELEASED_PYTHON := $(CURDIR)/$(RELEASED)/venv/bin/python
 
@@ -67,7 +68,8 @@ TESTS_OF_TOOLS := tests/chaos_tool tests/judge tests/mutants tests/report tests/
 PROCESS_TESTS = $(filter-out $(TESTS_OF_TOOLS) $(TESTS_OF_TOOLS:%=%/%),\
 	$(shell grep -rl --include='*.py' 'mark\.process' tests))
 
-# Tests of real processes wait for nodes, a third of their time. The others run in these pauses.
+# Tests of real processes wait for nodes, a third of their time. The others run in these pauses,
+# at the same priority: at a lower one they would stall for longer than their timeouts.
 test: $(READY_DEV) ## Run all fast tests of the product (minutes)
 	$(MAKE) --no-print-directory --jobs 2 test-processes test-units
 
@@ -76,7 +78,7 @@ test-processes: $(READY_DEV)
 		-m 'process and not chaos' --numprocesses 3 --dist worksteal
 
 test-units: $(READY_DEV)
-	nice -n 10 $(BIN)/python -m pytest tests $(TESTS_OF_TOOLS:%=--ignore=%) \
+	$(BIN)/python -m pytest tests $(TESTS_OF_TOOLS:%=--ignore=%) \
 		-m 'not process and not chaos' --numprocesses 3 --dist worksteal
 
 test-tools: $(READY_DEV) ## Run more simulations, and see that the tools find planted mistakes (3 minutes)
@@ -88,7 +90,7 @@ test-tools: $(READY_DEV) ## Run more simulations, and see that the tools find pl
 chaos: $(READY_DEV) ## Break real clusters in all ways, and let them grow and shrink meanwhile (40 minutes)
 	$(BIN)/python -m pytest tests/chaos/test_kill_rounds.py tests/chaos/test_exactly_once_rounds.py \
 		tests/chaos/test_outages.py tests/chaos/test_elastic_rounds.py tests/chaos/test_chaos_runs.py \
-		-m chaos -s
+		tests/chaos/test_near_cache_rounds.py -m chaos -s
 
 chaos-docker: $(READY) ## Break a cluster of containers for two minutes, and judge it; needs Docker
 	$(BIN)/kvstore chaos --compose docker-compose.yml --duration 120
@@ -137,8 +139,8 @@ $(RELEASED)/.ready:
 	$(RELEASED_PYTHON) -m pip install --quiet $(RELEASED)/source
 	@touch $@
 
-test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Replace the nodes of a released cluster one by one under load (2 minutes)
-	KVSTORE_RELEASED_PYTHON=$(RELEASED_PYTHON) $(BIN)/python -m pytest \
+test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Replace the nodes of a released cluster one by one under load (3 minutes; RELEASE=)
+	RELEASED_COMMIT=$(RELEASE) KVSTORE_RELEASED_PYTHON=$(RELEASED_PYTHON) $(BIN)/python -m pytest \
 		tests/compat/test_rolling_upgrade.py -m chaos
 
 bench-etcd: $(COMPILED_READY) ## Compare with etcd on this machine (an hour; needs Debian's etcd and Go)

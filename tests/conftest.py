@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import json
 import os
@@ -17,8 +18,10 @@ from hypothesis import HealthCheck, settings
 
 from kvstore.cli.main import main
 from kvstore.local import LocalCluster, plan
+from kvstore.system import machine
 from tests.compat import released
 from tests.support import warm_nodes
+from tests.support.solo_time import SoloLoop
 
 # A shell has what it starts in the background ignore Ctrl-C, and commands would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -52,6 +55,17 @@ def pytest_collection_finish() -> None:
     gc.enable()
 
 
+def pytest_asyncio_loop_factories(
+    item: pytest.Item,
+) -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
+    """Keeps the machine's load from causing timeouts. Tests of real nodes need the real clock."""
+    return {"loop": asyncio.new_event_loop if _has_real_nodes(item) else SoloLoop}
+
+
+def _has_real_nodes(item: pytest.Item) -> bool:
+    return any(mark.name in ("process", "chaos") for mark in item.iter_markers())
+
+
 class Command:
     """Runs the command line in this process: what `kvstore …` prints, and its exit code."""
 
@@ -66,10 +80,16 @@ class Command:
 
 
 @pytest.fixture
-def command(capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch) -> Command:
+def command(
+    capsysbinary: pytest.CaptureFixture[bytes],
+    monkeypatch: pytest.MonkeyPatch,
+    request: pytest.FixtureRequest,
+) -> Command:
     """The command line, untouched by the variables of whoever runs the tests."""
     for name in ("ENDPOINTS", "TIMEOUT", "OUTPUT"):
         monkeypatch.delenv(f"KVSTORE_{name}", raising=False)
+    if not _has_real_nodes(request.node):
+        monkeypatch.setattr(machine, "new_event_loop", SoloLoop)
     return Command(capsysbinary)
 
 

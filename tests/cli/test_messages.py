@@ -54,7 +54,7 @@ def test_choices_are_named(command: Command, monkeypatch: pytest.MonkeyPatch) ->
 def test_where_no_node_runs_the_error_says_how_to_start_some(command: Command) -> None:
     finished = command("--endpoints", "127.0.0.1:1", "--timeout", "0.2", "get", "a")
     assert one_sentence(finished).endswith("no node runs here: kvstore local up starts a cluster")
-    finished = command("--endpoints", "127.0.0.1:1,192.0.2.1:1", "--timeout", "0.2", "get", "a")
+    finished = command("--endpoints", "127.0.0.1:1,127.0.0.2:1", "--timeout", "0.2", "get", "a")
     assert "kvstore local up" not in one_sentence(finished)
 
 

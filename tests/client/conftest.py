@@ -6,8 +6,18 @@ from random import Random
 import pytest
 
 from kvstore.client import AsyncClient, lane
+from kvstore.net.http2 import calls
 from tests.client.background import Background, in_background
 from tests.client.fake_cluster import FakeCluster, running
+from tests.support import solo_time
+
+
+@pytest.fixture(autouse=True)
+def without_real_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Leaves the event loop's clock as the only one (see `solo_time`). Locks and near caches read
+    it, and gRPC's servers, which cancel calls by the real clock, get a timeout of an hour."""
+    monkeypatch.setitem(AsyncClient.__init__.__kwdefaults__, "boot_time", solo_time.boot_time)
+    monkeypatch.setattr(calls, "_coarse", lambda _timeout_ms: 3_600_000)
 
 
 @pytest.fixture

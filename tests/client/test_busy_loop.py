@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -13,6 +12,7 @@ from kvstore.client import AsyncClient
 from kvstore.errors import OutcomeUnknown
 from tests.client import fake_cluster as fake
 from tests.client.background import Background
+from tests.support.solo_time import block
 
 TIMEOUT_S = 0.1
 BUSY_S = 0.8
@@ -31,7 +31,7 @@ async def keep_busy(call: Coroutine[Any, Any, object], turns: int) -> object:
     asked = asyncio.ensure_future(call)
     for _ in range(turns):
         await asyncio.sleep(0)
-    time.sleep(BUSY_S)  # noqa: ASYNC251 - that is the point
+    block(BUSY_S)
     return await asked
 
 
@@ -63,7 +63,7 @@ async def test_a_scan_goes_on_when_its_reader_has_kept_the_loop_busy(
         async for key in kv.scan_keys(consistent=consistent):
             found.append(key)
             if len(found) in (1, 50):
-                time.sleep(BUSY_S)  # noqa: ASYNC251 - as one that writes to a full pipe
+                block(BUSY_S)  # as one that writes to a full pipe
         assert found == keys
 
 
@@ -72,8 +72,9 @@ async def test_what_the_cluster_keeps_back_ends_soon_after(background: Backgroun
     async with AsyncClient(node.address, timeout_s=TIMEOUT_S) as kv:
         await kv.put("key", "1", timeout_s=20)
         node.always = fake.hang
-        began_s = time.monotonic()
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
         with pytest.raises(OutcomeUnknown):
             await keep_busy(kv.put("key", "2"), 20)
-        assert time.monotonic() - began_s < 2 * BUSY_S + 1
+        assert loop.time() - began_s < 2 * BUSY_S + 1
     background.on_loop(node.release.set)

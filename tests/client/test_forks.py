@@ -129,9 +129,11 @@ def test_an_idle_child_ends_at_once(background: Background) -> None:
     run(
         background,
         """
+        import kvstore.client.background
+        kvstore.client.background._CLOSE_TIMEOUT_S = 40  # if it waits for its parent's thread
         began = time.monotonic()
         in_child(lambda: None)
-        assert time.monotonic() - began < 3
+        assert time.monotonic() - began < 20
         assert kv.get("parent") == b"1"
         """,
     )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from random import Random
 
@@ -300,9 +299,10 @@ async def test_a_node_with_too_much_to_do_is_not_asked_again_before_it_said(
     for node in cluster.nodes.values():
         node.faults.append(fake.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, DEFINITE, pushback_ms))
     before = cluster.calls
-    began_s = time.monotonic()
+    loop = asyncio.get_running_loop()
+    began_s = loop.time()
     await put(kv)
-    assert time.monotonic() - began_s >= at_least_s
+    assert loop.time() - began_s >= at_least_s
     assert cluster.calls == before + 2
 
 

@@ -145,14 +145,17 @@ def test_close_ends_calls_of_other_threads(background: Background) -> None:
     background.on_loop(node.release.set)
 
 
-def test_a_client_that_is_collected_in_its_own_thread_ends_at_once(background: Background) -> None:
+def test_a_client_that_is_collected_in_its_own_thread_ends_at_once(
+    background: Background, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvstore.client.background._CLOSE_TIMEOUT_S", 120)  # if it waits for itself
     client = Client(background.cluster.endpoints)
     client.get("a")
     loop, thread = client._background._loop, client._background._thread
     assert loop is not None
     assert thread is not None
     loop.call_soon_threadsafe(client.close)  # as the garbage collector may do anywhere
-    thread.join(2)
+    thread.join(30)
     assert not thread.is_alive()
 
 
@@ -242,7 +245,7 @@ def test_one_thread_at_a_time_holds_a_lock(background: Background) -> None:
 
 
 def test_a_lock_is_kept_alive_while_its_thread_does_something_else(background: Background) -> None:
-    with Client(background.cluster.endpoints) as kv, kv.lock("nightly", ttl=0.9) as lock:
+    with Client(background.cluster.endpoints) as kv, kv.lock("nightly", ttl=4.5) as lock:
         before = kv.get_record("nightly")
         while kv.get_record("nightly") == before:
             threading.Event().wait(0.01)
