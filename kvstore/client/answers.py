@@ -167,7 +167,9 @@ class AnsweredLane(Lane):
         """Later session reads must not see less than this answer."""
         if self.kind is not IndexScans:
             self._routing.note_index(partition, index)
-        if self.kind.is_anywhere:
+        if self.kind.is_write:
+            self._routing.note_write(partition, index)
+        elif self.kind.is_anywhere:
             self._routing.answered(self.node.replica)
 
     def _receipt(

@@ -4,6 +4,10 @@ A session has seen each partition up to an index, its *floor*. Once the stream h
 what is cached is what a replica would answer that has applied the log up to the floor, and no
 further. So reads from here and from replicas make one session.
 
+An entry that was read at the floor is new enough even before the stream has come that far, unless
+the stream is behind the session's writes. One of those may have prepared a transaction that has
+committed since, and the stream passes a prepare only when its transaction is resolved.
+
 A stale read may be answered from here, too, if the stream has come as far as the partition was a
 short time ago. No progress of the stream says so: whoever told it may lag behind, or may not lead
 any more. But each stale read that a replica answers does, because its receipt has an age. So of all
@@ -93,7 +97,9 @@ class NearCache:
             now_s = self._clock_s()
             if level == _SESSION:
                 floor = partition.floors[partition.number]
-                is_new_enough = floor <= partition.index or floor <= read_at
+                is_new_enough = floor <= partition.index or (
+                    floor <= read_at and partition.write_floors[partition.number] <= partition.index
+                )
             else:
                 is_new_enough = (
                     isinstance(level, Stale) and now_s - partition.known_s <= level.max_staleness_s

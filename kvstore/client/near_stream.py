@@ -22,6 +22,7 @@ from kvstore.errors import ClientClosed, KVStoreError
 if TYPE_CHECKING:
     from kvstore.client.core import Core
     from kvstore.client.followers import PartitionProgress
+    from kvstore.client.routing import Routing
 
 CHANGES_MAX: Final = 8192
 """So many of the last changes are remembered at least, for answers that were under way."""
@@ -47,12 +48,14 @@ class NearPartition:
         "next_known",
         "number",
         "revision",
+        "write_floors",
     )
 
-    def __init__(self, number: int, revision: int, floors: list[int]) -> None:
+    def __init__(self, number: int, revision: int, routing: Routing) -> None:
         self.number = number
-        self.floors = floors
+        self.floors = routing.floors
         """Of all partitions: the index up to which the client has seen each; see Routing."""
+        self.write_floors = routing.write_floors
         self.revision = revision
         """All changes up to here were taken."""
         self.index = 0
@@ -165,8 +168,8 @@ class NearStream:
         feeds = feeds_of(self._core, dispatcher)
         deadline_s = dispatcher.loop.time() + self._core.timeout_s
         positions = await feeds.now(range(dispatcher.partitions), deadline_s)
-        floors = dispatcher.routing.floors
-        self.partitions = [NearPartition(each, positions[each], floors) for each in positions]
+        routing = dispatcher.routing
+        self.partitions = [NearPartition(each, positions[each], routing) for each in positions]
         self._problem = ""
         self._feed = feed = feeds.feed(keys_only=True)
         failed: Future[None] = dispatcher.loop.create_future()

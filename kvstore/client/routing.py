@@ -57,6 +57,10 @@ class Routing:
         """By partition."""
         self.floors: list[int] = []
         """By partition: the greatest index that an answer has named. Sessions see all up to it."""
+        self.write_floors: list[int] = []
+        """By partition: the greatest index of this client's writes and of the tokens that it
+        merged. A transaction that was prepared up to there may have committed in another partition,
+        and that does not raise the floor here."""
         self._noting = Lock()
         """Threads take note of indexes, too (own_sockets.py)."""
         self.limits = Limits()
@@ -93,6 +97,7 @@ class Routing:
         if self._map is None:
             self.routes = [Route() for _ in cluster_map.partitions]
             self.floors = [0] * len(cluster_map.partitions)
+            self.write_floors = [0] * len(cluster_map.partitions)
         self._map = cluster_map
         self.nodes = {node.replica: node for node in cluster_map.nodes}
         self.header = (cluster_map.cluster_id, cluster_map.epoch)
@@ -108,6 +113,10 @@ class Routing:
         if index > self.floors[partition]:
             with self._noting:
                 self.floors[partition] = max(self.floors[partition], index)
+
+    def note_write(self, partition: int, index: int) -> None:
+        """Raises the write floor of `partition` to `index`. Only the event loop calls this."""
+        self.write_floors[partition] = max(self.write_floors[partition], index)
 
     def learn(self, leaders: Mapping[PartitionId, ReplicaId]) -> list[PartitionId]:
         """Takes hints of who leads; gives the partitions for which they are news.

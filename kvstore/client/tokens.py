@@ -44,8 +44,12 @@ async def merge_token(dispatcher: Dispatcher, deadline_s: float, token: object) 
     Raises InvalidArgument where it is no token of this cluster or names what cannot be, and
     Unavailable where none can say so in time.
     """
-    if claims := _claims(dispatcher.routing, token):
+    routing = dispatcher.routing
+    seen = _indexes(routing, token)
+    if claims := {each: index for each, index in seen.items() if index > routing.floors[each]}:
         await confirm(dispatcher, claims, deadline_s)
+    for partition, index in seen.items():
+        routing.note_write(partition, index)
 
 
 async def confirm(
@@ -71,8 +75,8 @@ async def confirm(
         dispatcher.routing.note_index(partition, claim)
 
 
-def _claims(routing: Routing, token: object) -> dict[PartitionId, int]:
-    """What `token` claims beyond what the client has seen, by partition.
+def _indexes(routing: Routing, token: object) -> dict[PartitionId, int]:
+    """The log indexes that `token` names, by partition.
 
     Raises InvalidArgument where it is no token of this cluster.
     """
@@ -92,7 +96,7 @@ def _claims(routing: Routing, token: object) -> dict[PartitionId, int]:
         raise InvalidArgument(
             f"the session token names partition {max(seen)}; there are {len(floors)}"
         )
-    return {PartitionId(each): index for each, index in seen.items() if index > floors[each]}
+    return {PartitionId(each): index for each, index in seen.items()}
 
 
 async def _ask(

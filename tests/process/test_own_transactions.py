@@ -1,0 +1,60 @@
+"""What a client sees of its own transaction over partitions, before all parts are resolved."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from kvstore import AsyncClient, LocalCluster, Put
+from kvstore.client.two_phase import TwoPhase
+from tests.client.test_near_cache import cached
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]
+
+
+async def two_keys(kv: AsyncClient, prefix: str) -> tuple[str, str]:
+    """A key of a partition that prepares, and one of the partition that decides."""
+    keys = [f"{prefix}/{number}" for number in range(20)]
+    partitions = {key: (await kv.locate(key)).partition for key in keys}
+    return min(keys, key=partitions.__getitem__), max(keys, key=partitions.__getitem__)
+
+
+async def commit(
+    writer: AsyncClient, reader: AsyncClient, keys: tuple[str, str], patch: pytest.MonkeyPatch
+) -> None:
+    """`writer` puts "new" under both keys, and `reader` reads the first between prepare and commit.
+    The transaction's resolve is a little late."""
+    decide, do_parts = TwoPhase._decide, TwoPhase._do_parts
+
+    async def read_first(*arguments: Any) -> None:
+        await reader.read(keys[0])
+        await decide(*arguments)
+
+    async def late(*arguments: Any) -> None:
+        await asyncio.sleep(0.05)
+        await do_parts(*arguments)
+
+    patch.setattr(TwoPhase, "_decide", read_first)
+    patch.setattr(TwoPhase, "_do_parts", late)
+    await writer.transaction(then=[Put(key, "new") for key in keys])
+
+
+@pytest.mark.parametrize("near_cache_bytes", [0, 1 << 20])
+@pytest.mark.parametrize("by_token", [False, True])
+async def test_a_session_read_sees_the_sessions_transaction(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, near_cache_bytes: int, by_token: bool
+) -> None:
+    async with (
+        AsyncClient(cluster.endpoints, timeout_s=30, near_cache_bytes=near_cache_bytes) as reader,
+        AsyncClient(cluster.endpoints, timeout_s=30) as other,
+    ):
+        keys = await two_keys(reader, f"own-transaction/{near_cache_bytes}/{by_token}")
+        await reader.put(keys[0], "old")
+        if near_cache_bytes:
+            await cached(reader, keys[0])
+        await commit(other if by_token else reader, reader, keys, monkeypatch)
+        if by_token:
+            await reader.merge_token(other.token())
+        assert await reader.get(keys[0], consistency="session") == b"new"
