@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from kvstore.errors import (
         BatchFailed,
         ClientClosed,
+        ClusterReplaced,
         ConditionFailed,
         CounterOverflow,
         DeadlineExceeded,
@@ -86,6 +87,7 @@ __all__ = [
     "ClientClosed",
     "ClientMetrics",
     "ClientTraces",
+    "ClusterReplaced",
     "ClusterStatus",
     "Codec",
     "Compare",

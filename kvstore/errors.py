@@ -102,6 +102,11 @@ class DeadlineExceeded(Unavailable):
     """The caller's time ran out. Nothing was applied."""
 
 
+class ClusterReplaced(Unavailable):
+    """Another cluster answers at the client's addresses, for example after a restore, so a watch or
+    a wait can never continue. Make a new client, and begin again without old cursors and tokens."""
+
+
 class OutcomeUnknown(KVStoreError):
     """The write was sent and no answer settled it before the deadline: it may have been applied,
     once."""
@@ -200,7 +205,8 @@ class ScanExpired(KVStoreError):
 
 class HistoryGone(KVStoreError):
     """The cluster no longer keeps the changes with which a watch would go on: its reader was away
-    for too long. What it gave so far holds. Begin again with `snapshot_and_watch`."""
+    for too long, or the cluster's data were rolled back to before the watch's position. Begin again
+    with `snapshot_and_watch`."""
 
 
 class ClientClosed(KVStoreError):

@@ -20,18 +20,11 @@ from typing import Any, Final
 from kvstore.client.dispatch import Dispatcher
 from kvstore.client.followers import Deliver, Follower, Followers, PartitionAnswer
 from kvstore.client.key_index import KeyRange, are_within
-from kvstore.client.questions import Questions
+from kvstore.client.questions import Questions, history_gone
 from kvstore.client.standing_question import StandingQuestion
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.codec.byteslist import CodecError
-from kvstore.errors import (
-    CorruptionError,
-    HistoryGone,
-    KVStoreError,
-    PermissionDenied,
-    Unauthenticated,
-    Unavailable,
-)
+from kvstore.errors import CorruptionError, KVStoreError, PermissionDenied, Unavailable
 
 WAIT_MS: Final = 4000
 """A node answers after this time even if nothing happened. So a node that hangs is noticed, and the
@@ -131,7 +124,8 @@ class Feed:
 
         `positions` names the partitions to follow. With `events_only`, news without events are not
         delivered. `fail` is called once, if the stream cannot go on: with HistoryGone where the
-        cluster no longer has what comes next, with ClientClosed, or with what a node refused.
+        cluster no longer has what comes next, with ClusterReplaced or ClientClosed, or with what a
+        node refused.
         """
         ranges_max = self.followers.ranges_max
         who = Follower(ranges, positions, deliver, events_only=events_only, ranges_max=ranges_max)
@@ -142,10 +136,12 @@ class Feed:
         return following
 
     def _join(self, following: Following) -> None:
-        """Has him go on with others at once where he is not behind them."""
-        who = following.who
-        for partition in () if following.is_in_doubt else list(who.behind):
-            if partition in self.followers.through and self.followers.join(who, partition):
+        """Lets a follower join the others at once where it is not behind them. One that has paused
+        and is ahead of them asks a node first: the partition may have been rolled back."""
+        who, through = following.who, self.followers.through
+        for partition in () if following.is_in_doubt else who.behind & through.keys():
+            is_valid = partition in following.untold or who.seen[partition] == through[partition]
+            if is_valid and self.followers.join(who, partition):
                 following.untold.discard(partition)
 
     def resume(self, following: Following) -> None:
@@ -252,7 +248,7 @@ class Feed:
             ranges = question.ask(positions, began_s)
             try:
                 answers = await self._questions.ask(replica, positions, ranges, WAIT_MS)
-            except (PermissionDenied, Unauthenticated):
+            except KVStoreError:
                 del self._standing[replica]
                 self._doubt_all(positions)
                 return
@@ -283,8 +279,8 @@ class Feed:
         return all(target(PartitionId(each)).replica == replica for each in partitions)
 
     def _doubt_all(self, partitions: Iterable[int]) -> None:
-        """Somebody may not read all that was asked for. It may be about keys that nobody follows,
-        or about those of one only: so each asks for himself, and is told."""
+        """The shared question was refused. The reason may be keys that nobody follows, or those of
+        one follower only, so each asks alone and gets its own error."""
         if self.followers.narrow(self._followings):
             self._arrange_soon()
             return
@@ -335,7 +331,7 @@ class Feed:
                 self._take(replica, answer, partial(self.followers.past, who))
                 following.untold.discard(answer.partition)
             elif answer.keeps_some or answer.partition not in following.untold:
-                self._fail(following, HistoryGone(_gone(answer.gone)))
+                self._fail(following, history_gone(answer.gone))
             else:
                 # A partition begins to keep changes when it is first asked for them.
                 self._sources.not_yet(answer.partition, answer.gone)
@@ -343,7 +339,3 @@ class Feed:
         following.note_start()
         if not who.behind.issuperset(positions):
             self._arrange_soon()  # the question under way may lack its keys
-
-
-def _gone(reason: str) -> str:
-    return f"{reason}: the watch was away for too long. Begin again with snapshot_and_watch"

@@ -13,6 +13,7 @@ from kvstore.client.key_index import KeyRange
 from kvstore.client.outcomes import Verdict, judge
 from kvstore.client.sources import Sources
 from kvstore.cluster.ids import PartitionId, ReplicaId
+from kvstore.errors import HistoryGone
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
@@ -20,6 +21,8 @@ from kvstore.net.status import CallFailed, Code
 EVENTS: Final = Method(pb.EventsRequest, pb.EventsResponse)
 LATE_S: Final = 1.0
 """A node that takes longer than it was asked to by this much does not answer."""
+NOBODY_CAN_WATCH: Final = "nobody can watch this cluster"
+"""Nodes of all releases begin their refusal with these words if they keep no history."""
 _OK: Final = pb.PartitionEvents.STATUS_OK
 _GONE: Final = pb.PartitionEvents.STATUS_GONE
 _REFUSALS: Final = (Verdict.INVALID, Verdict.STRANGER, Verdict.DENIED)
@@ -36,6 +39,8 @@ class Questions:
         self._dispatcher = dispatcher
         self._keys_only = keys_only
         self._previous = previous
+        self._refused_by: dict[int, set[ReplicaId]] = {}
+        """By partition: the replicas that have said since the last answer that nobody can watch."""
 
     async def ask(
         self,
@@ -47,8 +52,8 @@ class Questions:
         """What `replica` says of the partitions in `positions`, without those that others have to
         tell of.
 
-        Raises InvalidArgument where the node calls the question wrong, and Unauthenticated and
-        PermissionDenied.
+        Raises InvalidArgument where the node calls the question wrong, Unauthenticated,
+        PermissionDenied and ClusterReplaced.
         """
         routing, sources = self._dispatcher.routing, self.sources
         if replica not in routing.nodes:
@@ -69,15 +74,8 @@ class Questions:
         try:
             response = await self._call(address, request, wait_ms / 1000 + LATE_S)
         except Exception as error:  # every way to fail has others asked
-            failure = judge(error, address)
-            if failure.verdict in _REFUSALS:
-                raise failure.error() from error
-            problem = failure.detail
-            if isinstance(error, CallFailed) and error.code is Code.UNIMPLEMENTED:
-                problem = f"{address} is of an earlier release, which tells no changes: upgrade it"
-            sources.failed(positions, replica, problem)
-            self._dispatcher.refresher.request(avoid=address)
-            return []
+            return self._failed(replica, address, positions, error)
+        routing.note_own_cluster()
         if response.HasField("map"):
             self._dispatcher.adopt(response.map)
         answers = zip(positions.items(), response.partitions, strict=False)
@@ -85,6 +83,31 @@ class Questions:
             self._answer(partition, after, said)
             for (partition, after), said in answers
             if self._is_helpful(replica, partition, said)
+        ]
+
+    def _failed(
+        self, replica: ReplicaId, address: str, positions: Mapping[int, int], error: Exception
+    ) -> list[PartitionAnswer]:
+        """Has other replicas asked next. Raises, or answers that the history is gone, if that would
+        not help."""
+        routing = self._dispatcher.routing
+        failure = judge(error, address)
+        if failure.verdict in _REFUSALS:
+            raise failure.error() from error
+        problem = failure.detail
+        if isinstance(error, CallFailed) and error.code is Code.UNIMPLEMENTED:
+            problem = f"{address} is of an earlier release, which tells no changes: upgrade it"
+        self.sources.failed(positions, replica, problem)
+        self._dispatcher.refresher.request(avoid=address)
+        routing.require_own_cluster()
+        if NOBODY_CAN_WATCH not in problem:
+            return []
+        for partition in positions:
+            self._refused_by.setdefault(partition, set()).add(replica)
+        return [
+            PartitionAnswer(partition, after, (), after, 0, problem, keeps_some=False)
+            for partition, after in positions.items()
+            if self._refused_by[partition].issuperset(routing.routes[partition].replicas)
         ]
 
     async def _call(
@@ -111,6 +134,7 @@ class Questions:
             dispatcher.learn({PartitionId(partition): ReplicaId(said.leader)})
         if is_served and said.HasField("since_revision"):
             sources.served(partition)
+            self._refused_by.pop(partition, None)
         return is_served
 
     @staticmethod
@@ -121,10 +145,33 @@ class Questions:
                 f"partition {partition} keeps no history of changes: it begins just now, or its "
                 "nodes run with history_s = 0"
             )
+        elif said.status == _GONE and said.since_revision <= said.through_revision < after:
+            gone = rolled_back(partition, said.through_revision, after)
         elif said.status == _GONE:
             gone = (
                 f"partition {partition} keeps the changes after revision {said.since_revision}, "
-                f"and what comes next is after {after}"
+                f"and what comes next is after {after}: the watch was away for too long"
             )
         progress = (said.through_revision, said.through_index)
         return PartitionAnswer(partition, after, said.events, *progress, gone, keeps_some)
+
+
+def rolled_back(partition: int, revision: int, position: int) -> str:
+    """Explains a watch whose `position` is ahead of the partition's `revision`."""
+    return (
+        f"partition {partition} is at revision {revision}, and the watch has come to {position}: "
+        "the cluster's data were rolled back"
+    )
+
+
+def history_gone(reason: str) -> HistoryGone:
+    """The error of a watch that cannot continue for `reason`."""
+    return HistoryGone(f"{reason}. Begin again with snapshot_and_watch")
+
+
+def require_reached(positions: Mapping[int, int], revisions: Mapping[int, int]) -> None:
+    """Raises HistoryGone if a position is ahead of its partition. `revisions` must come from
+    linearizable reads that began after the positions were known."""
+    for partition, position in positions.items():
+        if position > revisions[partition]:
+            raise history_gone(rolled_back(partition, revisions[partition], position))

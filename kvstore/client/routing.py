@@ -10,7 +10,7 @@ from typing import Final
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap, NodeInfo
 from kvstore.codec.limits import Limits
-from kvstore.errors import InvariantViolation
+from kvstore.errors import ClusterReplaced, InvariantViolation
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.wire.map import map_from_wire
 
@@ -18,6 +18,9 @@ BEHIND_S: Final = 0.25
 """For how long a replica that was behind is passed over, for its partition."""
 SILENT_S: Final = 2.0
 """For how long a node that did not serve is, for all."""
+REPLACED_S: Final = 3.0
+"""The cluster counts as replaced when only nodes of another one have answered for so long. A single
+foreign answer proves nothing: an address may have been reused."""
 
 
 class Route:
@@ -66,6 +69,9 @@ class Routing:
         self.limits = Limits()
         self.header = ("", 0)
         """Cluster id and map epoch, for requests."""
+        self._foreign_since_s: float | None = None
+        """When a node of another cluster first answered; None: one of ours has answered since."""
+        self._replaced_by = ""
 
     @property
     def map(self) -> ClusterMap:
@@ -81,7 +87,9 @@ class Routing:
             return "the cluster is still starting: its map has no partitions yet"
         if self._map is not None:
             if message.cluster_id != cluster_id:
+                self._note_foreign(message.cluster_id)
                 return f"belongs to cluster {message.cluster_id}, not {cluster_id}"
+            self.note_own_cluster()
             if message.epoch < epoch:
                 return f"knows an older map, epoch {message.epoch}"
             if len(message.partitions) != len(self.routes):
@@ -92,6 +100,25 @@ class Routing:
             except InvalidMap as problem:
                 return f"its map is not valid: {problem}"
         return None
+
+    def _note_foreign(self, cluster_id: str) -> None:
+        now_s = self._now_s()
+        if self._foreign_since_s is None:
+            self._foreign_since_s = now_s
+        elif now_s - self._foreign_since_s >= REPLACED_S:
+            self._replaced_by = cluster_id
+
+    def note_own_cluster(self) -> None:
+        """A node of the client's cluster has answered, so that cluster still exists."""
+        self._foreign_since_s, self._replaced_by = None, ""
+
+    def require_own_cluster(self) -> None:
+        """Raises ClusterReplaced if another cluster has taken the place of the client's."""
+        if self._replaced_by:
+            raise ClusterReplaced(
+                f"cluster {self._replaced_by} has replaced cluster {self.header[0]} at this "
+                "client's addresses: make a new client, and begin again without old cursors"
+            )
 
     def _replace(self, cluster_map: ClusterMap) -> None:
         if self._map is None:

@@ -21,6 +21,7 @@ from kvstore.client.feeds import Feeds
 from kvstore.client.followers import PartitionProgress
 from kvstore.client.inbox import Inbox, Place
 from kvstore.client.levels import Receipt
+from kvstore.client.questions import require_reached
 from kvstore.client.ranges import Range
 from kvstore.client.reads import ScanSection
 from kvstore.client.scan import begin_scan
@@ -83,6 +84,7 @@ class Snapshot:
             except (ScanExpired, Unavailable, ResourceExhausted):
                 if not has_begun:
                     raise
+                self._dispatcher.routing.require_own_cluster()
                 await asyncio.sleep(PAUSE_S)
             await self._inbox.room()
         return self._place.revisions
@@ -173,6 +175,7 @@ class Snapshot:
     ) -> None:
         """Has what was given stand as of `revisions`: gives the changes up to there."""
         before, covered = self._place.revisions, self._place.covered
+        require_reached(before, revisions)
         left = {each for each, at in revisions.items() if covered and before[each] < at}
         if covered and left:
             done = self._dispatcher.loop.create_future()

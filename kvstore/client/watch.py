@@ -16,6 +16,7 @@ from kvstore.client.ranges import asked_range, is_within
 from kvstore.client.view import Codec, V
 from kvstore.client.watch_run import Watched, WatchRun
 from kvstore.codec.byteslist import CodecError
+from kvstore.codec.limits import KEY_BYTES_MAX
 from kvstore.codec.tokens import WatchCursor, decode_watch_cursor, encode_watch_cursor
 from kvstore.errors import InvalidArgument
 from kvstore.operations.arguments import as_bytes, checked_flag, checked_whole
@@ -39,7 +40,8 @@ class AsyncWatch(Generic[V]):
     as it takes.
 
     It reads ahead, up to a bound. If you pause for longer, it goes on from the history that the
-    cluster keeps. HistoryGone says that the history no longer reaches back so far.
+    cluster keeps. HistoryGone says that the history no longer reaches back so far, or that the
+    cluster's data were rolled back. ClusterReplaced says that another cluster has taken its place.
     """
 
     def __init__(self, core: Core, watched: Watched, convert: Convert[V] | None) -> None:
@@ -179,6 +181,9 @@ def asked_watch(
 
     Raises InvalidArgument that names what is wrong.
     """
+    for name, bound in (("key", key), ("prefix", prefix), ("start", start), ("end", end)):
+        if bound is not None:
+            _check_size(name, len(within) + len(as_bytes(name, bound)))
     has_range = prefix is not None or start is not None or end is not None
     covered = b"" if snapshot else None
     if cursor is not None:
@@ -205,6 +210,13 @@ def asked_watch(
     return WatchCursor("", wanted.start, wanted.end, covered)
 
 
+def _check_size(name: str, size: int) -> None:
+    """A bound may be one byte longer than a key: that is how a range ends right behind one."""
+    size_max = KEY_BYTES_MAX + (name not in ("key", "prefix"))
+    if size > size_max:
+        raise InvalidArgument(f"{name} has {size} bytes; the limit is {size_max}")
+
+
 def _decoded(within: bytes, cursor: object) -> WatchCursor:
     if not isinstance(cursor, str):
         raise InvalidArgument(f"cursor must be a str, not {type(cursor).__name__}")
@@ -212,6 +224,7 @@ def _decoded(within: bytes, cursor: object) -> WatchCursor:
         found = decode_watch_cursor(cursor)
     except CodecError as problem:
         raise InvalidArgument(f"the cursor cannot be used: {problem}") from problem
+    _check_size("a key in the cursor", max(map(len, (found.start, found.end or b""))))
     if not is_within(within, found.start, found.end):
         raise InvalidArgument(f"the cursor is of a watch of more keys than those of {within!r}")
     return found

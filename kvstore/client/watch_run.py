@@ -15,6 +15,7 @@ from kvstore.client.feed import Feed, Following
 from kvstore.client.feeds import Feeds, feeds_of
 from kvstore.client.followers import PartitionProgress
 from kvstore.client.inbox import Inbox, Place
+from kvstore.client.questions import require_reached
 from kvstore.client.ranges import Range
 from kvstore.client.snapshot import Snapshot
 from kvstore.codec.tokens import WatchCursor
@@ -34,6 +35,11 @@ class Watched:
     keys_only: bool
     timeout_s: float | None
     """For the beginning."""
+
+    @property
+    def is_from_cursor(self) -> bool:
+        """Whether its positions were saved earlier, so that they may be ahead of the cluster."""
+        return bool(self.since.cluster_id)
 
 
 class WatchRun:
@@ -114,6 +120,8 @@ class WatchRun:
         wanted = Range(since.start, since.end, keys_only=watched.keys_only)
         partitions = list(since.revisions or wanted.partitions(dispatcher.partitions))
         self._since = since = _checked(since, dispatcher)
+        if watched.is_from_cursor:
+            require_reached(since.revisions, await feeds.now(partitions, deadline_s))
         if not since.revisions:
             is_snapshot = since.covered is not None
             follow = partial(self._probe if is_snapshot else self._follow, feed)

@@ -8,8 +8,10 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final
 
+from kvstore.client.questions import NOBODY_CAN_WATCH
 from kvstore.cluster import levels
 from kvstore.cluster.ids import GroupId, PartitionId, group_of
+from kvstore.codec.limits import KEY_BYTES_MAX
 from kvstore.errors import InvalidArgument, ResourceExhausted, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import Code
@@ -17,13 +19,18 @@ from kvstore.replica.events_call import EventsCall, FoundEvents
 from kvstore.replica.key_ranges import KeyRanges
 from kvstore.service.handlers import Context, Refusal, require_cluster, time_left_s
 from kvstore.service.node_view import NodeView
-from kvstore.service.shares import AnswerRoom, Shares
+from kvstore.service.rollbacks import refusals
+from kvstore.service.shares import AnswerRoom
 from kvstore.service.visit import KeyRange, require_ranges
+from kvstore.service.watch_shares import CALL_BYTES, WatchShares
 
 RANGES_MAX: Final = 1024
 WAIT_MS_MAX: Final = 20_000
-CALLS_MAX: Final = 4096
-"""So many may be under way. A connection may have no more of them than it leaves to others."""
+CALLS_MAX: Final = 8192
+"""So many may be under way. A user may have no more of them than it leaves to others."""
+_BOUND_BYTES_MAX: Final = KEY_BYTES_MAX + 1
+"""The limit of a range's start and end. The range of one key ends at that key and a zero byte."""
+_CLUSTER_ID_CHARACTERS_MAX: Final = 256
 _SMALL_BYTES: Final = 16 << 10
 """Answers of up to that size are not counted: the number of calls bounds them."""
 
@@ -36,18 +43,21 @@ class EventCalls:
         self._view = view
         self._room = room
         self._tick_s = tick_s
-        self._calls = Shares(CALLS_MAX)
+        self._calls = WatchShares(CALLS_MAX, "calls wait for changes")
 
     async def events(self, request: pb.EventsRequest, context: Context) -> pb.EventsResponse:
         """The events of some partitions, as soon as there are any."""
         view = self._view
+        if len(request.cluster_id) > _CLUSTER_ID_CHARACTERS_MAX:
+            raise InvalidArgument(f"cluster_id has over {_CLUSTER_ID_CHARACTERS_MAX} characters")
         require_cluster(view.cluster_id, request.cluster_id)
         _require_history(view)
         groups = _groups(request.partition_ids, view.partitions)
         ranges = _asked(request.ranges)
         require_ranges(ranges)
-        with self._calls.one(context.peer(), "calls wait for changes"):
-            found = await self._found(request, groups, _checked_ranges(ranges), context)
+        check = _cached_ranges if request.ByteSize() <= CALL_BYTES else _checked_ranges
+        with self._calls.waiting(request, context):
+            found = await self._found(request, groups, check(ranges), context)
         size = sum(len(events) for each in found for events in each.events)
         if size > _SMALL_BYTES and not self._room.take(context, size):
             raise ResourceExhausted("too many answers wait for their callers to read them")
@@ -65,15 +75,17 @@ class EventCalls:
         after = request.after_revisions
         if after and len(after) != len(groups):
             raise InvalidArgument("partition_ids and after_revisions must be parallel")
+        positions = dict(zip(groups, after, strict=True)) if after else feeds.revisions(groups)
+        refused = await refusals(self._view.host, positions)
         done = asyncio.Event()
         call = EventsCall(
-            dict(zip(groups, after, strict=True)) if after else feeds.revisions(groups),
+            positions,
             ranges,
             done.set,
             keys_only=request.keys_only,
             previous=request.previous,
         )
-        wait_s = min(request.wait_ms, WAIT_MS_MAX) / 1000
+        wait_s = 0 if refused else min(request.wait_ms, WAIT_MS_MAX) / 1000
         if wait_s:
             wait_s = min(wait_s, time_left_s(context))
         feeds.ask(call, math.ceil(wait_s / self._tick_s))
@@ -81,7 +93,12 @@ class EventCalls:
             await done.wait()
         finally:
             feeds.abandon(call)
-        return call.answer
+        if not refused:
+            return call.answer
+        for group, found in zip(groups, call.answer, strict=True):
+            if group in refused:
+                refused[group].since, refused[group].leader = found.since, found.leader
+        return [refused.get(group, found) for group, found in zip(groups, call.answer, strict=True)]
 
 
 def _require_history(view: NodeView) -> None:
@@ -92,7 +109,7 @@ def _require_history(view: NodeView) -> None:
         reason = "some nodes run an older release, which keeps no changes: upgrade all of them"
     else:
         return
-    raise Refusal(Code.FAILED_PRECONDITION, f"nobody can watch this cluster; {reason}")
+    raise Refusal(Code.FAILED_PRECONDITION, f"{NOBODY_CAN_WATCH}; {reason}")
 
 
 def _groups(partition_ids: Sequence[int], partitions: int) -> list[GroupId]:
@@ -101,8 +118,8 @@ def _groups(partition_ids: Sequence[int], partitions: int) -> list[GroupId]:
         raise Unavailable("the cluster is still starting")
     if not partition_ids:
         raise InvalidArgument("partition_ids is empty; name one partition at least")
-    if len(set(partition_ids)) != len(partition_ids):
-        raise InvalidArgument("partition_ids names a partition twice")
+    if len(partition_ids) > partitions or len(set(partition_ids)) != len(partition_ids):
+        raise InvalidArgument(f"partition_ids names a partition twice, or more than {partitions}")
     if max(partition_ids) >= partitions:
         raise InvalidArgument(f"partition is {max(partition_ids)}; there are {partitions}")
     return [group_of(PartitionId(each)) for each in partition_ids]
@@ -114,18 +131,30 @@ def _asked(ranges: Sequence[pb.KeyRange]) -> tuple[KeyRange, ...]:
         raise InvalidArgument(
             f"{len(ranges)} ranges; the limit is {RANGES_MAX}: ask for some of them in another call"
         )
-    return tuple([(each.start, each.end if each.HasField("end") else None) for each in ranges])
+    asked: list[KeyRange] = []
+    for each in ranges:
+        start, end = each.start, each.end
+        if len(start) > _BOUND_BYTES_MAX or len(end) > _BOUND_BYTES_MAX:
+            raise InvalidArgument(
+                f"a range has a bound of {max(len(start), len(end))} bytes; the limit is "
+                f"{_BOUND_BYTES_MAX}, because no key is longer than {KEY_BYTES_MAX}"
+            )
+        asked.append((start, end if each.HasField("end") else None))
+    return tuple(asked)
 
 
-@lru_cache(maxsize=64)
 def _checked_ranges(ranges: tuple[KeyRange, ...]) -> KeyRanges:
-    """Raises InvalidArgument. A client asks for the same ones again and again."""
+    """Raises InvalidArgument unless the ranges are disjoint, in order, and not empty."""
     before: bytes | None = b""
     for start, end in ranges:
         if before is None or start < before or (end is not None and end <= start):
             raise InvalidArgument("ranges must be disjoint, in order, and not empty")
         before = end
     return KeyRanges(ranges)
+
+
+_cached_ranges: Final = lru_cache(maxsize=64)(_checked_ranges)
+"""For small requests: a client asks for the same ranges again and again."""
 
 
 def _message(found: FoundEvents) -> pb.PartitionEvents:

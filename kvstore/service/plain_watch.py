@@ -16,14 +16,15 @@ from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.handlers import Context, time_left_s
 from kvstore.service.plain_messages import record_message
-from kvstore.service.shares import Shares
+from kvstore.service.watch_shares import WatchShares
 
-WATCHES_MAX: Final = 4096
-"""So many may be under way. A connection may have no more of them than it leaves to others."""
+WATCHES_MAX: Final = 8192
+"""So many may be under way. A user may have no more of them than it leaves to others."""
 CHANGES_MAX: Final = 1024
 """Changes in one message. Their bytes are bounded by what a watch reads ahead."""
 PROGRESS_S: Final = 30.0
-"""A caller whose keys do not change hears so often how far that is true."""
+"""A stream without changes gets a message so often, also with the same cursor as before: proxies
+end silent streams."""
 PATIENCE_S: Final = 2.0
 """A caller that takes longer to read a message is slow: see the module."""
 _STOPPING: Final = "this node stops: go on at another one, with the last cursor"
@@ -39,7 +40,7 @@ class WatchCalls:
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
-        self._calls = Shares(WATCHES_MAX)
+        self._calls = WatchShares(WATCHES_MAX, "watches are open")
         self._open: dict[AsyncWatch[bytes], None] = {}
         self._is_stopping = False
 
@@ -47,8 +48,9 @@ class WatchCalls:
         """Streams changes until the caller has enough."""
         if self._is_stopping:
             raise Unavailable(_STOPPING)
-        with self._calls.one(context.peer(), "watches are open"):
-            cursor = await self._stream(self._begin(request, context), context)
+        watch = self._begin(request, context)
+        with self._calls.waiting(request, context):
+            cursor = await self._stream(watch, context)
             while True:
                 await context.write(pb.WatchResponse(cursor=cursor))  # returns when it was read
                 cursor = await self._stream(self._again(request, cursor, context), context)
@@ -77,15 +79,12 @@ class WatchCalls:
         self._open[watch] = None
         try:
             async with watch:
-                told = ""
                 changes: list[Change[bytes]] = []
                 while not watch.is_closed:
                     cursor = watch.cursor
-                    if cursor != told:
-                        message = pb.WatchResponse(changes=map(_message, changes), cursor=cursor)
-                        if not await _is_read(message, context):
-                            return cursor
-                        told = cursor
+                    message = pb.WatchResponse(changes=map(_message, changes), cursor=cursor)
+                    if not await _is_read(message, context):
+                        return cursor
                     changes = await watch.take(CHANGES_MAX, wait_s=PROGRESS_S)
         finally:
             del self._open[watch]

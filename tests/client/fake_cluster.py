@@ -299,7 +299,8 @@ class FakeNode:
         self, request: kv_pb2.EventsRequest, context: Context
     ) -> kv_pb2.EventsResponse:
         self.questions.append(request)
-        assert request.cluster_id == self.cluster.cluster_id
+        if request.cluster_id != self.cluster.cluster_id:
+            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, "of another cluster")
         return await self.on_events(self, request, context)
 
     async def get_map(

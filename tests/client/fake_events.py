@@ -45,13 +45,17 @@ def told(node: FakeNode, request: pb.EventsRequest) -> pb.EventsResponse:
         if partition.since is None or after < partition.since:
             answer.status = pb.PartitionEvents.STATUS_GONE
             continue
+        if after > partition.revision:
+            answer.status = pb.PartitionEvents.STATUS_GONE
+            answer.through_revision = partition.revision
+            continue
         later = [each for each in partition.happened if each.revision > after]
         page = later[: node.cluster.page_events_max]
         for first in range(0, len(page), RECORD_EVENTS):
             some = page[first : first + RECORD_EVENTS]
             if any(_is_asked_for(each.key, request) for each in some):
                 answer.events.append(_encoded(some, request))
-        answer.through_revision = page[-1].revision if page else max(after, partition.revision)
+        answer.through_revision = page[-1].revision if page else partition.revision
         answer.through_index = 0 if len(page) < len(later) else partition.revision + 1
     return response
 

@@ -16,9 +16,13 @@ from kvstore.codec.history import HistoryOrder, encode_order
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.replica.history import HistoryLimits
+from kvstore.security.access import Access, Rights
+from kvstore.security.caller import Caller
+from kvstore.security.spans import Spans
 from kvstore.service import events
 from kvstore.service.handlers import Context
 from kvstore.service.kv_service import KVService
+from kvstore.service.visit import VISIT, Visit
 from tests.replica.world import World
 from tests.service.test_batches import KEY, ME, Call, view_of
 
@@ -119,12 +123,62 @@ async def test_a_connection_leaves_room_for_the_calls_of_others(
     assert len(await asyncio.gather(*calls)) == 3
 
 
+async def test_a_user_leaves_room_for_other_users_however_many_connections_it_has(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(events, "CALLS_MAX", 4)
+    node = Node()
+
+    async def ask(user: str, port: int) -> pb.EventsResponse:
+        peer = f"[::1]:{port}"
+        VISIT.set(Visit(Caller(peer, user=user), Access(), None, Rights(Spans([b""]), Spans([]))))
+        return await node.ask(wait_ms=20_000, caller=peer)
+
+    calls = [asyncio.create_task(ask("ada", port)) for port in (1, 2)]
+    await until(lambda: node.parked == 2)
+    with pytest.raises(CallFailed, match="no user may have more than it leaves to others"):
+        await asyncio.create_task(ask("ada", 3))
+    calls.append(asyncio.create_task(ask("bob", 4)))
+    await until(lambda: node.parked == 3)
+    node.put(KEY)
+    await asyncio.gather(*calls)
+
+
+async def test_a_large_request_counts_as_several_and_is_not_kept(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(events, "CALLS_MAX", 4)
+    node = Node()
+    keys = [bytes([number]) * 4096 for number in range(10)]
+    ranges = [pb.KeyRange(start=key, end=key + b"\0") for key in keys]
+    events._cached_ranges.cache_clear()
+    await node.ask(ranges=ranges[:4])
+    assert events._cached_ranges.cache_info().currsize == 0
+    code, _ = await node.refusal(ranges=ranges)
+    assert code is Code.RESOURCE_EXHAUSTED
+
+
+async def test_a_position_ahead_of_the_partition_is_gone_at_once(node: Node) -> None:
+    node.put(KEY)
+    call = asyncio.create_task(node.ask(after_revisions=[50], wait_ms=20_000))
+    while not call.done():
+        await asyncio.sleep(0)
+        node.world.run()
+        assert node.parked == 0
+    (found,) = call.result().partitions
+    assert (found.status, found.through_revision) == (pb.PartitionEvents.STATUS_GONE, 1)
+
+
 @pytest.mark.parametrize(
     ("fields", "why"),
     [
         ({"partition_ids": []}, "partition_ids is empty"),
         ({"partition_ids": [1]}, "partition is 1; there are 1"),
         ({"partition_ids": [0, 0]}, "names a partition twice"),
+        ({"partition_ids": range(10_000)}, "or more than 1"),
+        ({"cluster_id": "c" * 257}, "cluster_id has over 256 characters"),
+        ({"ranges": [pb.KeyRange(start=bytes(4098))]}, "4098 bytes; the limit is 4097"),
+        ({"ranges": [pb.KeyRange(end=bytes(4098))]}, "4098 bytes; the limit is 4097"),
         ({"after_revisions": [1, 2]}, "must be parallel"),
         ({"ranges": [pb.KeyRange()] * 1025}, "1025"),
         ({"ranges": [pb.KeyRange(start=b"b", end=b"a")]}, "not empty"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from random import Random
 from typing import Any
@@ -11,11 +12,12 @@ import grpc.aio
 import pytest
 
 from kvstore.client import AsyncClient
+from kvstore.codec.tokens import WatchCursor, encode_watch_cursor
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service import plain_watch
 from kvstore.service.handlers import KV, service
 from kvstore.service.plain_watch import WatchCalls
-from tests.client.fake_cluster import running
+from tests.client.fake_cluster import CLUSTER_ID, running
 from tests.http2.support import until
 from tests.service.door import Door
 
@@ -115,8 +117,26 @@ async def test_quiet_keys_have_progress_too(node: Node, monkeypatch: pytest.Monk
     stream = await node.watch(key=b"{q}/quiet")
     before = stream.cursor
     await node.kv.put("{q}/another", "x")
-    assert await stream.read() == []
-    assert stream.cursor != before
+    while stream.cursor == before:
+        assert await stream.read() == []
+
+
+async def test_a_stream_is_not_silent_while_nothing_changes(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(plain_watch, "PROGRESS_S", 0.01)
+    stream = await node.watch()
+    before = stream.cursor
+    for _ in range(3):
+        assert await asyncio.wait_for(stream.read(), 10) == []
+    assert stream.cursor == before
+
+
+async def test_a_cursor_that_is_ahead_of_the_cluster_is_out_of_range(node: Node) -> None:
+    ahead = encode_watch_cursor(WatchCursor(CLUSTER_ID, b"", None, None, {0: 50}))
+    code, said = await Stream(node._watch(pb.WatchRequest(cursor=ahead))).end()
+    assert code is grpc.StatusCode.OUT_OF_RANGE
+    assert "rolled back" in said
 
 
 async def test_one_that_does_not_read_holds_nothing_and_misses_nothing(
@@ -146,6 +166,15 @@ async def test_when_the_node_stops_callers_go_elsewhere(node: Node) -> None:
     [
         ({"cursor": "nonsense"}, "cursor"),
         ({"key": b"a", "prefix": b"b"}, "prefix"),
+        ({"key": bytes(4097)}, "key has 4097 bytes; the limit is 4096"),
+        ({"prefix": bytes(1 << 20)}, "prefix has 1048576 bytes; the limit is 4096"),
+        ({"start": bytes(4098)}, "start has 4098 bytes; the limit is 4097"),
+        ({"end": bytes(4098)}, "end has 4098 bytes; the limit is 4097"),
+        ({"cursor": "A" * 70_000}, "the limit is 65536"),
+        (
+            {"cursor": encode_watch_cursor(WatchCursor("c", bytes(5000), None, None, {0: 1}))},
+            "a key in the cursor has 5000 bytes",
+        ),
         ({"start": b"b", "end": b"a"}, "no key can be watched"),
     ],
 )

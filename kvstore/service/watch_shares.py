@@ -1,0 +1,43 @@
+"""Bounds the calls that wait for changes, so that no user can take all of a node's room."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from kvstore.errors import ResourceExhausted
+from kvstore.service.handlers import Context
+from kvstore.service.shares import Shares, Sized
+from kvstore.service.visit import VISIT
+
+CALL_BYTES: Final = 16 << 10
+"""A request counts as one more call for each so many bytes: it stays in memory while it waits."""
+
+
+class WatchShares:
+    """Counts waiting calls by user, or by connection where the node requires no users."""
+
+    def __init__(self, calls_max: int, what: str) -> None:
+        """`what` names the calls in a refusal, such as "watches are open"."""
+        self._shares = Shares(calls_max)
+        self._what = what
+
+    @contextmanager
+    def waiting(self, request: Sized, context: Context) -> Iterator[None]:
+        """Counts the call during the block; raises ResourceExhausted if its caller has no room."""
+        shares, visit = self._shares, VISIT.get()
+        user = None if visit is None or visit.rights is None else visit.caller.user
+        caller = context.peer() if user is None else f"user {user}"
+        count = 1 + request.ByteSize() // CALL_BYTES
+        if count > shares.left_for(caller):
+            raise ResourceExhausted(
+                f"{shares.bytes} {self._what} on this node; the limit is {shares.bytes_max}, and "
+                f"no {'connection' if user is None else 'user'} may have more than it leaves to "
+                "others"
+            )
+        shares.add(caller, count)
+        try:
+            yield
+        finally:
+            shares.leave(caller, count)
