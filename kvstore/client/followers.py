@@ -20,6 +20,9 @@ RANGES_MAX: Final = 64
 """In one question; if there are more, neighbours are asked for as one."""
 NARROW_RANGES_MAX: Final = 1024
 """The same for users who may not read what lies between. Users have no more separate prefixes."""
+_FOLLOWERS_PER_LEFT: Final = 8
+"""The feed still asks for the keys of followers that have left, until there is one of them for so
+many that remain. So the cost of leaving does not grow with the number of followers."""
 
 _KINDS: Final = {
     int(OperationKind.PUT): ChangeKind.PUT,
@@ -114,14 +117,21 @@ class Followers:
         """Of those who are up to date somewhere."""
         self.ranges_max = RANGES_MAX
         self._ranges: tuple[KeyRange, ...] | None = None
-        """None: others follow now than when they were united."""
+        """None: they have to be united anew, from those of all followers."""
+        self._added: list[KeyRange] = []
+        """The ranges of followers that have joined since, and are not in `_ranges` yet."""
+        self._left = 0
+        """How many followers have left since `_ranges` were united anew."""
 
     @property
     def ranges(self) -> tuple[KeyRange, ...]:
         """All that somebody is interested in who is up to date somewhere, or somewhat more."""
         if self._ranges is None:
             asked = [each for who in self._current for each in who.asked]
-            self._ranges = united(asked, self.ranges_max)
+            self._ranges, self._left = united(asked, self.ranges_max), 0
+        elif self._added:
+            self._ranges = united([*self._ranges, *self._added], self.ranges_max)
+        self._added.clear()
         return self._ranges
 
     def narrow(self, everybody: Iterable[Follower]) -> bool:
@@ -156,7 +166,7 @@ class Followers:
             self._current[who] = None
             self._index.add(who, who.ranges)
             if self._ranges is not None and not are_within(who.asked, self._ranges):
-                self._ranges = None
+                self._added += who.asked
             if not who.events_only:
                 self._eager[who] = None
         return True
@@ -176,7 +186,9 @@ class Followers:
             del self._current[who]
             self._eager.pop(who, None)
             self._index.remove(who, who.ranges)
-            self._ranges = None
+            self._left += 1
+            if self._left * _FOLLOWERS_PER_LEFT > len(self._current):
+                self._ranges = None
 
     def part_with_full(self) -> None:
         """Has those leave who take nothing for now: they are read to alone once they `resume`."""

@@ -5,7 +5,7 @@ wants the lock puts the key if it is absent, or waits until the holder does that
 (lock_wait.py). The revision of that put is the holder's *token*, which is larger for each later
 holder. Time alone makes no lock safe: a holder that was paused learns too late that its time was
 over. So what it writes carries the token (`fence`), and a partition that has seen a later one
-refuses the write.
+refuses the write. The lock's own partition sees each token before `acquire` returns.
 """
 
 from __future__ import annotations
@@ -51,8 +51,13 @@ class Lock:
 
     Where the lock cannot be kept alive `is_lost` becomes true and `check` raises: by the holder's
     own clock, which goes on while its machine is suspended, so before anybody else holds it if all
-    clocks go at one pace. A write with `fence` is refused once a later holder has written to the
-    same partition with its own: that holds whatever clocks do, and however long a holder sleeps.
+    clocks go at one pace.
+
+    A write with `fence` is safe whatever clocks do, and however long a holder sleeps. The lock's
+    own partition refuses it as soon as a later holder has acquired the lock, so give the lock and
+    its data the same hash tag. Any other partition refuses it only after a later holder has written
+    to that partition with its own fence.
+
     Leaving the block releases the lock, also when the task is cancelled; where the cluster cannot
     be reached then, the lock ends with its `ttl`. In the child of a fork it is not held: it stays
     the parent's.
@@ -120,7 +125,8 @@ class Lock:
 
     @property
     def fence(self) -> Fence:
-        """What a write carries, so that it is refused once a later holder has written."""
+        """Pass it to writes. The lock's partition refuses them once a later holder has acquired the
+        lock; other partitions, once a later holder has written there with its fence."""
         return Fence(self._queue.key, self.token)
 
     @property
@@ -171,25 +177,16 @@ class Lock:
         )
         try:
             token = await waiter.wait()
-            while not await self._is_alive(waiter):
-                token = await waiter.wait()
         except BaseException:
             self._owner = b""
             if waiter.may_hold:
                 await self._finish(waiter.leave)
             raise
-        finally:
-            waiter.close()
-        self._token = token
+        self._token, self._renewed_s = token, waiter.alive_s
         self._keeper = self._loop.create_task(self._keep())
         self._ahead = None
         if waiter.had_place:
             self._ahead = self._loop.create_task(self._look_ahead(waiter.ahead))
-
-    async def _is_alive(self, waiter: Waiter) -> bool:
-        """Whether the lock that was got has half of its lifetime left, now or by a renewal."""
-        self._renewed_s = waiter.alive_s
-        return self._age_s < self._ttl_s / 2 or await self._renew(waiter.left_s)
 
     async def _renew(self, timeout_s: float) -> bool:
         """False: the key is not this holder's any more."""

@@ -4,31 +4,34 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 
 from kvstore.client.core import Core
 from kvstore.client.feed import Following
 from kvstore.client.feeds import feeds_of
 from kvstore.client.followers import PartitionProgress
 from kvstore.client.lock_queue import Call, LockQueue
-from kvstore.errors import KVStoreError
+from kvstore.errors import ClusterReplaced, KVStoreError
 
 
 class LockNews:
     """Follows one place, until its waiter is given the lock."""
 
-    def __init__(self, queue: LockQueue) -> None:
+    def __init__(self, queue: LockQueue, on_replaced: Callable[[ClusterReplaced], None]) -> None:
+        """`on_replaced` is called if the cluster is gone for good."""
         self._queue = queue
+        self._on_replaced = on_replaced
         self._came = asyncio.Event()
         self._following: Following | None = None
         self._has_started = False
-        self._call = Call()
+        self._call: Call | None = None
 
     @property
     def is_live(self) -> bool:
         """Whether it will tell."""
         return self._has_started and self._following is not None and not self._following.is_over
 
-    async def start(self, core: Core, place: bytes, revision: int, patience_s: float) -> bool:
+    async def start(self, core: Core, place: bytes, revision: int, patience_s: float) -> None:
         """Waits so long for the cluster to tell of `place`, from `revision` on."""
         if self._following is None or self._following.is_over:
             dispatcher, _ = await core.begin(patience_s)
@@ -38,22 +41,21 @@ class LockNews:
             self._following = feed.follow(
                 [(place, place + b"\0")], position, self._take, self._end, events_only=True
             )
-        with contextlib.suppress(KVStoreError):
+        try:
             await self._following.started(patience_s)
             self._has_started = True
-        return self.is_live
+        except KVStoreError:
+            if self._following.is_over:  # refused: do not ask again at once
+                await asyncio.sleep(patience_s)
 
-    async def wait(self, timeout_s: float) -> None:
-        """Returns when the waiter was called, when it cannot be called any more, or in time."""
-        if self.is_live:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(timeout_s):
-                    await self._came.wait()
+    async def wait(self, timeout_s: float) -> Call | None:
+        """Returns the waiter's call, once. None: none came in time, or the stream has ended."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._came.wait()
         self._came.clear()
-
-    def call_after(self, revision: int) -> Call | None:
-        """The one that gave the waiter the lock, if that was after `revision`."""
-        return self._call if self._call.token > revision else None
+        call, self._call = self._call, None
+        return call
 
     def close(self) -> None:
         """There is no need for more."""
@@ -68,5 +70,7 @@ class LockNews:
                 self._came.set()
         return True
 
-    def _end(self, _problem: Exception) -> None:
+    def _end(self, problem: Exception) -> None:
         self._came.set()
+        if isinstance(problem, ClusterReplaced):
+            self._on_replaced(problem)

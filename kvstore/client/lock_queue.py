@@ -2,7 +2,7 @@
 
 A waiter has a *place*: a key beside the lock's, which it keeps alive as a holder does its lock. The
 value is the lifetime that the lock is to have when this waiter gets it, in milliseconds. The *sign*
-is there while somebody waits, and for at most one such lifetime longer:
+is there while somebody waits, and expires some time after the last waiter has gone:
 
     nightly                                              the lock
     nightly/queue/{nightly}/                             the sign
@@ -19,13 +19,15 @@ place by the change stream, and so hears that it has the lock. The value goes on
 that come next, as far as they are known: so the waiter need not look for them later.
 
 Programs of release 0.1.0 have no places: they try again and again. So that they get a turn, too,
-one release in four frees the lock, and tells the first place by adding "free" to its value.
+one release in four frees the lock, and tells the first place by adding "free" to its value. Only
+the first place takes a free lock. Any other waiter that finds the lock free gives it to the first.
 
 Programs with different releases of this library share these keys: never change what they mean.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain
 from typing import TYPE_CHECKING, Final
@@ -34,11 +36,15 @@ from kvstore.client.change import Change
 from kvstore.codec.limits import KEY_BYTES_MAX
 from kvstore.codec.record import Record
 from kvstore.codec.tags import routing_key
+from kvstore.errors import OutcomeUnknown
 from kvstore.operations import Compare, Delete, Get, Operation, Put
 
 if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient
 
+SIGN_TTL_S_MIN: Final = 10.0
+"""Waiters renew the sign more often than this. So one with a short TTL cannot let the sign expire
+while others still wait."""
 _MARK: Final = b"/queue/"
 _ARRIVAL_DIGITS: Final = 16
 _OWNER_DIGITS: Final = 32
@@ -101,9 +107,14 @@ class LockQueue:
         arrival = self._client.index_of(self.name)
         return self._sign + b"%0*x/%s" % (_ARRIVAL_DIGITS, arrival, owner.hex().encode())
 
-    def is_empty(self) -> list[Compare]:
-        """Whether nobody waits, as far as that can be known."""
-        return [Compare.absent(self._sign)] if self._sign else []
+    def is_empty(self, sign_revision: int = 0) -> list[Compare]:
+        """Whether nobody waits: there is no sign, or it is unchanged since a look at the queue
+        found it at `sign_revision` and without places."""
+        return [Compare.mod_revision(self._sign, "==", sign_revision)] if self._sign else []
+
+    def get_sign(self) -> list[Operation]:
+        """Reads the sign, if the lock can have one. Its version counts the renewals of places."""
+        return [Get(self._sign)] if self._sign else []
 
     def full(self, place: bytes) -> bytes:
         """The whole key of `place`."""
@@ -111,13 +122,22 @@ class LockQueue:
 
     def keeping(self, place: bytes, ttl_s: float) -> list[Operation]:
         """What keeps a place."""
-        return [Put(place, _kept(ttl_s), ttl_s), Put(self._sign, b"", ttl_s)]
+        return [Put(place, _kept(ttl_s), ttl_s), Put(self._sign, b"", max(ttl_s, SIGN_TTL_S_MIN))]
+
+    async def give_to_first(self, head: Head, timeout_s: float) -> None:
+        """Gives the lock to the first place of `head`, if the lock is free and the place exists."""
+        is_there, gives = self._next(head, is_free=False)
+        may_give = [Compare.absent(self.name), is_there]
+        with suppress(OutcomeUnknown):  # the next try will tell
+            await self._client.transaction(may_give, gives, timeout_s=timeout_s)
 
     # --- for those who release the lock
 
-    async def head(self) -> Head:
+    async def head(self, timeout_s: float | None = None) -> Head:
         """As it is now."""
-        found = self._client.scan_records(prefix=self._sign, limit=1 + _KNOWN_MAX)
+        found = self._client.scan_records(
+            prefix=self._sign, limit=1 + _KNOWN_MAX, timeout_s=timeout_s
+        )
         sign_revision, places = 0, list[Place]()
         async for key, record in found:
             if key == self._sign:
@@ -146,7 +166,7 @@ class LockQueue:
     def _next(self, head: Head, *, is_free: bool) -> tuple[Compare, list[Operation]]:
         """What must hold for `head` to be still true, and what then follows on a release."""
         if not head.places:
-            is_empty = Compare.mod_revision(self._sign, "==", head.sign_revision)
+            (is_empty,) = self.is_empty(head.sign_revision)
             return is_empty, [Delete(self._sign)]
         place, *others = head.places
         goes_on: list[Operation] = [

@@ -1,10 +1,15 @@
 """How a lock is waited for.
 
-Who finds a lock held takes a place in its queue (lock_queue.py), and follows that place by the
-change stream: it tells when the lock was given to it. Programs of release 0.1.0 tell nobody when
-they release a lock, and neither do those who die. So a waiter also tries by itself now and then.
+A caller that finds a lock held takes a place in its queue (lock_queue.py), and follows that place
+by the change stream, which tells when the lock was given to it. Programs of release 0.1.0 tell
+nobody when they release a lock, and neither do holders that die. So waiters also try now and then.
+Any waiter that finds the lock free passes it to the first, so in a long queue each can try less
+often.
 
 Where the cluster keeps no changes nobody has a place, and waiters only try again and again.
+
+A waiter that has got the lock renews it at once with its fence. From then on the lock's partition
+refuses the writes of all former holders.
 """
 
 from __future__ import annotations
@@ -12,15 +17,24 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Final, cast
 
 from kvstore.client.levels import Receipt
 from kvstore.client.lock_news import LockNews
-from kvstore.client.lock_queue import Head, LockQueue
+from kvstore.client.lock_queue import SIGN_TTL_S_MIN, Head, LockQueue
+from kvstore.codec.change import Fence
 from kvstore.codec.record import Record
-from kvstore.errors import InvalidArgument, KVStoreError, LockTimeout, OutcomeUnknown
-from kvstore.operations import Compare, Delete, Get, Operation, Put
+from kvstore.errors import (
+    ClusterReplaced,
+    Fenced,
+    InvalidArgument,
+    KVStoreError,
+    LockTimeout,
+    OutcomeUnknown,
+)
+from kvstore.operations import Compare, Delete, Get, Operation, Put, Touch
 
 if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient
@@ -32,8 +46,13 @@ LONG_AGO: Final = (-math.inf, -math.inf)
 _PAUSE_S_MIN: Final = 0.02
 _PAUSE_S_MAX: Final = 0.5
 _QUEUED_PAUSE_S: Final = 1.0
-"""Between two tries of a waiter that will be told."""
+"""Between two tries of a waiter that will be told, in a short queue."""
+_QUEUED_PAUSE_S_MAX: Final = SIGN_TTL_S_MIN / 2
+_SHORT_QUEUE: Final = 8
+"""In a queue of more waiters, the pauses grow with their number."""
 _CALL_S_MIN: Final = 0.001
+_CONFIRM_S_MIN: Final = 1.0
+"""A lock that came at the last moment still gets this much time to be fenced."""
 
 
 class Waiter:
@@ -60,18 +79,22 @@ class Waiter:
         self._now_s = now_s
         self._pause_s = _PAUSE_S_MIN
         self._is_held = False
-        """It was not free for this waiter when it was last asked for."""
-        self._lock_revision = 0
-        """That of the lock's key then."""
+        """The lock was not free for this waiter when it last tried."""
         self._revision = 0
-        """That of the partition, then or soon after."""
-        self._news = LockNews(queue)
+        """The partition's revision then, or soon after."""
+        self._sign_version = 0
+        """The version of the queue's sign then; 0: there was none."""
+        self._waiters = 1
+        """An estimate: how often places were renewed between this waiter's last two tries."""
+        self._news = LockNews(queue, self._give_up)
+        self._interruption = asyncio.timeout(None)
+        self._replaced: ClusterReplaced | None = None
         self._place = b""
-        """Taken as soon as the change stream tells of it."""
-        self._kept_s = -math.inf
-        """When it last put its place."""
-        self._yields = True
-        """It leaves a free lock to others who wait: until it has a place, or seems to get none."""
+        self._turn: list[Compare] | None = None
+        """What must hold for the next try to take the free lock, if nobody is ahead of this waiter.
+        None: that is not known, so it takes the lock only if nobody waits."""
+        self.had_place = False
+        """Whether it waited in the queue, where others may be."""
         self.alive_s = LONG_AGO
         """The lock that `wait` gave has got its lifetime after that."""
         self.ahead: Head | None = None
@@ -80,12 +103,7 @@ class Waiter:
         """It may have the lock, or get it as long as it does not leave."""
 
     @property
-    def had_place(self) -> bool:
-        """Whether it waited in the queue, where others may be."""
-        return self._kept_s > -math.inf
-
-    @property
-    def left_s(self) -> float:
+    def _left_s(self) -> float:
         """How long the next call may take."""
         return max(_CALL_S_MIN, self._deadline_s - self._now_s()[0])
 
@@ -95,19 +113,13 @@ class Waiter:
 
     async def wait(self) -> int:
         """Returns the token when it has the lock; raises LockTimeout where that takes too long."""
-        while True:
-            try:
-                token = await self._try()
-                if token is None:
-                    token = await self._pause()
-            except KVStoreError as problem:
-                if self._is_held and self._is_late:
-                    raise self._timeout() from problem
-                raise
-            if token is not None:
-                return token
-            if self._is_late:
-                raise self._timeout()
+        try:
+            async with self._interruption:
+                return await self._wait()
+        except TimeoutError as interrupted:
+            raise self._replaced or interrupted from None
+        finally:
+            self._news.close()
 
     async def leave(self) -> None:
         """Gives up the place, and the lock if it was given to it."""
@@ -115,81 +127,132 @@ class Waiter:
             await self._client.delete(self._place)
         await self._queue.pass_on(self._owner, None)
 
-    def close(self) -> None:
-        """It needs no more news."""
-        self._news.close()
+    def _give_up(self, problem: ClusterReplaced) -> None:
+        """Ends `wait`, even during a call that would go on until the deadline."""
+        if self._replaced is None:
+            self._replaced = problem
+            self._interruption.reschedule(0)
+
+    async def _wait(self) -> int:
+        while True:
+            try:
+                token = await self._try() or await self._pause()
+            except KVStoreError as problem:
+                if self._is_held and self._is_late:
+                    raise self._timeout() from problem
+                raise
+            if token and await self._confirm(token):
+                return token
+            if self._is_late:
+                raise self._timeout()
 
     def _timeout(self) -> LockTimeout:
         return LockTimeout(
             f"lock {self._queue.name!r} was held by another for {self._timeout_s:g} s; not acquired"
         )
 
-    async def _try(self) -> int | None:
-        """Takes the lock if it is free, and returns the token. Else it keeps its place alive."""
-        asked_s, name = self._now_s(), self._queue.name
-        may_take = [Compare.absent(name), *(self._queue.is_empty() if self._yields else ())]
-        takes: list[Operation] = [Put(name, self._owner, self._ttl_s)]
-        waits: list[Operation] = [Get(name)]
-        if self.had_place:
-            takes.append(Delete(self._place))
-        is_due = self._news.is_live and asked_s[0] >= self._kept_s + self._ttl_s / 4
-        if is_due:
-            waits += self._queue.keeping(self._place, self._ttl_s)
+    async def _try(self) -> int:
+        """Takes the lock if it is free and nobody is ahead, and returns the token. Otherwise it
+        takes or renews its place, and returns 0."""
+        queue, name = self._queue, self._queue.name
+        turn, self._turn = self._turn, None
+        may_take = [Compare.absent(name), *(queue.is_empty() if turn is None else turn)]
+        waits = [Get(name), *queue.get_sign()]
+        queues = bool(self._place and (self._news.is_live or self._sign_version))
+        if queues:
+            waits += queue.keeping(self._place, self._ttl_s)
         receipts: list[Receipt] = []
         before, self.may_hold = self.may_hold, True
+        self.had_place |= queues
         try:
             result = await self._client.transaction(
-                may_take, takes, waits, receipts=receipts, timeout_s=self.left_s
+                may_take,
+                [Put(name, self._owner, self._ttl_s)],
+                waits,
+                receipts=receipts,
+                timeout_s=self._left_s,
             )
         except OutcomeUnknown:
             if self._is_late:
                 raise
-            return None  # the next try will tell
+            return 0  # the next try will tell
         except KVStoreError:
             self.may_hold = before
             raise
-        not_before_s, self.alive_s = self.alive_s, asked_s
         if result.succeeded:
             return cast("int", result.results[0])
-        if is_due:
-            self._kept_s, self._yields = asked_s[0], False
         self._is_held, self.may_hold = True, self.had_place
         self._revision = receipts[-1].revision
-        lock = cast("Record | None", result.results[0])
+        return await self._found(*cast("list[Record | None]", result.results[:2]))
+
+    async def _found(self, lock: Record | None, sign: Record | None = None) -> int:
+        """Acts on what a failed try has read. Returns the token if the lock is this waiter's."""
+        before, self._sign_version = self._sign_version, 0 if sign is None else sign.version
+        self._waiters = self._sign_version - before if before else 1
         if lock is None:
-            return None  # it is for those who have waited longer
-        self._lock_revision = lock.mod_revision
-        if lock.value == self._owner:
+            await self._serve_first()
+        elif lock.value == self._owner:
             # Got by a try whose answer was lost, or given to it just now.
-            self.alive_s, self.may_hold = not_before_s, True
-            if is_due:
-                await self._client.delete(self._place, timeout_s=self.left_s)
+            self.may_hold = True
             return lock.create_revision
-        if not lock.expiry_ms:  # a lock's has a lifetime
+        elif not lock.expiry_ms:  # a lock's has a lifetime
             raise InvalidArgument(
                 f"key {self._queue.name!r} holds a value that does not expire, and no lock: lock "
                 "another name"
             )
-        return None
+        return 0
 
-    async def _pause(self) -> int | None:
-        """Returns the token when it was given the lock, or None when it is time to try."""
-        # Not the same for all that wait: so one of them gets the lock, and the others see that.
-        share = self._random.uniform(0.5, 1.0)
+    async def _serve_first(self) -> None:
+        """The lock is free, but others may be ahead: gives it to the first in the queue."""
+        head = await self._queue.head(self._left_s)
+        if not head.places:
+            self._turn = self._queue.is_empty(head.sign_revision)
+        elif head.places[0].key == self._place:
+            self._turn = []
+        else:
+            await self._queue.give_to_first(head, self._left_s)
+
+    async def _pause(self) -> int:
+        """Returns the token when it was given the lock, or 0 when it is time to try."""
+        if self._turn is not None:
+            return 0
         if self._news.is_live:
-            await self._news.wait(min(share * _QUEUED_PAUSE_S, self._ttl_s / 3, self.left_s))
-            call = self._news.call_after(self._lock_revision)
+            call = await self._news.wait(self._next_pause_s(_QUEUED_PAUSE_S))
             if call is None:
-                return None
+                return 0
+            if not call.token:
+                self._turn = []
             self.ahead = call.ahead
             return call.token
-        pause_s = min(share * self._pause_s, self.left_s)
+        pause_s = self._next_pause_s(self._pause_s)
         self._pause_s = min(2 * self._pause_s, _PAUSE_S_MAX)
-        self._yields = self._pause_s < _PAUSE_S_MAX
         if not self._is_held or not self._queue.is_possible:
             await asyncio.sleep(pause_s)
         else:
             self._place = self._place or self._queue.last_place(self._owner)
             core, place = self._client._core, self._queue.full(self._place)
             await self._news.start(core, place, self._revision, pause_s)
-        return None
+        return 0
+
+    def _next_pause_s(self, usual_s: float) -> float:
+        """About `usual_s`: longer in a long queue, but short enough to keep the place alive, and
+        with jitter, so that waiters do not try together."""
+        stretched_s = usual_s * max(1.0, self._waiters / _SHORT_QUEUE)
+        pause_s = min(stretched_s, _QUEUED_PAUSE_S_MAX, self._ttl_s / 3)
+        return min(self._random.uniform(0.5, 1.0) * pause_s, self._left_s)
+
+    async def _confirm(self, token: int) -> bool:
+        """Renews the lock with its fence, and leaves the queue. False: the lock is lost already."""
+        name = self._queue.name
+        renews: list[Operation] = [Touch(name, self._ttl_s)]
+        if self.had_place:
+            renews.append(Delete(self._place))
+        holds = [Compare.value(name, "==", self._owner), Compare.create_revision(name, "==", token)]
+        timeout_s = max(self._left_s, _CONFIRM_S_MIN)
+        renew = partial(self._client.transaction, holds, renews, timeout_s=timeout_s)
+        self.alive_s = self._now_s()
+        try:
+            return (await renew(fence=Fence(self._queue.key, token))).succeeded
+        except Fenced:
+            # A program has written with a larger token of its own, which fences former holders too.
+            return (await renew()).succeeded

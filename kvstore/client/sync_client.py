@@ -875,7 +875,8 @@ class SyncLock(ThreadedLock):
 
     @property
     def fence(self) -> Fence:
-        """What a write carries, so that it is refused once a later holder has written."""
+        """Pass it to writes. The lock's partition refuses them once a later holder has acquired the
+        lock; other partitions, once a later holder has written there with its fence."""
         return self._lock.fence
 
     @property

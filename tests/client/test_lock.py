@@ -12,6 +12,7 @@ import pytest
 
 from kvstore.client import AsyncClient
 from kvstore.client.lock import Lock
+from kvstore.codec.change import Fence
 from kvstore.errors import (
     Fenced,
     InvalidArgument,
@@ -166,6 +167,29 @@ async def test_a_late_holder_cannot_write_what_a_later_one_has_written(
             with pytest.raises(Fenced):
                 await kv.put("report", "late", fence=fence)
     assert await kv.get("report") == b"second"
+
+
+async def test_taking_a_lock_fences_its_partition_before_any_write(
+    kv: AsyncClient, other: AsyncClient, cluster: FakeCluster
+) -> None:
+    home = cluster.partition_of(b"{jobs}lock")
+    (elsewhere,) = cluster.keys_of((home + 1) % 4, 1)
+    async with kv.lock("{jobs}lock") as first:
+        expire(cluster, 11)
+        async with other.lock("{jobs}lock") as second:
+            with pytest.raises(Fenced):
+                await kv.put("{jobs}report", "late", fence=first.fence)
+            # Another partition knows of the second holder only by its first write there.
+            await kv.put(elsewhere, "late", fence=first.fence)
+            await other.put(elsewhere, "second", fence=second.fence)
+            with pytest.raises(Fenced):
+                await kv.put(elsewhere, "late", fence=first.fence)
+
+
+async def test_a_lock_can_be_taken_after_a_write_with_a_larger_token(kv: AsyncClient) -> None:
+    await kv.put("{jobs}report", "done", fence=Fence(b"{jobs}lock", 1000))
+    async with kv.lock("{jobs}lock") as lock:
+        lock.check()
 
 
 async def test_a_holder_without_a_connection_knows_before_others_can_hold_it(

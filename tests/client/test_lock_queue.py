@@ -10,11 +10,12 @@ from random import Random
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore.client import AsyncClient, lock_wait
 from kvstore.client.lock import Lock
-from kvstore.client.lock_queue import LockQueue
+from kvstore.client.lock_news import LockNews
+from kvstore.client.lock_queue import Call, LockQueue
 from kvstore.codec.tags import routing_key
-from kvstore.errors import LockTimeout
+from kvstore.errors import Fenced, LockTimeout
 from tests.client.fake_cluster import FakeCluster, until
 
 NAME = "nightly"
@@ -138,17 +139,95 @@ async def test_a_waiter_that_comes_at_the_last_moment_gets_the_lock(kv: AsyncCli
     assert await kv.get(NAME) == waiter
 
 
-async def test_a_free_lock_is_left_to_those_who_wait(
+async def test_a_newcomer_gives_a_free_lock_to_the_first_in_the_queue(
     kv: AsyncClient, clients: list[AsyncClient], cluster: FakeCluster
 ) -> None:
-    queue, order = LockQueue(kv, b"", NAME.encode()), []
-    await kv.transaction(then=queue.keeping(queue.last_place(bytes(16)), 10))
+    queue, first = LockQueue(kv, b"", NAME.encode()), bytes([1]) * 16
+    await kv.transaction(then=queue.keeping(queue.last_place(first), 10))
     newcomer = asyncio.create_task(clients[0].lock(NAME, timeout_s=60).acquire())
-    newcomer.add_done_callback(lambda _: order.append("newcomer"))
-    await until(lambda: len(places(cluster)) == 2)
-    order.append("place")
+    await until(lambda: NAME.encode() in cluster.data)
+    assert await kv.get(NAME) == first
+    await queue.pass_on(first, None)
     await asyncio.wait_for(newcomer, 10)
-    assert order == ["place", "newcomer"]
+
+
+@pytest.mark.parametrize("end", ["expired", "deleted"])
+async def test_a_lock_that_is_freed_without_a_handover_goes_to_the_first_in_the_queue(
+    kv: AsyncClient, clients: list[AsyncClient], cluster: FakeCluster, end: str
+) -> None:
+    """The first waiter is the slowest to notice: the others try every 30 ms."""
+    await kv.put(NAME, "holder", ttl=0.01)
+    first = await queued(cluster, clients[0].lock(NAME, ttl=60, timeout_s=60))
+    others = [await queued(cluster, each.lock(NAME, ttl=0.1, timeout_s=60)) for each in clients[1:]]
+    if end == "deleted":
+        await kv.delete(NAME)
+    else:
+        cluster.partitions[cluster.partition_of(NAME.encode())].clock_ms += 10
+    done, _ = await asyncio.wait([first, *others], timeout=10, return_when=asyncio.FIRST_COMPLETED)
+    assert done == {first}
+    for task in others:
+        task.cancel()
+    await asyncio.wait(others)
+
+
+async def test_a_waiter_with_a_short_ttl_does_not_hide_the_queue(
+    kv: AsyncClient, cluster: FakeCluster
+) -> None:
+    queue = LockQueue(kv, b"", NAME.encode())
+    await kv.transaction(then=queue.keeping(queue.last_place(bytes([1]) * 16), 60))
+    await kv.transaction(then=queue.keeping(queue.last_place(bytes([2]) * 16), 0.1))
+    cluster.partitions[cluster.partition_of(NAME.encode())].clock_ms += 5000
+    assert not (await kv.transaction(queue.is_empty())).succeeded
+
+
+async def test_the_sign_of_an_empty_queue_does_not_keep_the_lock_from_anybody(
+    kv: AsyncClient, cluster: FakeCluster
+) -> None:
+    queue = LockQueue(kv, b"", NAME.encode())
+    place = queue.last_place(bytes(16))
+    await kv.transaction(then=queue.keeping(place, 60))
+    await kv.delete(place)
+    async with kv.lock(NAME):
+        pass
+    assert cluster.data == {}
+
+
+async def test_a_waiter_that_is_given_the_lock_fences_the_former_holder(
+    kv: AsyncClient, clients: list[AsyncClient], cluster: FakeCluster
+) -> None:
+    holder = kv.lock("{jobs}lock")
+    await holder.acquire()
+    for client in clients:
+        fence, lock = holder.fence, client.lock("{jobs}lock", timeout_s=60)
+        waiting = await queued(cluster, lock)
+        await holder.release()
+        await asyncio.wait_for(waiting, 10)
+        with pytest.raises(Fenced):
+            await kv.put("{jobs}report", "late", fence=fence)
+        holder = lock
+    await holder.release()
+
+
+async def test_waiters_in_a_long_queue_try_less_often(
+    kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lock_wait, "_QUEUED_PAUSE_S", 0.05)
+    monkeypatch.setattr(lock_wait, "_SHORT_QUEUE", 1)
+    pauses_s: list[float] = []
+    wait = LockNews.wait
+
+    async def noted(news: LockNews, timeout_s: float) -> Call | None:
+        pauses_s.append(timeout_s)
+        return await wait(news, timeout_s)
+
+    monkeypatch.setattr(LockNews, "wait", noted)
+    async with kv.lock(NAME):
+        tasks = [asyncio.create_task(kv.lock(NAME, timeout_s=60).acquire()) for _ in range(50)]
+        await until(lambda: sum(pause_s > 0.25 for pause_s in pauses_s) >= 25)
+        assert max(pauses_s) <= 10 / 3, "places are renewed in time"
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
 
 
 async def test_a_lock_that_was_given_during_a_sleep_is_renewed_first(
