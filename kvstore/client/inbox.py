@@ -45,6 +45,8 @@ class Inbox:
         # Each is written by one thread only.
         self._put_bytes = self._taken_bytes = 0
         self._is_full = False
+        self._is_paused = False
+        """The writer was told that there is no room, and has not been told otherwise."""
         self._has_news = asyncio.Event()
         self._has_room = asyncio.Event()
 
@@ -64,6 +66,7 @@ class Inbox:
             # The reader may have looked just before.
             if self._put_bytes - self._taken_bytes < BYTES_MAX // 2:
                 self._is_full = False
+        self._is_paused |= self._is_full
         return not self._is_full
 
     def mark(self, place: Place) -> None:
@@ -97,6 +100,7 @@ class Inbox:
             await self._has_room.wait()
 
     def _make_room(self) -> None:
+        self._is_paused = False
         self._has_room.set()
         if self.on_room is not None:
             self.on_room()
@@ -109,8 +113,16 @@ class Inbox:
                 "one here, which may go on behind its cursor"
             )
         while self.first() is None and self.problem is None and not self.is_closed:
+            if not self._items:
+                self._recover()
             self._has_news.clear()
             await self._has_news.wait()
+
+    def _recover(self) -> None:
+        """The inbox is empty. Completes what an interrupt, such as Ctrl-C, has cut off in `took`."""
+        self._put_bytes, self._is_full = self._taken_bytes, False
+        if self._is_paused:
+            self._make_room()
 
     # --- for the reader
 

@@ -6,6 +6,7 @@ import asyncio
 import gc
 from contextlib import AsyncExitStack
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -309,3 +310,17 @@ async def test_partitions_take_turns_where_an_answer_has_room_for_one(
         async with asyncio.timeout(5):
             while (await anext(changes)).value != b"heard":
                 pass
+
+
+async def test_a_watch_goes_on_after_an_interrupt_while_it_gave_a_change(
+    kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with kv.watch("key") as changes:
+        await kv.put("key", bytes(BYTES_MAX))
+        await changes.wait(None)
+        with monkeypatch.context() as patch:
+            patch.setattr("kvstore.client.inbox._cost_bytes", Mock(side_effect=KeyboardInterrupt))
+            with pytest.raises(KeyboardInterrupt):
+                changes.there(1)
+        await kv.put("key", "next")
+        assert await values(changes, 1) == [b"next"]
