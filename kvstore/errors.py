@@ -6,12 +6,13 @@ KVStoreError
 ├── Unauthenticated        the cluster does not know who calls          exit 5
 ├── PermissionDenied       the user may not do that                     exit 5
 ├── Unavailable            no majority, no leader, no connection        exit 3
-│   └── DeadlineExceeded   the time ran out, nothing was applied        exit 3
+│   ├── DeadlineExceeded   the time ran out, nothing was applied        exit 3
+│   └── ClusterReplaced    another cluster answers at the addresses     exit 3
 ├── OutcomeUnknown         the write may have been applied              exit 4
 │   └── SessionExpired     and can no longer be tried again             exit 4
 ├── ResourceExhausted      a queue or the disk is full: try later       exit 5
 ├── ConditionFailed        the condition of a write does not hold       exit 6
-├── Fenced                 a later holder of the lock has written       exit 6
+├── Fenced                 a later holder of the lock is known here     exit 6
 ├── NotANumber             the value cannot be counted up               exit 5
 ├── CounterOverflow        the sum does not fit in 64 bits              exit 5
 ├── TransactionConflict    others were faster, or hold a key        exit 6
@@ -141,7 +142,8 @@ def condition_failed(what: str, revision: int) -> ConditionFailed:
 
 
 class Fenced(KVStoreError):
-    """A later holder of the lock has written here: nothing was applied, nor will it be."""
+    """The partition knows a later holder of the lock: that holder has acquired the lock here, or
+    written here with its fence. Nothing was applied, nor will it be."""
 
     def __init__(self, message: str, token: int = 0) -> None:
         super().__init__(message)

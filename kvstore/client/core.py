@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from asyncio import AbstractEventLoop, Task, current_task, get_running_loop, wait
+from asyncio import AbstractEventLoop, Semaphore, Task, current_task, get_running_loop, wait
 from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random, SystemRandom
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, Final, cast
+from weakref import WeakValueDictionary
 
 from kvstore.client.answers import AnsweredLane
 from kvstore.client.channel import DirectChannel, OpenChannel
@@ -85,6 +86,8 @@ class Core:
         """Of transactions that are decided, and have parts that are not done yet."""
         self.lines: Lines = {}
         """Of transactions that want the same keys."""
+        self.lock_rooms: WeakValueDictionary[bytes, Semaphore] = WeakValueDictionary()
+        """By lock, while somebody waits for it: bounds the client's places in its queue."""
         self.behind_callers: Callable[[Callable[[], object]], object] | None = None
         """See Dispatcher. `Client` sets it, because its callers are threads and not on the loop."""
         self.survives_forks = False
@@ -168,6 +171,7 @@ class Core:
         self.feeds = None
         self.endings = set()
         self.lines = {}
+        self.lock_rooms = WeakValueDictionary()
         if self.near_cache is not None:
             self.near_cache = self.near_cache.anew()
         if self.dispatcher is None:

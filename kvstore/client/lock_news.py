@@ -32,11 +32,13 @@ class LockNews:
         return self._has_started and self._following is not None and not self._following.is_over
 
     async def start(self, core: Core, place: bytes, revision: int, patience_s: float) -> None:
-        """Waits so long for the cluster to tell of `place`, from `revision` on."""
+        """Waits so long for the cluster to tell of `place`: from `revision` on, or from where the
+        feed is, if that is later. The waiter's next try shows what happened before."""
         if self._following is None or self._following.is_over:
             dispatcher, _ = await core.begin(patience_s)
             feed = feeds_of(core, dispatcher).feed()
-            position: dict[int, int] = {dispatcher.partition_of(place): revision}
+            partition: int = dispatcher.partition_of(place)
+            position = {partition: max(revision, feed.followers.through.get(partition, 0))}
             self._has_started = False
             self._following = feed.follow(
                 [(place, place + b"\0")], position, self._take, self._end, events_only=True

@@ -6,6 +6,9 @@ nobody when they release a lock, and neither do holders that die. So waiters als
 Any waiter that finds the lock free passes it to the first, so in a long queue each can try less
 often.
 
+Places have to be renewed, so only the first few waiters of one client have one. The others wait in
+the client at no cost. A place sorts by its waiter's first try, so they keep their turn.
+
 Where the cluster keeps no changes nobody has a place, and waiters only try again and again.
 
 A waiter that has got the lock renews it at once with its fence. From then on the lock's partition
@@ -50,6 +53,9 @@ _QUEUED_PAUSE_S: Final = 1.0
 _QUEUED_PAUSE_S_MAX: Final = SIGN_TTL_S_MIN / 2
 _SHORT_QUEUE: Final = 8
 """In a queue of more waiters, the pauses grow with their number."""
+PLACES_MAX: Final = 32
+"""Of one client for one lock. It is well above the number of places that a holder looks ahead, so
+that the next waiter has taken its place before its turn is planned."""
 _CALL_S_MIN: Final = 0.001
 _CONFIRM_S_MIN: Final = 1.0
 """A lock that came at the last moment still gets this much time to be fenced."""
@@ -90,6 +96,8 @@ class Waiter:
         self._interruption = asyncio.timeout(None)
         self._replaced: ClusterReplaced | None = None
         self._place = b""
+        self._room: asyncio.Semaphore | None = None
+        """Counts the client's places for this lock; None: this waiter is not counted yet."""
         self._turn: list[Compare] | None = None
         """What must hold for the next try to take the free lock, if nobody is ahead of this waiter.
         None: that is not known, so it takes the lock only if nobody waits."""
@@ -120,6 +128,8 @@ class Waiter:
             raise self._replaced or interrupted from None
         finally:
             self._news.close()
+            if self._room is not None:
+                self._room.release()
 
     async def leave(self) -> None:
         """Gives up the place, and the lock if it was given to it."""
@@ -216,6 +226,8 @@ class Waiter:
         """Returns the token when it was given the lock, or 0 when it is time to try."""
         if self._turn is not None:
             return 0
+        if self._is_held and self._room is None:
+            await self._wait_for_room()
         if self._news.is_live:
             call = await self._news.wait(self._next_pause_s(_QUEUED_PAUSE_S))
             if call is None:
@@ -226,13 +238,25 @@ class Waiter:
             return call.token
         pause_s = self._next_pause_s(self._pause_s)
         self._pause_s = min(2 * self._pause_s, _PAUSE_S_MAX)
-        if not self._is_held or not self._queue.is_possible:
+        if not self._place:
             await asyncio.sleep(pause_s)
         else:
-            self._place = self._place or self._queue.last_place(self._owner)
             core, place = self._client._core, self._queue.full(self._place)
             await self._news.start(core, place, self._revision, pause_s)
         return 0
+
+    async def _wait_for_room(self) -> None:
+        """Chooses the place, and waits until the client has room for it."""
+        if self._queue.is_possible:
+            self._place = self._queue.last_place(self._owner)
+        rooms = self._client._core.lock_rooms
+        room = rooms.setdefault(self._queue.key, asyncio.Semaphore(PLACES_MAX))
+        try:
+            async with asyncio.timeout(self._left_s):
+                await room.acquire()
+        except TimeoutError:
+            raise self._timeout() from None
+        self._room = room
 
     def _next_pause_s(self, usual_s: float) -> float:
         """About `usual_s`: longer in a long queue, but short enough to keep the place alive, and

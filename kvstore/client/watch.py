@@ -214,7 +214,8 @@ def _check_size(name: str, size: int) -> None:
     """A bound may be one byte longer than a key: that is how a range ends right behind one."""
     size_max = KEY_BYTES_MAX + (name not in ("key", "prefix"))
     if size > size_max:
-        raise InvalidArgument(f"{name} has {size} bytes; the limit is {size_max}")
+        least = "1 to " if name == "key" else ""
+        raise InvalidArgument(f"{name} has {size} bytes; the limit is {least}{size_max}")
 
 
 def _decoded(within: bytes, cursor: object) -> WatchCursor:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from unittest.mock import Mock
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
@@ -15,7 +17,7 @@ from kvstore.client.followers import (
     PartitionAnswer,
     PartitionProgress,
 )
-from kvstore.client.key_index import KeyRange, are_within
+from kvstore.client.key_index import KeyRange, are_within, united
 from kvstore.codec.command import OperationKind
 from kvstore.codec.events import Events, TransactionEvents, encode_events
 
@@ -159,3 +161,20 @@ def test_nothing_is_asked_for_between_the_keys_of_a_user_who_may_not_read_it() -
     assert followers.narrow(readers)
     assert followers.ranges == readers[-1].asked == tuple(ranges)
     assert not followers.narrow(readers)
+
+
+def test_followers_come_and_go_without_a_look_at_all_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    followers = Followers(keys_only=False)
+    readers = [Reader(b"%04d" % number, {0: 0}, 1).who for number in range(2100)]
+    for who in readers[:2000]:
+        followers.join(who, 0)
+    assert followers.ranges
+    unite = Mock(wraps=united)
+    monkeypatch.setattr("kvstore.client.followers.united", unite)
+    for leaving, coming in zip(readers, readers[2000:], strict=False):
+        followers.leave(leaving)
+        followers.join(coming, 0)
+        assert are_within(coming.ranges, followers.ranges)
+    assert max(len(call.args[0]) for call in unite.call_args_list) <= RANGES_MAX + 1

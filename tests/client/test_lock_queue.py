@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
@@ -208,6 +209,35 @@ async def test_a_waiter_that_is_given_the_lock_fences_the_former_holder(
     await holder.release()
 
 
+async def test_a_client_has_few_places_however_many_of_its_callers_wait_and_all_keep_their_turn(
+    kv: AsyncClient,
+    clients: list[AsyncClient],
+    cluster: FakeCluster,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(lock_wait, "PLACES_MAX", 16)
+    (busy, late), turns, most = clients[:2], list[AsyncClient](), 0
+
+    async def take_turn(client: AsyncClient) -> None:
+        nonlocal most
+        async with client.lock(NAME, timeout_s=60):
+            turns.append(client)
+            most = max(most, len(places(cluster)))
+
+    async with kv.lock(NAME):
+        tasks = [asyncio.create_task(take_turn(busy)) for _ in range(40)]
+        await until(lambda: len(places(cluster)) == 16)
+        with pytest.raises(LockTimeout):
+            await busy.lock(NAME, timeout_s=0.2).acquire()
+        tasks.append(asyncio.create_task(take_turn(late)))
+        await until(lambda: len(places(cluster)) == 17)
+    await asyncio.gather(*tasks)
+    assert turns == [busy] * 40 + [late]
+    assert most <= 17
+    gc.collect()
+    assert not busy._core.lock_rooms
+
+
 async def test_waiters_in_a_long_queue_try_less_often(
     kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -222,7 +252,7 @@ async def test_waiters_in_a_long_queue_try_less_often(
 
     monkeypatch.setattr(LockNews, "wait", noted)
     async with kv.lock(NAME):
-        tasks = [asyncio.create_task(kv.lock(NAME, timeout_s=60).acquire()) for _ in range(50)]
+        tasks = [asyncio.create_task(kv.lock(NAME, timeout_s=60).acquire()) for _ in range(30)]
         await until(lambda: sum(pause_s > 0.25 for pause_s in pauses_s) >= 25)
         assert max(pauses_s) <= 10 / 3, "places are renewed in time"
         for task in tasks:

@@ -166,7 +166,7 @@ async def test_when_the_node_stops_callers_go_elsewhere(node: Node) -> None:
     [
         ({"cursor": "nonsense"}, "cursor"),
         ({"key": b"a", "prefix": b"b"}, "prefix"),
-        ({"key": bytes(4097)}, "key has 4097 bytes; the limit is 4096"),
+        ({"key": bytes(4097)}, "key has 4097 bytes; the limit is 1 to 4096"),
         ({"prefix": bytes(1 << 20)}, "prefix has 1048576 bytes; the limit is 4096"),
         ({"start": bytes(4098)}, "start has 4098 bytes; the limit is 4097"),
         ({"end": bytes(4098)}, "end has 4098 bytes; the limit is 4097"),
