@@ -58,7 +58,7 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
         "applied.",
         (
             *("KVStoreError", "Outcome", "InvalidArgument", "Unavailable", "DeadlineExceeded"),
-            *("OutcomeUnknown", "SessionExpired", "ScanExpired", "HistoryGone"),
+            *("OutcomeUnknown", "SessionExpired", "ScanExpired", "HistoryGone", "ClusterReplaced"),
             *("Unauthenticated", "PermissionDenied", "TransactionConflict"),
             *("ResourceExhausted", "ConditionFailed", "Fenced", "NotANumber"),
             *("CounterOverflow", "BatchFailed", "LockTimeout", "LockLost", "ClientClosed"),

@@ -289,7 +289,9 @@ async def test_a_lock_that_a_program_of_release_0_1_0_frees_goes_to_one_who_wait
     waiting = [await queued(cluster, client.lock(NAME, timeout_s=60)) for client in clients[:2]]
     await kv.delete(NAME, if_value="old")
     done, _ = await asyncio.wait(waiting, timeout=10, return_when=asyncio.FIRST_COMPLETED)
-    assert len(done) == 1
+    assert done == {waiting[0]}
+    waiting[1].cancel()
+    await asyncio.wait(waiting)
 
 
 async def test_one_release_in_four_gives_such_a_program_a_chance(kv: AsyncClient) -> None:

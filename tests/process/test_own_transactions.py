@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvstore import AsyncClient, LocalCluster, Put
+from kvstore import AsyncClient, LocalCluster, Put, Receipt
 from kvstore.client.two_phase import TwoPhase
 from tests.client.test_near_cache import cached
 
@@ -22,7 +22,11 @@ async def two_keys(kv: AsyncClient, prefix: str) -> tuple[str, str]:
 
 
 async def commit(
-    writer: AsyncClient, reader: AsyncClient, keys: tuple[str, str], patch: pytest.MonkeyPatch
+    writer: AsyncClient,
+    reader: AsyncClient,
+    keys: tuple[str, str],
+    patch: pytest.MonkeyPatch,
+    receipts: list[Receipt] | None = None,
 ) -> None:
     """`writer` puts "new" under both keys, and `reader` reads the first between prepare and commit.
     The transaction's resolve is a little late."""
@@ -38,7 +42,7 @@ async def commit(
 
     patch.setattr(TwoPhase, "_decide", read_first)
     patch.setattr(TwoPhase, "_do_parts", late)
-    await writer.transaction(then=[Put(key, "new") for key in keys])
+    await writer.transaction(then=[Put(key, "new") for key in keys], receipts=receipts)
 
 
 @pytest.mark.parametrize("near_cache_bytes", [0, 1 << 20])
@@ -58,3 +62,18 @@ async def test_a_session_read_sees_the_sessions_transaction(
         if by_token:
             await reader.merge_token(other.token())
         assert await reader.get(keys[0], consistency="session") == b"new"
+
+
+async def test_a_watch_that_has_reached_the_receipts_has_given_all_writes(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with AsyncClient(cluster.endpoints, timeout_s=30) as kv:
+        keys = await two_keys(kv, "own-transaction/progress")
+        async with kv.watch(prefix="own-transaction/progress") as changes:
+            receipts: list[Receipt] = []
+            await commit(kv, kv, keys, monkeypatch, receipts)
+            given: set[bytes] = set()
+            while any(changes.progress[each.partition] < each.revision for each in receipts):
+                given |= {change.key for change in await changes.take(1, wait_s=0.01)}
+    assert len(receipts) == 2
+    assert given == {key.encode() for key in keys}
