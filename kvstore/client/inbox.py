@@ -119,7 +119,7 @@ class Inbox:
             await self._has_news.wait()
 
     def _recover(self) -> None:
-        """The inbox is empty. Completes what an interrupt, such as Ctrl-C, has cut off in `took`."""
+        """The inbox is empty. Completes what Ctrl-C may have cut off in `took`."""
         self._put_bytes, self._is_full = self._taken_bytes, False
         if self._is_paused:
             self._make_room()
