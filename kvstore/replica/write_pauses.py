@@ -15,9 +15,8 @@ from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest
 from kvstore.replica.shared import Shared
 
-PAUSE_S_MAX: Final = 0.5
-WRITING_SHARE: Final = 2.0
-"""After a pause, writes go on for at least this many times its length."""
+PAUSE_S_MAX: Final = 1.0
+"""A pause takes a few round trips as a rule. Afterwards, writes go on for at least as long."""
 
 
 @dataclass(slots=True)
@@ -53,6 +52,6 @@ class WritePauses:
             took_s = now_s - pause.began_s
             if took_s >= PAUSE_S_MAX or all(each.is_settled for each in pause.scans):
                 del self._pauses[group]
-                self._next_s[group] = now_s + WRITING_SHARE * min(took_s, PAUSE_S_MAX)
+                self._next_s[group] = now_s + min(took_s, PAUSE_S_MAX)
                 pause.replica.is_paused = False
                 self._agenda.schedule()
