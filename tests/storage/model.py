@@ -1,0 +1,294 @@
+"""The whole state machine of a partition as dicts, written from docs/format-command.md.
+
+Operations are plain values here. A prepare notes the writes that it promises, and a resolve makes
+exactly those, so the model has no way to refuse a prepared part.
+"""
+
+from __future__ import annotations
+
+from copy import copy
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from kvstore.codec.change import Action, Change, ChangeStatus, append_of, increment_of
+from kvstore.codec.record import Record
+from kvstore.codec.steps import StepStatus
+from kvstore.codec.transaction import Branch, Comparison
+
+DONE, HELD = ChangeStatus.DONE, ChangeStatus.HELD
+
+
+class Write(NamedTuple):
+    key: bytes
+    change: Change
+
+
+class Get(NamedTuple):
+    key: bytes
+
+
+class Expire(NamedTuple):
+    key: bytes
+    expiry_ms: int
+
+
+class Part(NamedTuple):
+    """A transaction in one partition, or one partition's part of a larger one."""
+
+    comparisons: list[Comparison]
+    then: list[Write | Get]
+    otherwise: tuple[Write | Get, ...] = ()
+
+
+class Prepare(NamedTuple):
+    name: bytes
+    part: Part
+
+
+class Commit(NamedTuple):
+    name: bytes
+    part: Part
+    ticket: int
+    writes: int
+
+
+class Resolve(NamedTuple):
+    name: bytes
+    hold: int
+    writes: int
+
+
+class Abort(NamedTuple):
+    name: bytes
+
+
+class Forget(NamedTuple):
+    name: bytes
+    index: int
+
+
+class Yield(NamedTuple):
+    key: bytes
+
+
+def writes_in(operation):
+    """All writes that `operation` names."""
+    if isinstance(operation, Prepare | Commit):
+        operation = operation.part
+    inner = [*operation.then, *operation.otherwise] if isinstance(operation, Part) else [operation]
+    return [each for each in inner if isinstance(each, Write)]
+
+
+def keys_in(part):
+    return {each.key for each in (*part.comparisons, *part.then, *part.otherwise)}
+
+
+def fences_in(operation):
+    """Its fences in order, each once."""
+    return list(dict.fromkeys(filter(None, (each.change.fence for each in writes_in(operation)))))
+
+
+@dataclass
+class Hold:
+    number: int
+    clock_ms: int
+    part: Part
+    promised: list[tuple]
+
+    @property
+    def written(self):
+        return {each.key for each in writes_in(self.part)}
+
+
+@dataclass
+class Partition:
+    records: dict[bytes, Record] = field(default_factory=dict)
+    fences: dict[bytes, int] = field(default_factory=dict)
+    holds: dict[bytes, Hold] = field(default_factory=dict)
+    fates: dict[bytes, tuple[StepStatus, int]] = field(default_factory=dict)
+    made: list[tuple] = field(default_factory=list)
+    """Every write that took effect, as key, value, expiry and fence."""
+    floor: int = 0
+    clock_ms: int = 0
+    index: int = 0
+    rules: int = 0
+
+    @property
+    def revision(self):
+        return len(self.made)
+
+    def apply(self, operation):
+        """Does one operation, and returns the status of its answer."""
+        if isinstance(operation, Write):
+            return self._write(*operation)
+        return getattr(self, f"_{type(operation).__name__.lower()}")(*operation)
+
+    def is_in_the_way(self, operation):
+        """Whether a client that does not know holds has to send `operation` again."""
+        keys = keys_in(operation) if isinstance(operation, Part) else {operation.key}
+        fences = fences_in(operation) if self.rules else []
+        return any(map(self._is_held, keys)) or any(map(self._waits, fences))
+
+    def _is_held(self, key):
+        return any(key in keys_in(hold.part) for hold in self.holds.values())
+
+    def _is_written(self, key):
+        return any(key in hold.written for hold in self.holds.values())
+
+    def _tokens(self, lock):
+        found = [fences_in(hold.part) for hold in self.holds.values()]
+        return [[each.token for each in fences if each.lock == lock] for fences in found]
+
+    def _follows_older(self, fence):
+        return any(tokens and tokens[-1] < fence.token for tokens in self._tokens(fence.lock))
+
+    def _waits(self, fence):
+        if not self.rules:
+            return self._follows_older(fence)
+        return any(each != fence.token for tokens in self._tokens(fence.lock) for each in tokens)
+
+    # Single keys
+
+    def _make(self, key, value, expiry_ms, fence):
+        self.made.append((key, value, expiry_ms, fence))
+        old = self.records.pop(key, None)
+        if value is not None:
+            version, created = (old.version, old.create_revision) if old else (0, self.revision)
+            self.records[key] = Record(value, version + 1, created, self.revision, expiry_ms)
+        if fence is not None:
+            self.fences[fence.lock] = max(fence.token, self.fences.get(fence.lock, 0))
+
+    def _refusal(self, key, change):
+        old, fence = self.records.get(key), change.fence
+        if self._is_held(key):
+            return HELD
+        if fence and self.fences.get(fence.lock, 0) > fence.token:
+            return ChangeStatus.FENCED
+        if fence and self._waits(fence):
+            return HELD
+        fails = (
+            (change.if_absent and old)
+            or change.if_revision not in (None, old.mod_revision if old else 0)
+            or change.if_value not in (None, old and old.value)
+        )
+        return ChangeStatus.CONDITION_FAILED if fails else None
+
+    def _write(self, key, change):
+        if refusal := self._refusal(key, change):
+            return refusal
+        old, action = self.records.get(key), change.action
+        value, expiry_ms = change.operand, 0
+        if action in (Action.DELETE, Action.TOUCH):
+            if old is None:
+                return ChangeStatus.ABSENT
+            value = None if action is Action.DELETE else old.value
+        elif action is Action.INCREMENT:
+            by, initial = increment_of(change.operand)
+            if old and not old.value.removeprefix(b"-").isdigit():
+                return ChangeStatus.NOT_A_NUMBER
+            value = b"%d" % ((int(old.value) if old else initial) + by)
+        elif action is Action.APPEND:
+            bytes_max, suffix = append_of(change.operand)
+            value = (old.value if old else b"") + suffix
+            if len(value) > bytes_max:
+                return ChangeStatus.TOO_LARGE
+        if change.lifetime_ms is not None:
+            expiry_ms = self.clock_ms + change.lifetime_ms
+        elif old and action in (Action.INCREMENT, Action.APPEND):
+            expiry_ms = old.expiry_ms
+        self._make(key, value, expiry_ms, change.fence)
+        return DONE
+
+    def _get(self, key):
+        return HELD if self._is_written(key) else DONE
+
+    def _expire(self, key, expiry_ms):
+        old = self.records.get(key)
+        if old and old.expiry_ms == expiry_ms <= self.clock_ms and not self._is_held(key):
+            self._make(key, None, 0, None)
+        return DONE
+
+    # Transactions
+
+    def _compares(self, comparisons):
+        return all(each.holds_for(self.records.get(each.key)) for each in comparisons)
+
+    def _tried(self, operations, clock_ms):
+        """The writes that `operations` would make; None: one of them is refused."""
+        trial = copy(self)
+        trial.records, trial.fences = dict(self.records), dict(self.fences)
+        trial.made, trial.clock_ms = list(self.made), clock_ms
+        if all(trial.apply(each) in (DONE, ChangeStatus.ABSENT) for each in operations):
+            return trial.made[self.revision :]
+        return None
+
+    def _make_all(self, writes):
+        for each in writes:
+            self._make(*each)
+
+    def _part(self, comparisons, then, otherwise):
+        if any(self._is_written(each.key) for each in comparisons):
+            return Branch.FAILED
+        branch = Branch.THEN if self._compares(comparisons) else Branch.ELSE
+        writes = self._tried(then if branch is Branch.THEN else otherwise, self.clock_ms)
+        self._make_all(writes or [])
+        return Branch.FAILED if writes is None else branch
+
+    def _has_rival(self, part):
+        return (
+            any(self._is_held(each.key) for each in writes_in(part))
+            or any(map(self._is_written, keys_in(part)))
+            or any(map(self._follows_older, fences_in(part)))
+        )
+
+    def _checked(self, part, clock_ms):
+        """The status of a prepare or commit of `part`, and its writes."""
+        if not self._compares(part.comparisons):
+            return StepStatus.CHANGED, None
+        writes = self._tried(part.then, clock_ms)
+        return StepStatus.FAILED if writes is None else StepStatus.DONE, writes
+
+    def _prepare(self, name, part):
+        if name in self.holds and self.rules:
+            return StepStatus.DONE
+        hold = self.holds.pop(name, None)
+        if hold is None and self._has_rival(part):
+            return StepStatus.HELD
+        hold = hold or Hold(self.index, self.clock_ms, part, [])
+        status, hold.promised = self._checked(hold.part, hold.clock_ms)
+        if status is StepStatus.DONE:
+            self.holds[name] = hold
+        return status
+
+    def _commit(self, name, part, ticket, _writes):
+        if name in self.fates:
+            return self.fates[name][0]
+        if ticket < self.floor:
+            return StepStatus.STALE
+        if self._has_rival(part):
+            return StepStatus.HELD
+        status, writes = self._checked(part, self.clock_ms)
+        if status is StepStatus.DONE:
+            self._make_all(writes)
+            self.fates[name] = StepStatus.COMMITTED, self.index
+        return status
+
+    def _resolve(self, name, number, writes):
+        hold = self.holds.pop(name, None)
+        if hold and writes and hold.number == number:
+            self._make_all(hold.promised)
+        return StepStatus.DONE
+
+    def _abort(self, name):
+        return self.fates.setdefault(name, (StepStatus.ABORTED, self.index))[0]
+
+    def _forget(self, name, index):
+        status, decided_at = self.fates.get(name, (None, None))
+        if decided_at == index:
+            del self.fates[name]
+            if status is StepStatus.ABORTED:
+                self.floor = max(self.floor, index)
+        return StepStatus.DONE
+
+    def _yield(self, _key):
+        return StepStatus.HELD

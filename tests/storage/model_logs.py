@@ -1,0 +1,163 @@
+"""Draws logs of all commands and steps over a few keys, and encodes the model's operations."""
+
+from __future__ import annotations
+
+from struct import pack
+
+from kvstore.codec import steps
+from kvstore.codec.change import (
+    Action,
+    Change,
+    Fence,
+    append_operand,
+    encode_change,
+    increment_operand,
+)
+from kvstore.codec.command import OperationKind
+from kvstore.codec.transaction import (
+    Comparison,
+    Relation,
+    Subject,
+    Transaction,
+    encode_transaction,
+    number_operand,
+)
+from tests.storage import model
+from tests.storage.test_changes import operations
+
+KEYS = [b"a", b"b", b"c", b"d"]
+LOCKS = [b"lock", b"lock", b"lock", b"other lock"]
+NAMES = [letter * 16 for letter in (b"T", b"U", b"V")]
+VALUES = [b"", b"1", b"-9", b"x"]
+FEATURES = ["conditions", "counters", "TTLs", "fences", "transactions", "commits", "comparisons"]
+
+
+class Draws:
+    """Draws operations with some `features`. Most numbers in them fit the state of `partition`."""
+
+    def __init__(self, random, features, partition):
+        self._random, self._features, self._partition = random, features, partition
+
+    def _has(self, feature, chance=1.0):
+        return feature in self._features and self._random.random() < chance
+
+    def _revision(self, key):
+        """That of `key`, or one that a write is about to get."""
+        record = self._partition.records.get(key)
+        present, latest = record.mod_revision if record else 0, self._partition.revision
+        return self._random.choice([present, present, latest + 1, latest + 1, latest + 2])
+
+    def write(self, key=None):
+        choice = self._random.choice
+        key = key or choice(KEYS)
+        operands = {Action.PUT: choice(VALUES), Action.DELETE: b""}
+        if self._has("counters"):
+            operands[Action.INCREMENT] = increment_operand(choice([-3, 1]), 0)
+            operands[Action.APPEND] = append_operand(6, b"12")
+        if self._has("TTLs"):
+            operands[Action.TOUCH] = b""
+        action = choice([Action.PUT, *operands])
+        change = Change(action, operands[action])
+        if self._has("conditions", 0.4):
+            conditions = [("if_revision", self._revision(key))] * 3
+            conditions += [("if_absent", True), ("if_value", b"1"), ("returns_previous", True)]
+            setattr(change, *choice(conditions))
+        if action is not Action.DELETE and self._has("TTLs", 0.5):
+            change.lifetime_ms = choice([1, 10, 30])
+        if self._has("fences", 0.7):
+            seen = self._partition.fences.get(LOCKS[0], 1)
+            change.fence = Fence(choice(LOCKS), max(1, seen + choice([-1, 0, 0, 1, 1, 2])))
+        return model.Write(key, change)
+
+    def part(self):
+        random = self._random
+        keys = random.sample(KEYS, random.choice([1, 1, 2]))
+        comparisons = []
+        if self._has("comparisons", 0.5):
+            key = random.choice(KEYS)
+            operand = number_operand(self._revision(key))
+            comparisons = [
+                Comparison(key, Subject.MOD_REVISION, random.choice(list(Relation)), operand)
+            ]
+        then = [
+            self.write(key) if random.random() < 0.8 else model.Get(key)
+            for key in random.choices(keys, k=random.randint(1, 3))
+        ]
+        return model.Part(comparisons, then)
+
+    def _resolve(self, name):
+        hold, choice = self._partition.holds.get(name), self._random.choice
+        number = hold.number if hold else 1
+        return model.Resolve(name, choice([number] * 5 + [0]), choice([0, 1, 2, steps.WRITES_MAX]))
+
+    def _commit(self, name):
+        choice = self._random.choice
+        ticket = choice([0, self._partition.index])
+        return model.Commit(name, self.part(), ticket, choice([0, 1, steps.WRITES_MAX]))
+
+    def _expire(self):
+        key = self._random.choice(KEYS)
+        record = self._partition.records.get(key)
+        return model.Expire(key, record.expiry_ms if record and record.expiry_ms else 5)
+
+    def of_any_client(self):
+        """An operation that release 0.1.0 has, too."""
+        if self._has("transactions", 0.4):
+            return self.part()._replace(otherwise=tuple(self.part().then))
+        return self.write()
+
+    def operation(self):
+        name = self._random.choice(NAMES)
+        index = self._partition.fates.get(name, (None, 1))[1]
+        makers = [self.of_any_client] * 3
+        makers += [lambda: model.Prepare(name, self.part())] * 4 + [lambda: self._resolve(name)] * 3
+        if self._has("TTLs"):
+            makers.append(self._expire)
+        if self._has("commits"):
+            makers += [lambda: self._commit(name), lambda: model.Abort(name)]
+            makers.append(lambda: model.Forget(name, index))
+        if self._partition.rules and self._has("commits", 0.2):
+            makers.append(lambda: model.Yield(KEYS[0]))
+        return self._random.choice(makers)()
+
+
+def _transaction(part):
+    branches = [operations(*map(encoded, each)) for each in (part.then, part.otherwise)]
+    return Transaction(part.comparisons, *branches)
+
+
+def _write(key, change):
+    if change == Change(change.action, change.operand) and change.action <= Action.DELETE:
+        return OperationKind[change.action.name], key, change.operand
+    return OperationKind.CHANGE, key, encode_change(change)
+
+
+def _step(operation):
+    match operation:
+        case model.Prepare(name, part):
+            return steps.encode_prepare(steps.Prepare(name, 1000, b"home", _transaction(part)))
+        case model.Commit(name, part, ticket, writes):
+            step = steps.Commit(name, ticket, writes, [7], [b"elsewhere"], _transaction(part))
+            return steps.encode_commit(step)
+        case model.Resolve(name, hold, writes):
+            return steps.encode_resolve(steps.Resolve(name, hold, writes))
+        case model.Abort(name):
+            return steps.encode_abort(name)
+        case model.Forget(name, index):
+            return steps.encode_forget(name, index)
+    return operation.key
+
+
+def encoded(operation):
+    """Kind, key and argument of an operation of the model."""
+    match operation:
+        case model.Write(key, change):
+            return _write(key, change)
+        case model.Get(key):
+            return OperationKind.GET, key, b""
+        case model.Expire(key, expiry_ms):
+            return OperationKind.EXPIRE, key, pack("<Q", expiry_ms)
+        case model.Part(_, then):
+            argument = encode_transaction(_transaction(operation))
+            return OperationKind.TRANSACTION, then[0].key, argument
+    return OperationKind[type(operation).__name__.upper()], b"any", _step(operation)
