@@ -77,6 +77,9 @@ class OperationKind(IntEnum):
     YIELD = 13
     """argument: a key or the name of a lock. Takes the place of a prepare that has to yield to a
     waiting write, and is answered as if that key were held. Leaders only, from rules 1 on."""
+    DROP_RESULTS = 14
+    """argument: u64 index; the key is empty. Drops the large results of the sessions that have not
+    written after that entry (storage/sessions.py). Leaders only, from rules 1 on."""
 
 
 CLIENT_KINDS: Final = bytes(
@@ -100,7 +103,10 @@ SIMPLE_KINDS: Final = bytes((OperationKind.PUT, OperationKind.DELETE))
 HEAD_KINDS: Final = SIMPLE_KINDS + bytes((OperationKind.EXPIRE,))
 """Operations that need only the head of the record that they replace."""
 _BLIND_KINDS: Final = bytes((OperationKind.PUT,))
-_KINDS: Final = CLIENT_KINDS + STEP_KINDS + bytes((OperationKind.EXPIRE, OperationKind.YIELD))
+_LEADER_KINDS: Final = bytes(
+    (OperationKind.EXPIRE, OperationKind.YIELD, OperationKind.DROP_RESULTS)
+)
+_KINDS: Final = CLIENT_KINDS + STEP_KINDS + _LEADER_KINDS
 ORDER: Final = bytes((OperationKind.HISTORY,))
 """The kinds of a command about the history."""
 

@@ -43,6 +43,7 @@ from kvstore.codec.host_messages import (
 from kvstore.codec.meta import encode_meta_command
 from kvstore.replica.admission import STOPPED, Admission, AdmissionLimits
 from kvstore.replica.history import HistoryLimits
+from kvstore.replica.old_results import OldResults
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import LevelRead, ReadRequest, WriteRequest
 from kvstore.replica.rounds import Rounds
@@ -134,6 +135,7 @@ class Host:
         self.follower_reads: Final = rounds.follower_reads
         """Those that need no leader."""
         self._histories = rounds.histories
+        self._old_results = OldResults(shared)
         self.feeds: Final = rounds.feeds
         """Calls that wait for events."""
         self.pipeline: Final = rounds.pipeline
@@ -292,6 +294,7 @@ class Host:
                 may_propose=self._rounds.are_keeping_up and self.space.space is not Space.NONE
             )
             self._histories.tick(may_propose=self._rounds.are_keeping_up)
+            self._old_results.tick(may_propose=self.space.space is not Space.NONE)
             self.follower_reads.tick()
             self.feeds.tick()
             self.scan_views.tick()

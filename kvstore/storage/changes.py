@@ -195,6 +195,8 @@ class PartitionChanges:
             return stored, ChangeAnswer(ChangeStatus.BUSY) if self._budget < 0 else None
         elif kind == OperationKind.EXPIRE:
             self._expire(key, _U64.unpack(argument)[0])
+        elif kind == OperationKind.DROP_RESULTS:
+            self._state.sessions.drop_large_results(Index(_U64.unpack(argument)[0]))
         else:
             self._history.follow(decode_order(argument), self.revision, self.clock_ms)
         return None, None

@@ -14,6 +14,9 @@ A command of a session that is not there may be its first one, or one that was a
 session was forgotten. `forgotten_through` tells them apart: no forgotten session has written after
 that entry. If the client knew of a later one, or of that one, when it opened its session, then it
 was not among them.
+
+A large result of an idle session is replaced by the refusal FORGOTTEN when a leader says so in the
+log (replica/old_results.py). The session stays, so the command is still not applied twice.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId, Index
 from kvstore.codec.command import CLIENT_ID_BYTES, Stamp
-from kvstore.codec.results import CommandOutcome, encode_refusal
+from kvstore.codec.results import CommandOutcome, encode_refusal, is_large
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine import Engine, WriteBatch
 from kvstore.storage.keys import Section, section_end, section_prefix
@@ -49,9 +52,11 @@ class _Session:
     last_index: int = 0
     kept: list[int] = field(default_factory=list)
     """Sequences, in the order in which they were applied."""
+    large: tuple[int, ...] = ()
+    """The sequences among them whose results are large."""
 
     def copy(self) -> _Session:
-        return _Session(self.lowest, self.last_index, list(self.kept))
+        return _Session(self.lowest, self.last_index, list(self.kept), self.large)
 
 
 class SessionTable:
@@ -145,8 +150,28 @@ class SessionTable:
         if session.kept:
             session.kept = self._drop(client, session.kept, session.lowest)
         session.kept.append(stamp.sequence)
+        if session.large:
+            session.large = tuple([each for each in session.large if each >= session.lowest])
+        if is_large(result):
+            session.large += (stamp.sequence,)
         self._sessions[client] = session  # behind all others
         self._fresh[client, stamp.sequence] = _VALUE.pack(index, session.lowest) + result
+
+    def has_large_results(self, through: Index) -> bool:
+        """Whether `drop_large_results` would drop any."""
+        return any(each.large and each.last_index <= through for each in self._sessions.values())
+
+    def drop_large_results(self, through: Index) -> None:
+        """Drops the large results of the sessions that have not written after entry `through`."""
+        for client, session in self._sessions.items():
+            if session.large and session.last_index <= through:
+                self._note(client, session)
+                head = _VALUE.pack(session.last_index, session.lowest)
+                record = head + encode_refusal(CommandOutcome.FORGOTTEN, through)
+                for sequence in session.large:
+                    self._gone.append((client, sequence))  # `_drop` may take the new record back
+                    self._fresh[client, sequence] = record
+                session.large = ()
 
     def write(self, batch: WriteBatch) -> None:
         """Puts all changes since the last `commit` into `batch`, but what came and went."""
@@ -202,7 +227,10 @@ class SessionTable:
                 session = self._sessions.setdefault(client, _Session())
                 session.lowest = max(session.lowest, lowest)
                 session.last_index = max(session.last_index, index)
-                session.kept.append(_SEQUENCE.unpack_from(key, cut + CLIENT_ID_BYTES)[0])
+                (sequence,) = _SEQUENCE.unpack_from(key, cut + CLIENT_ID_BYTES)
+                session.kept.append(sequence)
+                if is_large(value[_VALUE.size :]):
+                    session.large += (sequence,)
             more = page.more
             start = page.keys[-1] + b"\0" if page.keys else end
         self._in_order()

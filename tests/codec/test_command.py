@@ -111,6 +111,7 @@ def test_the_numbers_of_operations_are_forever() -> None:
         "ABORT": 11,
         "FORGET": 12,
         "YIELD": 13,
+        "DROP_RESULTS": 14,
     }
 
 

@@ -1,0 +1,92 @@
+"""Large results of idle clients are dropped on all replicas, and no write is applied twice."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from kvstore.cluster.ids import GroupId, Index
+from kvstore.cluster.levels import ELASTIC, VERSIONED_RULES
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.codec.change import Action, Change, encode_change
+from kvstore.codec.command import OperationKind, Stamp, encode_command, with_rules
+from kvstore.codec.results import LARGE_BYTES, CommandOutcome, Refusal, decode_results
+from kvstore.proof.simulation.fingerprint import fingerprint
+from kvstore.proof.simulation.memory_engine import MemoryEngine
+from kvstore.replica import old_results
+from kvstore.storage.partition_state import PartitionState
+from tests.replica.world import World
+from tests.storage.commands import apply_commands
+
+GROUP = GroupId(1)
+LARGE = b"v" * LARGE_BYTES
+
+
+def swap(client: int, sequence: int, value: bytes) -> bytes:
+    """A put that returns the previous value, and releases the client's earlier results."""
+    change = encode_change(Change(Action.PUT, value, returns_previous=True))
+    stamp = Stamp(client.to_bytes(16), sequence, sequence, 0)
+    return encode_command(bytes([OperationKind.CHANGE]), [b"key"], [change], stamp)
+
+
+def is_forgotten(result: bytes) -> bool:
+    decoded = decode_results(result)
+    return isinstance(decoded, Refusal) and decoded.outcome is CommandOutcome.FORGOTTEN
+
+
+class Cluster(World):
+    level = VERSIONED_RULES
+
+    def first_map(self) -> ClusterMap:
+        return replace(super().first_map(), level=self.level)
+
+    def result_of(self, command: bytes) -> bytes:
+        leader = self.leader_of(GROUP)
+        assert leader is not None
+        written = self.write(GROUP, command, leader)
+        self.run()
+        assert written.answer is not None
+        return written.answer.result
+
+    def idle(self) -> None:
+        self.true_s += old_results.IDLE_S
+        self.tick(5)
+
+
+@pytest.mark.parametrize("level", [ELASTIC, VERSIONED_RULES])
+def test_a_large_result_goes_after_its_client_was_idle_if_all_nodes_know_how(
+    level: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Cluster, "level", level)
+    world = Cluster(partitions=1)
+    world.until(world.serves)
+    small, large = swap(1, 1, LARGE), swap(2, 1, b"")
+    small_result, large_result = world.result_of(small), world.result_of(large)
+    world.idle()
+    assert world.result_of(large) == large_result
+    world.idle()
+    assert is_forgotten(world.result_of(large)) is (level == VERSIONED_RULES)
+    assert world.result_of(small) == small_result
+    world.tick(5)
+    states = [node.host.replicas[GROUP].state for node in world.nodes]
+    assert {(state.revision, fingerprint(state)) for state in states if state} == {
+        (2, fingerprint(states[0]))
+    }
+
+
+def test_replicas_reach_the_same_bytes_however_they_cut_their_rounds() -> None:
+    kinds = bytes([OperationKind.DROP_RESULTS])
+    drop = with_rules(encode_command(kinds, [b""], [(3).to_bytes(8, "little")]))
+    commands = [swap(client, 1, LARGE) for client in (1, 2, 3, 4)] + [drop, swap(2, 2, b"")]
+    log = list(enumerate(commands, 1))
+    found = set()
+    for cut in range(len(log)):
+        engine = MemoryEngine()
+        for entries in (log[:cut], log[cut:]):
+            apply_commands(engine, [(PartitionState(engine, GROUP), entries)])
+        state = PartitionState(engine, GROUP)
+        assert not state.sessions.has_large_results(Index(3))
+        assert state.sessions.has_large_results(Index(4)), "that client has written later"
+        found.add(fingerprint(state))
+    assert len(found) == 1
