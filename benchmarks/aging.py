@@ -1,0 +1,105 @@
+"""Measures whether a queue and keys with a TTL become more expensive as more keys are deleted.
+
+    python -m benchmarks.aging [--passed N,N,…] [--samples N]
+
+One node on this machine, with all keys in one partition. The cost is the node's processor time,
+compactions included. Exits with code 1 if a cost ever exceeds three times the first one.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from benchmarks.local import pids
+from benchmarks.machine import facts
+from benchmarks.procfs import cpu_seconds_of
+from benchmarks.report import facts_table, markdown_table, write
+from kvstore import Client, LocalCluster
+
+GROWTH_MAX: Final = 3.0
+_AT_ONCE: Final = 5000
+_COLUMNS: Final = ("jobs or expiries before", "a job (ms)", "a key with a TTL (ms)")
+_TTL_S: Final = 0.2
+_TTL_PAUSE_S: Final = 0.02
+
+Work = Callable[[Client, range], None]
+"""Handles the keys with these numbers."""
+
+
+def job_key(number: int) -> str:
+    """The key of a job. Later jobs have higher keys."""
+    return f"{{jobs}}/{number:09}"
+
+
+def pass_jobs(client: Client, numbers: range) -> None:
+    """Sends jobs through the queue, all at once."""
+    client.put_many(dict.fromkeys(map(job_key, numbers), "job"))
+    client.delete_range(prefix="{jobs}/")
+
+
+def sample_jobs(client: Client, numbers: range) -> None:
+    """Puts a job at the tail, finds the head and deletes it, one job after the other."""
+    for number in numbers:
+        client.put(job_key(number), "job")
+        (head,) = client.scan_keys(prefix="{jobs}/", limit=1)
+        client.delete(head)
+
+
+def pass_expiries(client: Client, numbers: range) -> None:
+    """Lets keys expire, all at once, and waits until the node has removed them."""
+    client.put_many({f"{{cache}}/{number}": "value" for number in numbers}, ttl=_TTL_S)
+    with client.watch("{cache}/last") as changes:
+        client.put("{cache}/last", "value", ttl=_TTL_S)
+        next(change for change in changes if change.kind == "expiry")
+
+
+def sample_expiries(client: Client, numbers: range) -> None:
+    """Puts keys with a TTL at a slow rate, so that the node looks for due keys in each tick."""
+    for number in numbers:
+        client.put(f"{{cache}}/{number}", "value", ttl=_TTL_S)
+        time.sleep(_TTL_PAUSE_S)
+
+
+def costs_ms(age: Work, sample: Work, passed: Sequence[int], samples: int) -> list[float]:
+    """The cost of one key in a new node, after each number of keys in `passed`."""
+    costs = []
+    with LocalCluster(nodes=1) as cluster, Client(cluster.endpoints, timeout_s=60) as client:
+        nodes, done = pids(cluster), 0
+        for count in passed:
+            for first in range(done, count, _AT_ONCE):
+                age(client, range(first, min(count, first + _AT_ONCE)))
+            first, before_s = max(done, count), cpu_seconds_of(nodes)
+            done = first + samples
+            sample(client, range(first, done))
+            costs.append((cpu_seconds_of(nodes) - before_s) * 1000 / samples)
+    return costs
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """The command line."""
+    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+    parser.add_argument("--passed", default="0,20000,100000,200000,300000", help="where to measure")
+    parser.add_argument("--samples", type=int, default=400, help="keys in each measurement")
+    parser.add_argument("--name", default="aging", help="of the files with the results")
+    given = parser.parse_args(arguments)
+    passed = sorted(map(int, given.passed.split(",")))
+    jobs = costs_ms(pass_jobs, sample_jobs, passed, given.samples)
+    expiries = costs_ms(pass_expiries, sample_expiries, passed, given.samples)
+    rows = [
+        (f"{count:,}", f"{job_ms:.2f}", f"{expiry_ms:.2f}")
+        for count, job_ms, expiry_ms in zip(passed, jobs, expiries, strict=True)
+    ]
+    about = facts(Path(tempfile.gettempdir())) | {"samples": given.samples}
+    text = f"# Costs after many deletes\n\n{facts_table(about)}\n{markdown_table(_COLUMNS, rows)}"
+    write(given.name, {"about": about, "costs": rows}, text)
+    return int(any(max(costs) > GROWTH_MAX * costs[0] for costs in (jobs, expiries)))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
