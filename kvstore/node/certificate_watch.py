@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import os
+import ssl
 import stat
 import time
-from contextlib import suppress
 from typing import Final
 
 import structlog
 
 from kvstore.errors import ConfigurationError
-from kvstore.security.certificates import ends_in, node_in
+from kvstore.security.certificates import node_in
+from kvstore.security.chain import Expiry, chain_expiries, handshake_defect
 from kvstore.security.tls import Credentials, Tls, VersionMin
 from kvstore.security.tls_contexts import Path
 
@@ -26,28 +27,37 @@ _log = structlog.get_logger("kvstore.node")
 
 
 class CertificateWatch:
-    """See the module."""
+    """Admits only usable certificates for a node, and reports on those in use."""
 
-    def __init__(self, credentials: Credentials) -> None:
-        self.credentials: Final = credentials
-        self._ends_s: dict[str, float] = {}
-        """When what is in use expires, by its file."""
-        self._seen = -1
+    def __init__(self, files: Tls, version_min: VersionMin, node_id: str) -> None:
+        """Raises ConfigurationError if the files are not usable."""
+        self._files = files
+        self._node_id = node_id
+        self._name: str | None = None
+        """The node that the certificate in use names."""
+        self._expiries: list[Expiry] = []
+        self._told: dict[Expiry, int] = {}
+        """The last notice of each certificate, as an index of _NOTICE_DAYS."""
         self._looks_bad = 0
-        self._told: dict[str, int] = {}
-        """The last notice of each file, as an index of _NOTICE_DAYS."""
-        self.look()
+        self.credentials: Final = Credentials(files, version_min, self._admit)
+        self._seen = self.credentials.loads
 
-    @classmethod
-    def of(cls, files: Tls, version_min: VersionMin) -> CertificateWatch:
-        """For a node with these files. Raises ConfigurationError."""
-        credentials = Credentials(files, version_min)
-        if files.cert is None or node_in(files.cert) is None:
+    def _admit(self, calling: ssl.SSLContext, serving: ssl.SSLContext) -> None:
+        """Raises ConfigurationError unless other nodes and clients would accept the new files."""
+        cert = self._files.cert
+        name = None if cert is None else node_in(cert)
+        if cert is None or name is None:
             raise ConfigurationError(
-                f"{files.cert} is no certificate of a node, so the others would refuse it: it lacks"
+                f"{cert} is no certificate of a node, so the others would refuse it: it lacks"
                 " a name of the form kvstore://node/NAME (kvstore certs create --nodes writes it)"
             )
-        return cls(credentials)
+        if self._name is not None and name not in (self._name, self._node_id):
+            raise ConfigurationError(f"{cert} is the certificate of node {name}, not {self._name}")
+        if defect := handshake_defect(calling, serving):
+            raise ConfigurationError(f"the certificate in {cert} is not usable: {defect}")
+        self._name, self._expiries = name, chain_expiries(cert, self._files.ca)
+        self._told.clear()
+        self._tell_expiries()
 
     async def run(self) -> None:
         """Looks every few seconds."""
@@ -60,12 +70,8 @@ class CertificateWatch:
         credentials = self.credentials
         credentials.refresh()
         if credentials.loads != self._seen:
-            if self._seen >= 0:
-                _log.info("new certificates are in use")
+            _log.info("new certificates are in use")
             self._seen = credentials.loads
-            with suppress(ConfigurationError):  # replaced once more: the next look has it
-                self._ends_s = _ends_of(credentials.files)
-            self._told.clear()
         self._looks_bad = self._looks_bad + 1 if credentials.problem else 0
         # Three files are not replaced at one moment: what is wrong for one look only is not said.
         if self._looks_bad == _LOOKS_BAD:
@@ -73,22 +79,26 @@ class CertificateWatch:
                 "new certificates cannot be used: the last good ones stay in use",
                 reason=credentials.problem,
             )
-        for file, end_s in self._ends_s.items():
-            self._tell(file, end_s)
+        self._tell_expiries()
 
-    def _tell(self, file: str, end_s: float) -> None:
-        days = (end_s - time.time()) / _DAY_S
-        due = sum(days <= limit for limit in _NOTICE_DAYS)
-        if due > self._told.get(file, 0):
-            self._told[file] = due
-            say = _log.warning if due == 1 else _log.error
-            say("a certificate expires", file=file, reason=_sentence(file, end_s))
+    def _tell_expiries(self) -> None:
+        for expiry in self._expiries:
+            days = (expiry.at_s - time.time()) / _DAY_S
+            due = sum(days <= limit for limit in _NOTICE_DAYS)
+            if due > self._told.get(expiry, 0):
+                self._told[expiry] = due
+                say = _log.warning if due == 1 else _log.error
+                say("a certificate expires", file=expiry.file, reason=_sentence(expiry))
+
+    def expiries(self) -> dict[str, float]:
+        """When the node's certificate expires ("node"), and the first one above it ("ca")."""
+        latest_first = sorted(self._expiries, key=lambda each: -each.at_s)
+        return {"ca" if each.ca else "node": each.at_s for each in latest_first}
 
     def warnings(self) -> list[str]:
         """What operators should see to, in sentences."""
-        first = _NOTICE_DAYS[0] * _DAY_S
-        due = [(file, end) for file, end in self._ends_s.items() if end - time.time() <= first]
-        found = [_sentence(file, end_s) for file, end_s in due]
+        soon_s = time.time() + _NOTICE_DAYS[0] * _DAY_S
+        found = [_sentence(each) for each in self._expiries if each.at_s <= soon_s]
         if self.credentials.problem:
             found.append(f"new certificates cannot be used: {self.credentials.problem}")
         key = self.credentials.files.key
@@ -104,18 +114,11 @@ def _is_open_to_all(file: Path) -> bool:
         return False
 
 
-def _ends_of(files: Tls) -> dict[str, float]:
-    """Old CAs may stay in their file while certificates are replaced: the last one counts."""
-    ends = {str(files.ca): max(ends_in(files.ca))}
-    if files.cert is not None:
-        ends[str(files.cert)] = next(ends_in(files.cert))
-    return {file: end.timestamp() for file, end in ends.items()}
-
-
-def _sentence(file: str, end_s: float) -> str:
-    day = time.strftime("%Y-%m-%d", time.gmtime(end_s))
-    left_s = end_s - time.time()
+def _sentence(expiry: Expiry) -> str:
+    which = f"the CA certificate {expiry.ca!r}" if expiry.ca else "the certificate"
+    day = time.strftime("%Y-%m-%d", time.gmtime(expiry.at_s))
+    left_s = expiry.at_s - time.time()
     if left_s <= 0:
-        return f"the certificate in {file} has expired on {day}: replace it"
+        return f"{which} in {expiry.file} has expired on {day}: replace it"
     left = f"{left_s // _DAY_S:.0f} days" if left_s >= 2 * _DAY_S else f"{left_s // 3600:.0f} hours"
-    return f"the certificate in {file} expires in {left}, on {day}: replace it"
+    return f"{which} in {expiry.file} expires in {left}, on {day}: replace it"

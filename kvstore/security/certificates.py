@@ -1,4 +1,4 @@
-"""Makes a CA and certificates of nodes and users, and reads until when such are valid.
+"""Makes a CA and certificates of nodes and users, and reads them.
 
 ```
 DIR/ca.pem        what nodes and clients know each other by
@@ -13,7 +13,7 @@ from __future__ import annotations
 import os
 import re
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
@@ -154,16 +154,11 @@ def create(
     return found is None
 
 
-def ends_in(path: str | os.PathLike[str]) -> Iterator[datetime]:
-    """When each certificate in a file expires; raises ConfigurationError."""
-    return (each.not_valid_after_utc for each in _certificates_in(path))
-
-
 def node_in(path: str | os.PathLike[str]) -> str | None:
     """The node that the first certificate in a file names; None: none. Raises
     ConfigurationError."""
     try:
-        extensions = _certificates_in(path)[0].extensions
+        extensions = certificates_in(path)[0].extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
         return None
@@ -171,7 +166,8 @@ def node_in(path: str | os.PathLike[str]) -> str | None:
     return next((uri.removeprefix(NODE) for uri in uris if uri.startswith(NODE)), None)
 
 
-def _certificates_in(path: str | os.PathLike[str]) -> list[x509.Certificate]:
+def certificates_in(path: str | os.PathLike[str]) -> list[x509.Certificate]:
+    """The certificates in a PEM file, at least one. Raises ConfigurationError."""
     try:
         found: list[x509.Certificate] = x509.load_pem_x509_certificates(Path(path).read_bytes())
     except OSError as problem:

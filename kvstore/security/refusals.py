@@ -22,6 +22,10 @@ NO_NODE: Final = (
     "the certificate there is not a node's: it lacks a name of the form kvstore://node/NAME, which"
     " kvstore certs create --nodes writes"
 )
+NO_CLIENT_AUTH: Final = (
+    "its extended key usage lacks clientAuth: users need it, and nodes need both serverAuth and"
+    " clientAuth"
+)
 _RENEW: Final = "renew it (kvstore certs create) and put it in the place of the old file"
 _EXPIRED, _NOT_YET_VALID, _OTHER_PURPOSE = 10, 9, 26
 """Of OpenSSL, X509_V_ERR_..."""
@@ -31,6 +35,8 @@ _OF_CALLERS: Final = {
     "use one that was signed by the CA of the cluster",
     "CERTIFICATE_EXPIRED": "the certificate given here has expired, says the node: renew it "
     "(kvstore certs create), and see that both clocks are right",
+    "UNSUPPORTED_CERTIFICATE": "the node does not accept the certificate given here: "
+    + NO_CLIENT_AUTH,
     "CERTIFICATE_REQUIRED": "the node wants a certificate: give --tls-cert and --tls-key",
     "PROTOCOL_VERSION": "the two ends have no version of TLS in common: nodes speak TLS 1.3, and "
     "TLS 1.2 only with --tls-version-min 1.2",
@@ -51,13 +57,31 @@ def sentence_of(problem: ssl.SSLError, *, is_server: bool) -> str:
     return f"{peer} and this end do not agree on TLS: {reason.replace('_', ' ').lower()}"
 
 
+def defect_of_own(problem: ssl.SSLError, *, is_server: bool) -> str:
+    """Why a node's certificate failed in a handshake with itself, at the end that has seen it."""
+    if not isinstance(problem, ssl.SSLCertVerificationError):
+        return f"TLS fails with it: {(problem.reason or 'unknown').replace('_', ' ').lower()}"
+    if problem.verify_code == _EXPIRED:
+        return f"it has expired, or a CA certificate of its chain has: {_RENEW}"
+    if problem.verify_code == _NOT_YET_VALID:
+        return "it is not valid yet: check the clock of this machine"
+    if problem.verify_code == _OTHER_PURPOSE:
+        return NO_CLIENT_AUTH if is_server else "its extended key usage lacks serverAuth"
+    return (
+        f"it was not signed by a CA in --tls-ca ({problem.verify_message}): give the CA of the"
+        " cluster, and append any intermediate certificates to --tls-cert"
+    )
+
+
 def _unverified(problem: ssl.SSLCertVerificationError, peer: str, *, is_server: bool) -> str:
     if problem.verify_code == _EXPIRED:
         return f"the certificate of {peer} has expired: {_RENEW}"
     if problem.verify_code == _NOT_YET_VALID:
         return f"the certificate of {peer} is not valid yet: compare the clocks of both machines"
-    if problem.verify_code == _OTHER_PURPOSE and not is_server:
-        return NO_NODE
+    if problem.verify_code == _OTHER_PURPOSE:
+        if is_server:
+            return f"the certificate of {peer} is refused: {NO_CLIENT_AUTH}"
+        return f"{NO_NODE}, or its extended key usage lacks serverAuth"
     known = "--tls-ca of this node" if is_server else "the file of --tls-ca"
     return (
         f"the certificate of {peer} was not signed by a CA in {known}"

@@ -1,14 +1,16 @@
 """The files by which the ends of a connection know each other, and what TLS makes of them.
 
 Files are read again when they have changed, by the next connection. Where they are broken, the last
-good ones stay in use, and `problem` says what is wrong.
+good ones stay in use, `problem` says what is wrong, and they are tried again: the cause may pass,
+as a missing permission or a certificate that is not valid yet.
 """
 
 from __future__ import annotations
 
 import os
 import ssl
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final, Literal
 
@@ -16,6 +18,12 @@ from kvstore.errors import ConfigurationError
 from kvstore.security.tls_contexts import Path, calling_context, serving_context
 
 VersionMin = Literal["1.2", "1.3"]
+
+RETRY_S: Final = 1.0
+"""Files that could not be used and have not changed are tried again after this time."""
+
+Check = Callable[[ssl.SSLContext, ssl.SSLContext], None]
+"""Is given the calling and the serving context of new files; may raise ConfigurationError."""
 
 _Stamp = tuple[tuple[int, ...], ...]
 
@@ -40,8 +48,12 @@ class Tls:
 class Credentials:
     """See the module. Raises ConfigurationError where the files cannot be used at first."""
 
-    def __init__(self, files: Tls, version_min: VersionMin = "1.3") -> None:
+    def __init__(
+        self, files: Tls, version_min: VersionMin = "1.3", check: Check | None = None
+    ) -> None:
         self.files: Final = files
+        self._check = check
+        self._retry_at_s = 0.0
         self._version_min: VersionMin = version_min
         self._stamp = _stamp(files)
         self._calling, self._serving = self._load()
@@ -63,20 +75,24 @@ class Credentials:
     def refresh(self) -> None:
         """Takes files into use that have changed."""
         stamp = _stamp(self.files)
-        if stamp == self._stamp:
+        if stamp == self._stamp and not (self.problem and time.monotonic() >= self._retry_at_s):
             return
         self._stamp = stamp
         try:
             self._calling, self._serving = self._load()
         except ConfigurationError as problem:
             self.problem = str(problem)
+            self._retry_at_s = time.monotonic() + RETRY_S
             return
         self.problem = ""
         self.loads += 1
 
     def _load(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         given = self.files.ca, self.files.cert, self.files.key, self._version_min
-        return calling_context(*given), serving_context(*given)
+        contexts = calling_context(*given), serving_context(*given)
+        if self._check is not None:
+            self._check(*contexts)
+        return contexts
 
 
 def _stamp(files: Tls) -> _Stamp:
@@ -90,4 +106,8 @@ def _stamps(files: Tls) -> Iterator[tuple[int, ...]]:
             found = os.stat(path) if path is not None else None
         except OSError:
             found = None
-        yield () if found is None else (found.st_mtime_ns, found.st_ino, found.st_size)
+        yield (
+            ()
+            if found is None
+            else (found.st_ctime_ns, found.st_mtime_ns, found.st_ino, found.st_size)
+        )

@@ -53,9 +53,12 @@ def serving_context(
     return context
 
 
-def encrypted_to_node(context: ssl.SSLContext, connected: socket.socket) -> socket.socket:
-    """Encrypts a blocking connection. Raises OSError unless the peer proves to be a node."""
-    encrypted = context.wrap_socket(connected)
+def encrypted_to_node(
+    context: ssl.SSLContext, connected: socket.socket, server_name: bytes | None = None
+) -> socket.socket:
+    """Encrypts a blocking connection, and sends `server_name` in the handshake (SNI). Raises
+    OSError unless the peer proves to be a node."""
+    encrypted = context.wrap_socket(connected, server_hostname=server_name)
     if refusal := objection_to_node(encrypted):
         encrypted.close()
         raise ConnectionError(refusal)
@@ -86,7 +89,9 @@ def _context(
     context = ssl.SSLContext(end)
     context.minimum_version = _VERSIONS[version_min]
     context.options |= ssl.OP_NO_RENEGOTIATION
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # a CA in `ca` need not be a root
     context.set_alpn_protocols(["h2"])
+    context.set_ciphers("ECDHE+AESGCM:ECDHE+CHACHA20")  # HTTP/2 over TLS 1.2 (RFC 9113, 9.2.2)
     for path in (ca, cert, key):
         _check_readable(path)
     try:

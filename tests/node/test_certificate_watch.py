@@ -20,7 +20,7 @@ def certs(tmp_path: Path) -> Certs:
 
 
 def watching(certs: Certs) -> CertificateWatch:
-    return CertificateWatch.of(certs.files("n1"), "1.3")
+    return CertificateWatch(certs.files("n1"), "1.3", "n1")
 
 
 def events(logs: list[Any]) -> list[tuple[str, str]]:
@@ -104,7 +104,7 @@ def test_files_of_which_one_is_still_the_old_one_are_no_trouble(certs: Certs) ->
 
 def test_a_users_certificate_does_not_make_a_node(certs: Certs) -> None:
     with pytest.raises(ConfigurationError, match=r"ada\.pem is no certificate of a node"):
-        CertificateWatch.of(certs.files("ada"), "1.3")
+        CertificateWatch(certs.files("ada"), "1.3", "n1")
 
 
 def test_a_key_that_all_can_read_is_named(certs: Certs) -> None:

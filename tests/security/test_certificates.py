@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.errors import ConfigurationError
-from kvstore.security.certificates import create, ends_in, node_in
+from kvstore.security.certificates import certificates_in, create, node_in
 from tests.conftest import Command, one_sentence
 from tests.service.door import Door
 from tests.support.certs import Certs
@@ -66,7 +66,9 @@ def test_the_ca_stays_and_signs_new_ones(tmp_path: Path) -> None:
     assert (tmp_path / "ca.pem").read_bytes() == ca
     assert (tmp_path / "n1.pem").read_bytes() != first
     week = datetime.now(UTC) + timedelta(days=7)
-    assert abs(next(ends_in(tmp_path / "n4.pem")) - week) < timedelta(minutes=1)
+    assert abs(certificates_in(tmp_path / "n4.pem")[0].not_valid_after_utc - week) < timedelta(
+        minutes=1
+    )
 
 
 def test_a_ca_without_its_key_signs_nothing(tmp_path: Path) -> None:

@@ -1,0 +1,76 @@
+"""Checks a node's certificate with its chain: whether peers would accept it, and until when."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+
+from kvstore.security.certificates import certificates_in
+from kvstore.security.refusals import defect_of_own
+from kvstore.security.tls_contexts import Path
+
+_ROUND_TRIPS: Final = 3
+"""Enough for a handshake of TLS 1.2, or of TLS 1.3 with a retry."""
+
+
+@dataclass(frozen=True, slots=True)
+class Expiry:
+    """When one certificate of a chain expires."""
+
+    file: str
+    at_s: float
+    ca: str = ""
+    """The subject of a CA certificate; empty for the node's own."""
+
+
+def handshake_defect(calling: ssl.SSLContext, serving: ssl.SSLContext) -> str:
+    """Why a node with these contexts cannot connect to itself; empty if it can.
+
+    The handshake runs in memory, so OpenSSL applies exactly the checks that peers will apply.
+    """
+    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = calling.wrap_bio(to_client, to_server)
+    server = serving.wrap_bio(to_server, to_client, server_side=True)
+    for end in (client, server) * _ROUND_TRIPS:
+        try:
+            with suppress(ssl.SSLWantReadError):
+                end.do_handshake()
+        except ssl.SSLError as problem:
+            return defect_of_own(problem, is_server=end is server)
+    return ""
+
+
+def chain_expiries(cert: Path, ca: Path) -> list[Expiry]:
+    """The expiry of the first certificate in `cert`, and of each CA above it in either file. Other
+    CAs in these files do not count. Raises ConfigurationError."""
+    current, *intermediates = certificates_in(cert)
+    unused = dict.fromkeys(intermediates, cert) | dict.fromkeys(certificates_in(ca), ca)
+    found = [Expiry(os.fspath(cert), _expires_at_s(current))]
+    while current.issuer != current.subject:
+        issuers = [each for each in unused if _has_signed(each, current)]
+        if not issuers:
+            break
+        current = max(issuers, key=_expires_at_s)  # a renewed CA may stand beside its old self
+        subject = current.subject.rfc4514_string()
+        found.append(Expiry(os.fspath(unused.pop(current)), _expires_at_s(current), subject))
+    return found
+
+
+def _expires_at_s(certificate: x509.Certificate) -> float:
+    return certificate.not_valid_after_utc.timestamp()
+
+
+def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except InvalidSignature:
+        return False
+    except (TypeError, ValueError, UnsupportedAlgorithm):  # another name, or an unusual algorithm
+        return issuer.subject == certificate.issuer
+    return True

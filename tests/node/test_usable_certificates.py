@@ -1,0 +1,146 @@
+"""A node takes only certificates that its peers and clients can accept, of any CA."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from kvstore.errors import ConfigurationError
+from kvstore.node.certificate_watch import CertificateWatch
+from kvstore.security import tls
+from kvstore.security.tls import Credentials, Tls
+from kvstore.security.tls_contexts import NODE
+from tests.service.door import Door
+
+
+class Issued(NamedTuple):
+    certificate: x509.Certificate
+    key: ec.EllipticCurvePrivateKey
+
+
+def issue(
+    name: str,
+    issuer: Issued | None = None,
+    *,
+    days: tuple[int, int] = (-9, 90),
+    usages: Sequence[str] = ("SERVER_AUTH", "CLIENT_AUTH"),
+) -> Issued:
+    """A certificate of a node, or of a CA if `name` says so. It is valid between `days`."""
+    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
+    subject = x509.Name.from_rfc4514_string(f"CN={name}")
+    builder = x509.CertificateBuilder(
+        issuer.certificate.subject if issuer else subject,
+        subject,
+        key.public_key(),
+        x509.random_serial_number(),
+        *(now + timedelta(days=each) for each in days),
+    ).add_extension(x509.BasicConstraints("CA" in name, None), critical=True)
+    if "CA" not in name:
+        names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(f"{NODE}{name}")])
+        kinds = x509.ExtendedKeyUsage([getattr(x509.ExtendedKeyUsageOID, each) for each in usages])
+        builder = builder.add_extension(names, critical=False).add_extension(kinds, critical=False)
+    return Issued(builder.sign(issuer.key if issuer else key, hashes.SHA256()), key)
+
+
+def write(folder: Path, trusted: Sequence[Issued], *chain: Issued) -> Tls:
+    folder.mkdir(exist_ok=True)
+    ca, cert, key = (folder / name for name in ("ca.pem", "node.pem", "node.key"))
+    for file, issued in ((ca, trusted), (cert, chain)):
+        file.write_bytes(b"".join(each.certificate.public_bytes(Encoding.PEM) for each in issued))
+    key.write_bytes(chain[0].key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    key.chmod(0o600)
+    return Tls(ca, cert, key)
+
+
+ROOT = issue("root CA", days=(-9, 3650))
+UNUSABLE = {
+    "has expired": lambda: issue("n1", ROOT, days=(-9, -1)),
+    "is not valid yet": lambda: issue("n1", ROOT, days=(1, 90)),
+    "was not signed by a CA in --tls-ca": lambda: issue("n1", issue("other CA")),
+    "lacks clientAuth": lambda: issue("n1", ROOT, usages=["SERVER_AUTH"]),
+    "lacks serverAuth": lambda: issue("n1", ROOT, usages=["CLIENT_AUTH"]),
+    "is no certificate of a node": lambda: issue("some CA", ROOT),
+}
+
+
+@pytest.mark.parametrize("version", ["1.2", "1.3"])
+@pytest.mark.parametrize("defect", UNUSABLE)
+def test_a_node_does_not_start_with_an_unusable_certificate(
+    tmp_path: Path, defect: str, version: Any
+) -> None:
+    with pytest.raises(ConfigurationError, match=defect):
+        CertificateWatch(write(tmp_path, [ROOT], UNUSABLE[defect]()), version, "n1")
+
+
+@pytest.mark.parametrize("defect", [*UNUSABLE, "is the certificate of node n2"])
+def test_a_running_node_keeps_its_last_good_certificate(tmp_path: Path, defect: str) -> None:
+    watch = CertificateWatch(write(tmp_path, [ROOT], issue("n1", ROOT)), "1.3", "n1")
+    good, expiries = watch.credentials.serving(), watch.expiries()
+    write(tmp_path, [ROOT], UNUSABLE.get(defect, lambda: issue("n2", ROOT))())
+    watch.look()
+    assert (watch.credentials.serving(), watch.expiries()) == (good, expiries)
+    (warning,) = watch.warnings()
+    assert defect in warning
+
+
+def test_files_are_tried_again_after_a_passing_failure(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def out_of_files(*_given: object) -> ssl.SSLContext:
+        raise ConfigurationError("Too many open files")
+
+    monkeypatch.setattr(tls, "RETRY_S", 0.0)
+    credentials = Credentials(write(tmp_path, [ROOT], issue("n1", ROOT)))
+    old = credentials.serving()
+    write(tmp_path, [ROOT], issue("n1", ROOT))
+    with monkeypatch.context() as patch:
+        patch.setattr(tls, "calling_context", out_of_files)
+        assert credentials.serving() is old
+    assert credentials.serving() is not old
+    assert not credentials.problem
+
+
+async def test_an_intermediate_ca_is_trusted_and_its_siblings_are_not(tmp_path: Path) -> None:
+    signer, sibling = issue("signing CA", ROOT), issue("sibling CA", ROOT)
+    files = write(tmp_path, [signer], issue("n1", signer))
+    other = write(tmp_path / "other", [signer], issue("n2", sibling), sibling, ROOT)
+    async with Door(tls=CertificateWatch(files, "1.3", "n1").credentials) as door:
+        for caller, is_accepted in ((files, True), (other, False)):
+            dialer = door.dialer(Credentials(caller))
+            assert await dialer.connected(20) is is_accepted
+            await dialer.close()
+
+
+async def test_a_caller_without_client_auth_is_told_so(tmp_path: Path) -> None:
+    caller = write(tmp_path / "caller", [ROOT], issue("n2", ROOT, usages=["SERVER_AUTH"]))
+    async with Door(tls=Credentials(write(tmp_path, [ROOT], issue("n1", ROOT)))) as door:
+        dialer = door.dialer(Credentials(caller))
+        assert not await dialer.connected(20)
+        assert "lacks clientAuth" in dialer.problem
+        await dialer.close()
+
+
+@pytest.mark.parametrize("file", ["node.pem", "ca.pem"])
+def test_the_expiry_of_a_ca_in_the_chain_is_announced(tmp_path: Path, file: str) -> None:
+    signer, unused = issue("signing CA", ROOT, days=(-9, 3)), issue("old CA", days=(-9, 1))
+    leaf = issue("n1", signer)
+    if file == "ca.pem":
+        files = write(tmp_path, [unused, signer, ROOT], leaf)
+    else:
+        files = write(tmp_path, [unused, ROOT], leaf, signer)
+    watch = CertificateWatch(files, "1.3", "n1")
+    (warning,) = watch.warnings()
+    assert f"'CN=signing CA' in {tmp_path / file} expires in 2 days" in warning
+    assert watch.expiries() == {
+        "node": leaf.certificate.not_valid_after_utc.timestamp(),
+        "ca": signer.certificate.not_valid_after_utc.timestamp(),
+    }
