@@ -100,6 +100,12 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} is busy {{ $value | humanizePercentage }} of the time."
 
+      - alert: KvstoreCertificateExpires
+        expr: kvstore_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of node {{ $labels.instance }} expires within 30 days."
+
       - alert: KvstoreConnectionsRunOut
         expr: process_open_fds{job="kvstore"} > 0.7 * process_max_fds
         for: 5m

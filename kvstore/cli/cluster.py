@@ -21,6 +21,7 @@ from kvstore.cli.session import (
     partition_name,
     write_rows,
 )
+from kvstore.dashboard.security import security_of
 from kvstore.errors import ConfigurationError
 from kvstore.spelling.values import checked_address, split_list
 
@@ -42,6 +43,7 @@ def add_status(parser: Parser) -> None:
       scrubs      comparisons of replicas since its start
       mismatches  comparisons in which replicas differed
       rebuilds    how often in a row it replaced damaged data with a copy from its peers
+      tls, auth   whether the node encrypts connections, and whether it requires users
       lag         log entries that each follower of a partition still misses
 
     The feature level in the first line rises by itself when all nodes run a release that knows the
@@ -56,6 +58,7 @@ def add_status(parser: Parser) -> None:
 
 def _status(options: Options, _typed: Namespace) -> None:
     found = options.run(lambda client: client.status())
+    security = security_of(found)
     if options.output is Output.JSON:
         write_json(
             {
@@ -63,6 +66,7 @@ def _status(options: Options, _typed: Namespace) -> None:
                 "epoch": found.epoch,
                 "level": found.level,
                 "healthy": found.is_healthy,
+                "security": as_record(security),
                 "waiting": waiting_reasons(found.shape),
                 "hot_spots": [spot_record(each) for each in found.hot_spots],
                 "nodes": [_node(node) for node in found.nodes],
@@ -80,6 +84,10 @@ def _status(options: Options, _typed: Namespace) -> None:
     )
     nodes = [[cell(node) for cell in _NODE_CELLS.values()] for node in found.nodes]
     write_rows(options.output, "node", tuple(_NODE_CELLS), nodes, names=3)
+    if security.tls != "off":
+        write_line(f"security: {security.summary}")
+    for sentence in security.warnings:
+        write_line(f"note: {sentence}")
     for node in found.nodes:
         if node.problem:
             write_line(f"note: node {node.node_id} did not answer: {node.problem}")
@@ -213,6 +221,8 @@ _NODE_CELLS: Final[dict[str, Callable[[NodeStatus], object]]] = {
     "last scrub": lambda node: _rounded(node.scrub_age_s, "s"),
     "rebuilds": lambda node: node.rebuilds,
     "form": lambda node: node.form or None,
+    "tls": lambda node: node.tls or None,
+    "auth": lambda node: node.auth or None,
 }
 """The columns of a node. What a node did not say is a dash."""
 _GROUP_COLUMNS: Final = ("partition", "leader", "replicas", "applied", "lag")

@@ -29,6 +29,7 @@ _METAVARS: Final = {
     "replace_after": "TIME",
     "peer_via": "ID=HOST:PORT,…",
     "rejoin": "true|false",
+    "auth": "off|on",
     "metrics_listen": "HOST:PORT",
     "tls_cert": "FILE",
     "tls_key": "FILE",

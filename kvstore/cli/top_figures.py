@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from kvstore.cli.nodes import state_of
 from kvstore.client.hot_keys import HotBy, HotKey
 from kvstore.client.status import ClusterStatus, NodeStatus
 from kvstore.dashboard.moments import KINDS, Moment, NodeMoment, Pace
 from kvstore.dashboard.observer import View
+from kvstore.dashboard.security import Security, security_of
 from kvstore.dashboard.verdict import Verdict, verdict_on
 
 
@@ -80,6 +81,7 @@ class Look:
     hot_by: HotBy
     hot_keys: Sequence[HotKey]
     hot_keys_problem: str | None
+    security: Security = field(default_factory=Security)
 
 
 def look_of(view: View, status: ClusterStatus, moment: Moment | None, hot_by: HotBy) -> Look:
@@ -118,6 +120,7 @@ def look_of(view: View, status: ClusterStatus, moment: Moment | None, hot_by: Ho
         hot_by,
         view.hot_keys,
         view.hot_keys_problem,
+        security_of(status),
     )
 
 

@@ -82,6 +82,7 @@ def _record(look: Look) -> dict[str, object]:
         "mood": look.verdict.mood,
         "state": look.verdict.sentence,
         "notes": list(look.verdict.more),
+        "security": as_record(look.security),
         **{name: pace and as_record(pace) for name, pace in paces.items()},
         "refused_per_s": look.refused_per_s,
         "nodes": [as_record(node) for node in look.nodes],

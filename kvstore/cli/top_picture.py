@@ -15,7 +15,7 @@ from kvstore.dashboard.moments import Pace
 from kvstore.dashboard.verdict import Mood
 
 LINES_BESIDE_ROWS: Final = 9
-"""State, rates and a note, the titles of three tables, and an empty line before each."""
+"""State, rates, a note and security, the titles of three tables, and two empty lines."""
 _GAP: Final = 1
 _ROWS_MIN: Final = 3
 """So many rows has each table on the smallest of terminals."""
@@ -98,7 +98,7 @@ def _head(look: Look) -> list[Line]:
         Line(f"{clock}  {look.verdict.sentence}", _STYLES.get(look.verdict.mood, Style.BAD)),
         Line(f"{done}   refused {refused}"),
         Line(look.verdict.more[0] if look.verdict.more else ""),
-        Line(""),
+        Line(look.security.summary, Style.BAD if look.security.warnings else Style.QUIET),
     ]
 
 

@@ -85,6 +85,10 @@ class NodeStatus:
     form: str | None = None
     """What it runs: "compiled", which is faster, or "interpreted"; empty: its release does not say.
     """
+    tls: str | None = None
+    """Whether it encrypts connections: "off", "optional" or "required"; empty before 0.3.0."""
+    auth: str | None = None
+    """Whether it requires users: "off" or "on"; empty before 0.3.0."""
 
     @property
     def is_reachable(self) -> bool:

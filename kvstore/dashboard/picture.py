@@ -16,6 +16,7 @@ from kvstore.codec.text import to_cell
 from kvstore.dashboard.chronicle import Event
 from kvstore.dashboard.moments import KINDS, Moment, NodeMoment
 from kvstore.dashboard.observer import View
+from kvstore.dashboard.security import security_of
 from kvstore.dashboard.verdict import verdict_on
 
 _FRESH_S: Final = 30.0
@@ -44,6 +45,7 @@ def picture_of(view: View, moments: Sequence[Moment], events: Iterable[Event]) -
         "id": status.cluster_id,
         "level": status.level,
         "older_nodes": status.older_nodes,
+        "security": asdict(security_of(status)),
         "is_paused": status.shape is not None and status.shape.is_paused,
         "moves": status.shape.moves if status.shape else 0,
         "waiting": status.shape.waiting if status.shape else "",
@@ -138,6 +140,8 @@ def _node(
         "coming": own.coming if own else 0,
         "lag": share.lags.get(node.node_id),
         "version": node.version,
+        "tls": node.tls or None,
+        "auth": node.auth or None,
         "uptime_s": node.uptime_s,
         "data_bytes": node.data_bytes,
         "log_bytes": node.log_bytes,

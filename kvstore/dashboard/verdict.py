@@ -10,6 +10,7 @@ from typing import Final
 
 from kvstore.client.status import ClusterStatus
 from kvstore.cluster.ids import NodeId
+from kvstore.dashboard.security import security_of
 
 _NAMED_MAX: Final = 3
 _BEHIND_FROM_ENTRIES: Final = 2_000
@@ -55,6 +56,16 @@ def verdict_on(
         return Verdict(Mood.UNKNOWN, "The cluster does not let you look", (problem or "",))
     if status is None or problem is not None:
         return _silence(status, problem)
+    found = _availability(status)
+    differences = tuple(f"N{each[1:]}." for each in security_of(status).warnings)
+    if not differences:
+        return found
+    if found.mood.is_worse_than(Mood.NOTICE):
+        return Verdict(found.mood, found.sentence, (*found.more, *differences))
+    return Verdict(Mood.WARNING, "The nodes differ in their security", (*differences, *found.more))
+
+
+def _availability(status: ClusterStatus) -> Verdict:
     halted = halted_partitions(status)
     if halted:
         return _halted(status, halted)
@@ -136,9 +147,22 @@ def _some_silent(status: ClusterStatus) -> Verdict:
     if len(silent) == 1:
         todo = (
             f"Start {silent[0]} again, and it catches up by itself. If it will not come back:"
-            f" kvstore node remove {silent[0]} --dead"
+            f" {_replacement(status, silent[0])}"
         )
     return Verdict(Mood.WARNING, f"{_down(status)}; nothing was lost; {rest}", (usable, todo))
+
+
+def _replacement(status: ClusterStatus, dead: NodeId) -> str:
+    """How to replace a node. The cluster removes one only if others can take its replicas."""
+    remove = f"kvstore node remove {dead} --dead"
+    shapes = status.shape.nodes if status.shape else {}
+    takers = {node.node_id for node in status.nodes if not node.short_of_space} - {
+        name for name, shape in shapes.items() if shape.is_draining
+    }
+    held = [group.replicas for group in status.partitions if dead in group.replicas]
+    if all(takers.difference(replicas) for replicas in held):
+        return remove
+    return f"start it on an empty disk with --rejoin, or add a node with --join and then {remove}"
 
 
 def _electing(status: ClusterStatus) -> str:

@@ -201,6 +201,14 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
             ("node", "cluster", "version", "zone"),
         ),
         Family(
+            "kvstore_certificate_expiry_timestamp_seconds",
+            Kind.GAUGE,
+            "When the node's certificate expires, and the first CA certificate of its chain.",
+            lambda sources: {(kind,): at for kind, at in sources.certificate_expiries().items()},
+            ("certificate",),
+            worry="Less than 30 days from now.",
+        ),
+        Family(
             "kvstore_silent_nodes",
             Kind.GAUGE,
             "Nodes of the cluster from which this one hears nothing.",

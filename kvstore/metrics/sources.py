@@ -42,4 +42,5 @@ class Sources:
     reserve_bytes: int
     """With less room on its disk the node refuses writes."""
     connections: Callable[[], int]
+    certificate_expiries: Callable[[], Mapping[str, float]] = dict
     elections: Elections = field(default_factory=Elections)

@@ -32,6 +32,7 @@ from kvstore.node.identity import (
     encode_identity,
 )
 from kvstore.node.sealed_file import write_file
+from kvstore.security.requirements import Requirements
 from kvstore.system.environment import FileSystem, Lock
 from kvstore.system.file_errors import Trouble, trouble_of
 
@@ -184,7 +185,14 @@ class DataDirectory:
         when it cannot be written for another reason.
         """
         level = max(level, self._identity.level)
-        identity = replace(self._identity, level=level, peers=tuple(sorted(peers)[:_PEERS_MAX]))
+        addresses = tuple(sorted(peers)[:_PEERS_MAX])
+        self._record_if_room(replace(self._identity, level=level, peers=addresses))
+
+    def record_requirements(self, requirements: Requirements) -> None:
+        """Records what the node requires of callers. Fails like `record_cluster`."""
+        self._record_if_room(replace(self._identity, requirements=requirements))
+
+    def _record_if_room(self, identity: Identity) -> None:
         if identity == self._identity:
             return
         try:

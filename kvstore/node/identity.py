@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.node.sealed_file import Damaged, read_file, seal, unseal
+from kvstore.security.requirements import Requirements
 from kvstore.system.environment import FileSystem
 
 _FORMAT_WITHOUT_LIFE: Final = 1
@@ -42,6 +43,8 @@ class Identity:
     """The feature level (cluster/levels.py) of what may stand in the data."""
     peers: tuple[str, ...] = ()
     """Addresses of nodes that its settings do not name. It asks them if its map is damaged."""
+    requirements: Requirements = field(default_factory=Requirements)
+    """What the node required of callers at its last start; empty if 0.2.0 wrote the file."""
 
     @property
     def format(self) -> int:
@@ -88,6 +91,8 @@ def encode_identity(identity: Identity) -> bytes:
         fields["protection_us"] = identity.protection_us
     if identity.peers:
         fields["peers"] = identity.peers
+    if identity.requirements.auth:
+        fields["tls"], fields["auth"] = identity.requirements.tls, identity.requirements.auth
     return seal(fields)
 
 
@@ -112,6 +117,7 @@ def decode_identity(data: bytes) -> Identity:
             fields.get("protection_us", 0),
             max(0, found - _FORMAT),
             tuple(fields.get("peers", ())),
+            Requirements(fields.get("tls", ""), fields.get("auth", "")),
         )
     except KeyError as problem:
         raise Damaged(f"it has no {problem}") from problem

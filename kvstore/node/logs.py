@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from typing import TextIO, cast
+from typing import Any, TextIO, cast
 
 import structlog
+
+from kvstore.security.redaction import redacted
 
 
 class Forgiving:
@@ -27,6 +29,14 @@ class Forgiving:
             self._stream.flush()
 
 
+def _safe_line(_logger: object, _level: str, line: Any) -> str:
+    """Callers choose parts of a line. It must stay one line, in its order, without a token."""
+    text = redacted(line)
+    if text.isprintable():
+        return text
+    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)
+
+
 def configure_logging(level: str, *, as_json: bool) -> None:
     """Logs events of `level` and above: as key=value pairs, or as one JSON object a line."""
     renderer = (
@@ -42,6 +52,7 @@ def configure_logging(level: str, *, as_json: bool) -> None:
             structlog.processors.TimeStamper(fmt="iso", utc=True),
             structlog.processors.format_exc_info,
             renderer,
+            _safe_line,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(level),
         logger_factory=structlog.PrintLoggerFactory(file=cast("TextIO", Forgiving(sys.stderr))),

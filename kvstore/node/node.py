@@ -21,6 +21,7 @@ from kvstore.commitlog.commit_log import CommitLog
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.metrics.sources import Sources
 from kvstore.node.holdings import Holdings
+from kvstore.node.inheritance import Inheritance
 from kvstore.node.peers import KeptLives, Peers
 from kvstore.node.policies import first_map, raft_config, scrub_policy
 from kvstore.node.rebuilds import RebuildWatch
@@ -87,18 +88,25 @@ class Node:
     @classmethod
     async def start(cls, settings: NodeSettings, seams: Seams) -> Node:
         """A node that takes part. Raises ConfigurationError or CorruptionError, having undone
-        what it had begun; the port is bound first, so that a second start touches nothing.
+        what it had begun; the port is bound before any write, so that a second start touches
+        nothing.
 
         After a CorruptionError the data are marked: the next start asks the cluster for a new life,
         for as long as it takes, and begins it.
         """
         node = cls(settings, seams)
+        inheritance = Inheritance(settings, seams)
+        # Before the port is bound: nodes that start together would wait for each other's answers.
+        await inheritance.ask_known_nodes()
         try:
             node._open_directory()
             node._standing = await find_standing(settings, node._directory, seams)
+            if not node._standing.has_data and node._directory.members is not None:
+                await inheritance.ask_new_peers(node._standing.addresses.values())
             node._storage.open(node._raft, must_exist=node._standing.has_data)
             await node._keep_promises()
             node._take_part()
+            node._inherit(inheritance)
             await node._serve()
         except CorruptionError as problem:
             try:
@@ -188,6 +196,21 @@ class Node:
         if self.host.meta.map is not None:
             self._on_map()
 
+    def _inherit(self, inheritance: Inheritance) -> None:
+        """Settles what the node requires of callers. Raises ConfigurationError."""
+        try:
+            inheritance.check_unrecorded(self.host)
+        except ConfigurationError:
+            self.host.stop()
+            raise
+        self._requirements = inheritance.requirements
+        if self._requirements.auth != self._settings.auth:
+            _log.info("auth is not given: the node inherits --auth on from its cluster")
+            self._settings = self._settings.model_copy(update={"auth": "on"})
+        self._directory.record_requirements(self._requirements)
+        watch = inheritance.watch(self._peers.addresses, self.me, self.host.fail)
+        self._cleanup.callback(self._loop.create_task(watch).cancel)
+
     async def _serve(self) -> None:
         """Services, and time: from here on the node answers."""
         named = self._settings.model_dump(include={"zone", "weight"}, exclude_unset=True)
@@ -209,6 +232,7 @@ class Node:
             warnings=self._seams.warnings,
             zone=named.get("zone"),
             weight=named.get("weight"),
+            requirements=self._requirements,
         )
         self.sources = Sources(
             view=self._view,
@@ -218,6 +242,7 @@ class Node:
             applies=self._storage.timed_apply,
             reserve_bytes=self._settings.disk_reserve_bytes,
             connections=lambda: self._server.connections,
+            certificate_expiries=self._seams.certificate_expiries,
         )
         self._services = Services(
             self._settings, self._seams, self.sources, self._peers, self._async_cleanup
@@ -371,6 +396,7 @@ class Node:
             self._services.doorkeeper.tick()
             if self.host.ticks % _RECORD_TICKS == 0 and self.host.meta.map is not None:
                 record_cluster(self._settings, self._directory, self.host.meta.map)
+                self._directory.record_requirements(self._requirements)
         if self.host.ticks % _READY_CHECK_TICKS == 0:
             serving = not self._stopping and self._view.serves()
             if serving != self._serving:

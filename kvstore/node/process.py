@@ -18,6 +18,7 @@ import structlog
 from kvstore.client.channel import DirectChannel
 from kvstore.errors import CorruptionError
 from kvstore.metrics.endpoint import Endpoint
+from kvstore.node.inheritance import StricterPeer
 from kvstore.node.logs import configure_logging
 from kvstore.node.node import Node
 from kvstore.node.own_address import with_own_address
@@ -56,6 +57,8 @@ def real_seams(
     tls: Credentials | None = None,
     warnings: Callable[[], Sequence[str]] = tuple,
     spans: ExportedSpans | None = None,
+    certificate_expiries: Callable[[], Mapping[str, float]] = dict,
+    reserve_bytes: int = 0,
 ) -> Seams:
     """This machine, for a node on `loop`; `detours` are where it connects instead, by address.
     Without `tls` its connections are not encrypted."""
@@ -74,7 +77,7 @@ def real_seams(
         random=Random(SystemRandom().getrandbits(256)),
         process_id=os.getpid(),
         bind=bind,
-        open_engine=RocksEngine,
+        open_engine=partial(RocksEngine, reserve_bytes=reserve_bytes),
         start_log_worker=lambda: ThreadWorker(loop, name="kvstore-log"),
         start_flush_worker=lambda: ThreadWorker(loop, name="kvstore-flush"),
         open_peer_links=partial(PeerTransport, detours=detours, tls=tls),
@@ -83,6 +86,8 @@ def real_seams(
         call_soon=loop.call_soon,
         warnings=lambda: [*warnings(), *(each for server in servers for each in server.warnings())],
         spans=spans,
+        has_real_peers=True,
+        certificate_expiries=certificate_expiries,
     )
 
 
@@ -99,11 +104,14 @@ async def serve(
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, asked.set)
     waiting = loop.create_task(asked.wait())
-    seams = partial(real_seams, loop, clock, settings.detours, spans=spans)
+    reserve = settings.disk_reserve_bytes
+    seams = partial(real_seams, loop, clock, settings.detours, spans=spans, reserve_bytes=reserve)
     async with AsyncExitStack() as cleanup:
         cleanup.callback(waiting.cancel)
         if watch is not None:
-            seams = partial(seams, watch.credentials, watch.warnings)
+            seams = partial(
+                seams, watch.credentials, watch.warnings, certificate_expiries=watch.expiries
+            )
             cleanup.callback(loop.create_task(watch.run()).cancel)
         endpoint = None
         if settings.metrics_listen:
@@ -135,7 +143,8 @@ async def _live(
     endpoint: Endpoint | None,
 ) -> int | None:
     """One life of the node, until it is `asked` to end; its exit code. None: another life may
-    begin: its data turned out to be damaged and are marked so, or its engine is to be opened anew.
+    begin: its data turned out to be damaged and are marked so, its engine is to be opened anew,
+    or it has to require more of its callers.
     """
     starting = asyncio.ensure_future(_start(settings, seams))
     await asyncio.wait((asked, starting), return_when=asyncio.FIRST_COMPLETED)
@@ -160,9 +169,13 @@ async def _live(
         endpoint.node = None
     if node.failed.done():
         failure = node.failed.result()
-        _log.critical("the node stops itself", reason=str(failure), exc_info=failure)
+        if isinstance(failure, StricterPeer):
+            _log.warning("the node starts again", reason=str(failure))
+        else:
+            _log.critical("the node stops itself", reason=str(failure), exc_info=failure)
         await node.abandon()
-        return None if isinstance(failure, (CorruptionError, EngineStopped)) else EXIT_FAILED
+        starts_again = isinstance(failure, (CorruptionError, EngineStopped, StricterPeer))
+        return None if starts_again else EXIT_FAILED
     _log.info("stopping", node=settings.node_id)
     await node.stop()
     _log.info("stopped", node=settings.node_id)
@@ -211,7 +224,7 @@ def _watch(settings: NodeSettings) -> CertificateWatch | None:
     if files is not None:
         from kvstore.node.certificate_watch import CertificateWatch  # noqa: PLC0415 - loads much
 
-        return CertificateWatch.of(files, settings.tls_version_min)
+        return CertificateWatch(files, settings.tls_version_min, settings.node_id)
     if not _LOOPBACK.match(settings.listen):
         _log.warning(
             "connections are not encrypted, and others than this machine can reach the node: run it"

@@ -107,3 +107,7 @@ class Seams:
     None: it makes no difference."""
     spans: Spans | None = None
     """Takes the node's part in traces; None: it has none."""
+    has_real_peers: bool = False
+    """Other nodes have settings of their own, so the node asks them what they require."""
+    certificate_expiries: Callable[[], Mapping[str, float]] = dict
+    """When the certificates in use expire, in seconds since 1970: "node" and "ca"."""

@@ -98,7 +98,8 @@ class NodeSettings(BaseModel):
     auth: Literal["off", "on"] = Field(
         "off",
         description="Whether callers must show who they are, and may do only what their roles "
-        "allow. Make users first: kvstore user add.",
+        "allow. Make users first: kvstore user add. Without this option, the node inherits on "
+        "from its last start or from any other node.",
     )
 
     replace_after: Duration = Field(
@@ -131,7 +132,8 @@ class NodeSettings(BaseModel):
         None,
         description="Whether connections are encrypted. With optional, the node also takes plain "
         "ones, and calls nodes without TLS that do not speak it. By default it is required if "
-        "--tls-cert is given.",
+        "--tls-cert is given. Once the cluster requires it, a node starts without certificates "
+        "only with off.",
     )
     tls_version_min: Literal["1.2", "1.3"] = Field(
         "1.3", description="The oldest version of TLS that the node speaks."

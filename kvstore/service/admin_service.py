@@ -90,6 +90,8 @@ class AdminService:
             cluster_id=view.cluster_id,
             version=view.version,
             form=installed_form(),
+            tls=view.requirements.tls,
+            auth=view.requirements.auth,
             map_epoch=view.epoch,
             uptime_s=view.uptime_s(),
             replicas=[self._replica_status(replica) for replica in host.replicas.values()],

@@ -11,6 +11,7 @@ from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.wire.map import map_to_wire
 from kvstore.replica.host import Host
 from kvstore.replica.times import TickTimes
+from kvstore.security.requirements import Requirements
 from kvstore.service.load import Load
 
 
@@ -41,6 +42,8 @@ class NodeView:
     zone: str | None = None
     weight: int | None = None
     """Those that its settings name; None: they name none."""
+    requirements: Requirements = field(default_factory=Requirements)
+    """Whether it requires TLS and users."""
     load: Load = field(default_factory=Load)
     """What clients ask of it."""
 

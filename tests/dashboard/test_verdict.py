@@ -105,3 +105,11 @@ def test_silence_is_not_called_a_loss() -> None:
     verdict = verdict_on(cluster_of(), "no connection")
     assert (verdict.mood, verdict.sentence) == (Mood.UNKNOWN, "None of the 3 nodes answers")
     assert "What was acknowledged is on their disks" in verdict.more[0]
+
+
+def test_removing_a_dead_node_is_advised_only_if_another_can_take_its_replicas() -> None:
+    of_three = verdict_on(cluster_of(3, down="n2")).more[1]
+    assert "with --rejoin, or add a node with --join and then kvstore node remove n2" in of_three
+    assert (
+        verdict_on(cluster_of(4, down="n2")).more[1].endswith("back: kvstore node remove n2 --dead")
+    )

@@ -43,30 +43,31 @@ class Guarded:
         own = () if name is None else (self.certs / f"{name}.pem", self.certs / f"{name}.key")
         return Tls(self.certs / "ca.pem", *own)
 
-    async def join(self, name: str) -> None:
+    async def join(self, name: str, **settings: Any) -> None:
         """Adds a node."""
         (port,) = free_ports(HOST, 1)
         certificates.create(self.certs, [name], hosts=[HOST])
         peers, self.addresses[name] = self.endpoints, f"{HOST}:{port}"
-        await self.start(name, join=peers)
+        await self.start(name, join=peers, **settings)
 
-    async def start(self, name: str, *, auth: str = "on", join: str = "") -> None:
+    async def start(self, name: str, *, join: str = "", **flags: Any) -> None:
+        """Starts a node with TLS and users, unless `flags` say otherwise. None leaves one out."""
+        files = self.tls(name)
+        secure = {"auth": "on", "tls_ca": files.ca, "tls_cert": files.cert, "tls_key": files.key}
         settings = NodeSettings(
             node_id=name,
             listen=self.addresses[name],
             data_dir=self.folder / name,
             **({"join": join} if join else {"initial_nodes": self.addresses}),
             partitions=PARTITIONS,
-            auth=auth,
-            tls_ca=self.certs / "ca.pem",
-            tls_cert=self.certs / f"{name}.pem",
-            tls_key=self.certs / f"{name}.key",
+            **{flag: value for flag, value in (secure | flags).items() if value is not None},
             election_timeout_ms_min=self.election_ms,
             election_timeout_ms_max=2 * self.election_ms,
             commit_log_segment_bytes=8 << 20,
             disk_reserve_bytes=0,
         )
-        loop, tls = asyncio.get_running_loop(), Credentials(self.tls(name))
+        loop = asyncio.get_running_loop()
+        tls = None if settings.tls_files is None else Credentials(settings.tls_files)
         self.nodes[name] = await Node.start(settings, real_seams(loop, SystemClock(), {}, tls))
 
     async def stop(self, name: str) -> None:

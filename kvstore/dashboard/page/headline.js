@@ -60,5 +60,6 @@ const fill = (mood, sentence, more) => {
 
 const facts = ({ cluster, nodes }) => {
   const connections = nodes.reduce((sum, node) => sum + (node.connections ?? 0), 0);
-  return `cluster ${cluster.id.slice(0, 12)} · ${number(connections)} connections`;
+  const id = cluster.id.slice(0, 12);
+  return `cluster ${id} · ${number(connections)} connections · ${cluster.security.summary}`;
 };

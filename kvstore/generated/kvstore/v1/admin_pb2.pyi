@@ -104,10 +104,12 @@ class User(_message.Message):
     def __init__(self, name: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., token_ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class GetAccessRequest(_message.Message):
-    __slots__ = ("is_passed_on",)
+    __slots__ = ("is_passed_on", "omit_prefixes")
     IS_PASSED_ON_FIELD_NUMBER: _ClassVar[int]
+    OMIT_PREFIXES_FIELD_NUMBER: _ClassVar[int]
     is_passed_on: bool
-    def __init__(self, is_passed_on: bool = ...) -> None: ...
+    omit_prefixes: bool
+    def __init__(self, is_passed_on: bool = ..., omit_prefixes: bool = ...) -> None: ...
 
 class GetAccessResponse(_message.Message):
     __slots__ = ("epoch", "roles", "users")
@@ -328,7 +330,7 @@ class ReplicaLag(_message.Message):
     def __init__(self, replica_id: _Optional[int] = ..., entries: _Optional[int] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("node_id", "replica_id", "cluster_id", "version", "map_epoch", "uptime_s", "replicas", "rounds", "log_syncs", "messages_sent", "log_bytes", "short_of_space", "free_bytes", "loop_lag_ms_p99", "loop_lag_ms_max", "round_ms_p99", "round_ms_max", "log_write_ms_max", "unfit_reason", "scrubs", "scrub_mismatches", "scrub_age_s", "scrubbed_replicas", "rebuilds", "level", "cluster_level", "data_bytes", "shape", "zone", "weight", "warnings", "access_epoch", "open_transactions", "form")
+    __slots__ = ("node_id", "replica_id", "cluster_id", "version", "map_epoch", "uptime_s", "replicas", "rounds", "log_syncs", "messages_sent", "log_bytes", "short_of_space", "free_bytes", "loop_lag_ms_p99", "loop_lag_ms_max", "round_ms_p99", "round_ms_max", "log_write_ms_max", "unfit_reason", "scrubs", "scrub_mismatches", "scrub_age_s", "scrubbed_replicas", "rebuilds", "level", "cluster_level", "data_bytes", "shape", "zone", "weight", "warnings", "access_epoch", "open_transactions", "form", "tls", "auth")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -363,6 +365,8 @@ class StatusResponse(_message.Message):
     ACCESS_EPOCH_FIELD_NUMBER: _ClassVar[int]
     OPEN_TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
     FORM_FIELD_NUMBER: _ClassVar[int]
+    TLS_FIELD_NUMBER: _ClassVar[int]
+    AUTH_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     replica_id: int
     cluster_id: str
@@ -397,7 +401,9 @@ class StatusResponse(_message.Message):
     access_epoch: int
     open_transactions: int
     form: str
-    def __init__(self, node_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., version: _Optional[str] = ..., map_epoch: _Optional[int] = ..., uptime_s: _Optional[float] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., rounds: _Optional[int] = ..., log_syncs: _Optional[int] = ..., messages_sent: _Optional[int] = ..., log_bytes: _Optional[int] = ..., short_of_space: bool = ..., free_bytes: _Optional[int] = ..., loop_lag_ms_p99: _Optional[float] = ..., loop_lag_ms_max: _Optional[float] = ..., round_ms_p99: _Optional[float] = ..., round_ms_max: _Optional[float] = ..., log_write_ms_max: _Optional[float] = ..., unfit_reason: _Optional[str] = ..., scrubs: _Optional[int] = ..., scrub_mismatches: _Optional[int] = ..., scrub_age_s: _Optional[float] = ..., scrubbed_replicas: _Optional[int] = ..., rebuilds: _Optional[int] = ..., level: _Optional[int] = ..., cluster_level: _Optional[int] = ..., data_bytes: _Optional[int] = ..., shape: _Optional[_Union[Shape, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., access_epoch: _Optional[int] = ..., open_transactions: _Optional[int] = ..., form: _Optional[str] = ...) -> None: ...
+    tls: str
+    auth: str
+    def __init__(self, node_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., version: _Optional[str] = ..., map_epoch: _Optional[int] = ..., uptime_s: _Optional[float] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., rounds: _Optional[int] = ..., log_syncs: _Optional[int] = ..., messages_sent: _Optional[int] = ..., log_bytes: _Optional[int] = ..., short_of_space: bool = ..., free_bytes: _Optional[int] = ..., loop_lag_ms_p99: _Optional[float] = ..., loop_lag_ms_max: _Optional[float] = ..., round_ms_p99: _Optional[float] = ..., round_ms_max: _Optional[float] = ..., log_write_ms_max: _Optional[float] = ..., unfit_reason: _Optional[str] = ..., scrubs: _Optional[int] = ..., scrub_mismatches: _Optional[int] = ..., scrub_age_s: _Optional[float] = ..., scrubbed_replicas: _Optional[int] = ..., rebuilds: _Optional[int] = ..., level: _Optional[int] = ..., cluster_level: _Optional[int] = ..., data_bytes: _Optional[int] = ..., shape: _Optional[_Union[Shape, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., access_epoch: _Optional[int] = ..., open_transactions: _Optional[int] = ..., form: _Optional[str] = ..., tls: _Optional[str] = ..., auth: _Optional[str] = ...) -> None: ...
 
 class Shape(_message.Message):
     __slots__ = ("nodes", "is_paused", "moves", "is_settled", "waiting")

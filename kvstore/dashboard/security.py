@@ -1,0 +1,59 @@
+"""Whether a cluster encrypts connections and requires users, and where its nodes differ. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from kvstore.client.status import ClusterStatus
+
+_MEANINGS: Final = {
+    "tls": {
+        "off": "not encrypted",
+        "optional": "encryption optional",
+        "required": "encrypted",
+    },
+    "auth": {"off": "no users required", "on": "users required"},
+}
+"""The values of each setting, the weakest first."""
+
+
+@dataclass(frozen=True, slots=True)
+class Security:
+    """A cluster is as secure as its weakest node."""
+
+    tls: str | None = None
+    """The weakest `--tls` of the nodes that report it; None: no node does."""
+    auth: str | None = None
+    summary: str = ""
+    """Both in a few words."""
+    warnings: tuple[str, ...] = ()
+    """One for each setting in which nodes differ."""
+
+
+def security_of(status: ClusterStatus) -> Security:
+    """The security of the nodes that answered."""
+    weakest: dict[str, str] = {}
+    warnings = []
+    for setting, meanings in _MEANINGS.items():
+        nodes = {
+            value: [node.node_id for node in status.nodes if getattr(node, setting) == value]
+            for value in meanings
+        }
+        in_use = {value: ", ".join(names) for value, names in nodes.items() if names}
+        if in_use:
+            weakest[setting] = next(iter(in_use))
+        if len(in_use) > 1:
+            warnings.append(_difference(setting, in_use))
+    parts = [", ".join(_MEANINGS[setting][value] for setting, value in weakest.items())]
+    if older := [node.node_id for node in status.nodes if node.is_reachable and not node.tls]:
+        parts.append(f"not reported by the older release of {', '.join(older)}")
+    summary = "; ".join(filter(None, parts))
+    return Security(weakest.get("tls"), weakest.get("auth"), summary, tuple(warnings))
+
+
+def _difference(setting: str, nodes: Mapping[str, str]) -> str:
+    where = "; ".join(f"{names}: {value}" for value, names in nodes.items())
+    return f"nodes differ in --{setting} ({where}): restart them with the same value"

@@ -1,0 +1,158 @@
+"""Keeps a forgotten `--tls` or `--auth` from weakening a cluster.
+
+A node that lacks one of them asks the other nodes what they require before it serves, and reads
+what it required itself at its last start. It goes on asking the nodes that did not answer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import Final
+
+import structlog
+
+from kvstore.client.channel import STATUS, call_once
+from kvstore.cluster.ids import META_GROUP, Index, NodeId, ReplicaId
+from kvstore.errors import ConfigurationError, KVStoreError
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.status import CallFailed, Code
+from kvstore.node.identity import Identity, read_identity
+from kvstore.node.seams import Seams
+from kvstore.node.settings import NodeSettings
+from kvstore.replica.host import Host
+from kvstore.security.access_format import is_access_change
+from kvstore.security.requirements import Requirements, inherited
+
+_TIMEOUT_S: Final = 1.0
+_RETRY_S: Final = 0.25
+_TLS_ONLY: Final = "takes encrypted connections only"
+_USERS_UNKNOWN: Final = "may not know the cluster's newest users"
+"""Parts of two refusals by which nodes of 0.2.0 show what they require."""
+
+_log: Final = structlog.get_logger("kvstore.node")
+
+
+class StricterPeer(KVStoreError):
+    """A node that answered late requires more than this one, which has to start again."""
+
+
+class Inheritance:
+    """Finds the requirements of one start of a node."""
+
+    def __init__(self, settings: NodeSettings, seams: Seams) -> None:
+        self._settings = settings
+        self._seams = seams
+        has_files = settings.tls_files is not None
+        tls = settings.tls or ("required" if has_files else "")
+        auth = settings.auth if "auth" in settings.model_fields_set else ""
+        self._given = Requirements(tls, auth)
+        identity = None
+        with suppress(KVStoreError, OSError):  # reported when the directory is opened
+            identity = read_identity(seams.files, str(settings.data_dir))
+        self._identity = identity or Identity(NodeId(settings.node_id))
+        self._answers: dict[str, Requirements] = {}
+
+    @property
+    def requirements(self) -> Requirements:
+        """What the node has to require, as far as is known. Raises ConfigurationError."""
+        return inherited(self._given, self._identity.requirements, self._answers)
+
+    @property
+    def _depends_on_peers(self) -> bool:
+        is_given = self._given.tls and self._given.auth
+        return self._seams.has_real_peers and not is_given and self.requirements.auth == "off"
+
+    async def ask_known_nodes(self) -> None:
+        """Asks the nodes that settings and data directory name. Raises ConfigurationError."""
+        members = (self._identity.members or {}).values()
+        await self._ask((*self._settings.other_addresses, *self._identity.peers, *members))
+
+    async def ask_new_peers(self, addresses: Iterable[str]) -> None:
+        """Asks the nodes of a cluster that has just taken this one in, until one has answered.
+        Raises ConfigurationError."""
+        addresses = list(addresses)
+        await self._ask(addresses)
+        while self._depends_on_peers and not self._answers:
+            await asyncio.sleep(_RETRY_S)
+            await self._ask(addresses)
+
+    def check_unrecorded(self, host: Host) -> None:
+        """Release 0.2.0 did not record what a node required. If no peer can say it either, only the
+        users in the data hint at it. Raises ConfigurationError rather than guess."""
+        is_unknown = not self._identity.requirements.auth and not self._answers
+        if not (is_unknown and self._depends_on_peers and not self._given.auth):
+            return
+        if not _has_users(host):
+            return
+        reason = (
+            f"the data in {self._settings.data_dir} have users, an earlier release did not record"
+            " whether they are required, and no other node answers"
+        )
+        if self._settings.tls_files is not None:
+            raise ConfigurationError(f"{reason}: start once with --auth on or --auth off")
+        _log.warning("anybody may read and write", reason=f"{reason}; no certificate is given")
+
+    async def watch(
+        self,
+        peers: Callable[[], Mapping[ReplicaId, str]],
+        me: ReplicaId,
+        fail: Callable[[BaseException], None],
+    ) -> None:
+        """Asks the present `peers` until all have answered; calls `fail` if one requires more."""
+        silent = peers().keys() - {me}
+        try:
+            while self._depends_on_peers:
+                addresses = [at for replica, at in peers().items() if replica in silent]
+                if self._answers.keys() >= set(addresses):
+                    return
+                await asyncio.sleep(_RETRY_S)
+                await self._ask(addresses)
+                if self.requirements.auth == "on":
+                    fail(StricterPeer("another node requires users"))
+        except ConfigurationError as problem:
+            fail(StricterPeer(str(problem)))
+
+    async def _ask(self, addresses: Iterable[str]) -> None:
+        """Notes the answers. Raises ConfigurationError if the settings cannot meet them."""
+        known = {self._settings.advertised_address, *self._answers}
+        if self._depends_on_peers:
+            unasked = sorted(set(addresses) - known)
+            found = await asyncio.gather(*map(self._requirements_at, unasked))
+            self._answers |= {at: each for at, each in zip(unasked, found, strict=True) if each}
+        inherited(self._given, self._identity.requirements, self._answers)
+
+    async def _requirements_at(self, address: str) -> Requirements | None:
+        """None: no node of this cluster answers there."""
+        try:
+            channel = self._seams.open_channel(address)
+            status = await call_once(channel, STATUS, pb.StatusRequest(), _TIMEOUT_S)
+        except CallFailed as error:
+            return Requirements(tls="required") if _TLS_ONLY in error.details else None
+        cluster_id = self._identity.cluster_id
+        if cluster_id and status.cluster_id not in ("", cluster_id):
+            return None
+        if status.auth or self._settings.tls_files is None:
+            return Requirements(status.tls, status.auth)
+        return await self._probe(address)
+
+    async def _probe(self, address: str) -> Requirements | None:
+        """Finds out whether a node of 0.2.0 requires users, by a call in nobody's name."""
+        open_for = self._seams.open_channel_for
+        if open_for is None:
+            return None
+        try:
+            await call_once(open_for("")(address), STATUS, pb.StatusRequest(), _TIMEOUT_S)
+        except CallFailed as error:
+            is_refused = error.code is Code.UNAUTHENTICATED or _USERS_UNKNOWN in error.details
+            return Requirements("required", "on") if is_refused else None
+        return Requirements(auth="off")
+
+
+def _has_users(host: Host) -> bool:
+    """After a crash, the users may be in the meta group's log only."""
+    log = host.replicas[META_GROUP].log
+    first, end = Index(host.meta.applied_index + 1), Index(log.last_index() + 1)
+    unapplied = log.entries(first, end, 1 << 40) if first < end else ()
+    return bool(host.meta.access.users) or any(is_access_change(each.data) for each in unapplied)

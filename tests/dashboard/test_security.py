@@ -1,0 +1,44 @@
+"""Status, top and the dashboard show how secure a cluster is, and warn if its nodes differ."""
+
+from __future__ import annotations
+
+from kvstore.client.status import ClusterStatus
+from kvstore.dashboard.security import Security, security_of
+from kvstore.dashboard.verdict import Mood, verdict_on
+from tests.dashboard.clusters import cluster_of
+
+SECURE = {"tls": "required", "auth": "on"}
+OPEN = {"tls": "required", "auth": "off"}
+
+
+def three(n3: dict[str, str], down: str = "") -> ClusterStatus:
+    return cluster_of(down=down, about={"n1": SECURE, "n2": SECURE, "n3": n3})
+
+
+def test_nodes_that_agree_need_no_warning() -> None:
+    assert security_of(three(SECURE)) == Security("required", "on", "encrypted, users required")
+    assert verdict_on(three(SECURE)).mood is Mood.GOOD
+
+
+def test_the_weakest_node_counts_and_is_named() -> None:
+    found = security_of(three({"tls": "optional", "auth": "off"}))
+    assert found.summary == "encryption optional, no users required"
+    assert [each.partition("): ")[0] for each in found.warnings] == [
+        "nodes differ in --tls (n3: optional; n1, n2: required",
+        "nodes differ in --auth (n3: off; n1, n2: on",
+    ]
+
+
+def test_a_difference_is_a_warning_also_beside_other_trouble() -> None:
+    verdict = verdict_on(three(OPEN))
+    assert verdict.mood is Mood.WARNING
+    assert verdict.more[0].startswith("Nodes differ in --auth")
+    verdict = verdict_on(three(OPEN, down="n1"))
+    assert verdict.sentence.startswith("n1 is down")
+    assert verdict.more[-1].startswith("Nodes differ in --auth")
+
+
+def test_an_older_node_is_not_taken_for_secure_or_for_open() -> None:
+    found = security_of(three({"tls": "", "auth": ""}))
+    assert found.summary == "encrypted, users required; not reported by the older release of n3"
+    assert not found.warnings

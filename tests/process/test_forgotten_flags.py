@@ -1,0 +1,150 @@
+"""A node that joins, restarts or is rebuilt without a flag does not weaken its cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import time
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvstore import Client, LocalCluster, Unauthenticated
+from kvstore.client.channel import STATUS, DirectChannel, call_once
+from kvstore.errors import ConfigurationError
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.status import CallFailed
+from kvstore.node.identity import IDENTITY_NAME, decode_identity, encode_identity
+from kvstore.security.requirements import Requirements
+from kvstore.security.tls import Credentials
+from kvstore.service.admin_service import AdminService
+from tests.support.certs import Certs
+from tests.support.guarded import NAMES, Guarded, guarded
+
+pytestmark = pytest.mark.process
+
+NO_CERTIFICATES: dict[str, Any] = dict.fromkeys(("auth", "tls_ca", "tls_cert", "tls_key"))
+
+
+@pytest.fixture
+async def cluster(tmp_path: Path) -> AsyncIterator[Guarded]:
+    async with guarded(tmp_path) as running:
+        await running.make("ada")
+        yield running
+
+
+@pytest.fixture(params=["peers of today", "peers of 0.2.0"])
+def peers_of_any_release(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The status of 0.2.0 has neither `tls` nor `auth`."""
+    own_status = AdminService.own_status
+
+    def older_status(service: AdminService) -> pb.StatusResponse:
+        status = own_status(service)
+        status.tls = status.auth = ""
+        return status
+
+    if request.param == "peers of 0.2.0":
+        monkeypatch.setattr(AdminService, "own_status", older_status)
+
+
+async def answers_anybody(cluster: Guarded, name: str) -> bool:
+    channel = DirectChannel(cluster.addresses[name], Credentials(cluster.tls()))
+    assert await channel.connected(20)
+    try:
+        await call_once(channel, STATUS, pb.StatusRequest(), 20)
+    except CallFailed:
+        return False
+    return True
+
+
+async def stop_all(cluster: Guarded) -> None:
+    await asyncio.gather(*map(cluster.stop, list(cluster.nodes)))
+
+
+def as_of_older_release(cluster: Guarded, name: str) -> None:
+    """Release 0.2.0 recorded no requirements."""
+    file = cluster.folder / name / IDENTITY_NAME
+    identity = replace(decode_identity(file.read_bytes()), requirements=Requirements())
+    file.write_bytes(encode_identity(identity))
+
+
+@pytest.mark.usefixtures("peers_of_any_release")
+async def test_a_node_inherits_from_its_peers(cluster: Guarded) -> None:
+    await cluster.stop("n3")
+    as_of_older_release(cluster, "n3")
+    with pytest.raises(ConfigurationError, match="requires TLS, and no certificate is given"):
+        await cluster.start("n3", **NO_CERTIFICATES)
+    with pytest.raises(ConfigurationError, match="requires users, which needs --tls required"):
+        await cluster.start("n3", auth=None, tls="optional")
+    await cluster.start("n3", auth=None)
+    assert not await answers_anybody(cluster, "n3")
+
+    await cluster.stop("n3")
+    shutil.rmtree(cluster.folder / "n3")
+    await cluster.start("n3", auth=None, rejoin=True)
+    assert not await answers_anybody(cluster, "n3")
+
+
+async def test_a_new_node_inherits_also_from_nodes_that_it_was_not_told_of(
+    cluster: Guarded,
+) -> None:
+    await cluster.stop("n1")
+    await cluster.start("n1", auth="off")
+    assert await answers_anybody(cluster, "n1")
+    cluster.addresses = {"n1": cluster.addresses["n1"]}
+    await cluster.join("n4", auth=None)
+    assert not await answers_anybody(cluster, "n4")
+
+
+async def test_a_node_that_is_alone_inherits_from_its_last_start(cluster: Guarded) -> None:
+    await stop_all(cluster)
+    with pytest.raises(ConfigurationError, match="at its last start this node required TLS"):
+        await cluster.start("n1", **NO_CERTIFICATES)
+    for auth, is_open in ((None, False), ("off", True), (None, True)):
+        await cluster.start("n1", auth=auth)
+        assert await answers_anybody(cluster, "n1") is is_open
+        await cluster.stop("n1")
+
+
+@pytest.mark.parametrize("how", ["stopped", "crashed"])
+async def test_a_node_does_not_guess_whether_the_users_of_older_data_were_required(
+    cluster: Guarded, how: str, tmp_path: Path
+) -> None:
+    if how == "crashed":  # the engine has not flushed the users: only the commit log has them
+        shutil.copytree(tmp_path / "n1", tmp_path / "crashed")
+    await stop_all(cluster)
+    if how == "crashed":
+        shutil.rmtree(tmp_path / "n1")
+        (tmp_path / "crashed").rename(tmp_path / "n1")
+    as_of_older_release(cluster, "n1")
+    with pytest.raises(ConfigurationError, match="start once with --auth on or --auth off"):
+        await cluster.start("n1", auth=None)
+    await cluster.start("n1", auth="on")
+
+
+def test_a_node_inherits_from_a_peer_that_starts_later(tmp_path: Path) -> None:
+    certs = Certs(tmp_path / "certs")
+    certs.make(nodes=["n3"])
+    settings: dict[str, dict[str, object]] = {
+        name: {"tls_ca": files.ca, "tls_cert": files.cert, "tls_key": files.key}
+        for name in NAMES
+        for files in [certs.files(name)]
+    }
+    with LocalCluster(partitions=2, node_settings=settings) as cluster:
+        for name in NAMES:
+            cluster.kill(name)
+        cluster.start("n1")
+        cluster.start("n2", settings={"auth": "on"}, wait=False)
+        cluster.start("n3", wait=False)
+        with Client(cluster.endpoints, tls=certs.files("n2"), timeout_s=20) as kv:
+            while [node.auth for node in kv.status().nodes] != ["on"] * 3:
+                time.sleep(0.05)
+        assert 'event="the node starts again"' in cluster.logs("n1")
+        with (
+            Client(cluster.addresses["n1"], tls=certs.files(), timeout_s=20) as kv,
+            pytest.raises(Unauthenticated),
+        ):
+            kv.get("a")
