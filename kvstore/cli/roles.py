@@ -56,7 +56,7 @@ def add_remove(parser: Parser) -> None:
 
 def _remove(options: Options, typed: Namespace) -> None:
     role = typed.role
-    change(options, lambda users: users.remove_role(role), f"there is no role {role}", role=role)
+    change(options, lambda users: users.remove_role(role), f"role {role} is removed", role=role)
 
 
 def add_list(parser: Parser) -> None:

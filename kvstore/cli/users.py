@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from kvstore.cli.parser import Parser
 from kvstore.cli.printing import OutputLost, reporting_change, say, write_json, write_line
 from kvstore.cli.session import Options, Output, write_rows
+from kvstore.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -45,7 +46,7 @@ def add_remove(parser: Parser) -> None:
 
 def _remove(options: Options, typed: Namespace) -> None:
     user = typed.user
-    change(options, lambda users: users.remove(user), f"there is no user {user}", user=user)
+    change(options, lambda users: users.remove(user), f"user {user} is removed", user=user)
 
 
 def add_list(parser: Parser) -> None:
@@ -61,7 +62,7 @@ def add_list(parser: Parser) -> None:
 
 
 def _list(options: Options, _typed: Namespace) -> None:
-    found, _roles = options.run(lambda client: users_of(client).list())
+    found, _roles = options.run(lambda client: users_of(client).list(omit_prefixes=True))
     if options.output is Output.JSON:
         users = [
             {"user": each.name, "roles": list(each.roles), "tokens": list(each.token_ids)}
@@ -80,27 +81,28 @@ def add_token(parser: Parser) -> None:
     """Make a token for a user, and print it. The cluster keeps a hash only: save the token now.
 
     Programs show it by KVSTORE_TOKEN, or from a file by --token-file. Earlier tokens stay valid, so
-    that programs can change over one by one.
+    that programs can change over one by one. Never redirect into the token file that this command
+    itself uses: the shell empties it first.
 
     examples:
-      kvstore user token alice > alice.token
-      kvstore user token alice --revoke-others > alice.token
+      kvstore user token alice > new.token && mv new.token alice.token
+      kvstore user token alice --revoke-others > new.token && mv new.token alice.token
       kvstore user token alice --revoke 0123456789abcdef
     """
     add_name(parser, "user", "Which user.")
     parser.switch("--revoke-others", "All earlier tokens of the user end.")
-    parser.option("--revoke ID", "Make no token, but end the one with this id; all: every one.")
+    text = "Make no token, but revoke one, given by its id or in full; all: every one."
+    parser.option("--revoke ID", text)
     parser.set_defaults(run=_token)
 
 
 def _token(options: Options, typed: Namespace) -> None:
-    user, gone = typed.user, typed.revoke
-    if gone is not None:
-        token_id = "" if gone == "all" else gone
-        said = f"{'all tokens' if gone == 'all' else f'token {gone}'} of {user} ended"
-        change(options, lambda users: users.revoke_token(user, token_id), said, user=user)
+    user, others = typed.user, typed.revoke_others
+    if typed.revoke is not None:
+        if others:
+            raise InvalidArgument("give either --revoke or --revoke-others")
+        _revoke_token(options, user, typed.revoke)
         return
-    others = typed.revoke_others
     try:
         token = options.run(lambda client: users_of(client).new_token(user, revoke_others=others))
     except KeyboardInterrupt:
@@ -117,6 +119,14 @@ def _token(options: Options, typed: Namespace) -> None:
         options.run(lambda client: users_of(client).revoke_token(user, token_id))
         say("the token could not be written, and was ended again")
         raise OutputLost(lost.cause) from lost
+
+
+def _revoke_token(options: Options, user: str, given: str) -> None:
+    from kvstore.security.access import token_id_in  # noqa: PLC0415 - not for --help
+
+    token_id = "" if given == "all" else token_id_in(given)
+    said = f"{f'token {token_id}' if token_id else 'all tokens'} of {user} ended"
+    change(options, lambda users: users.revoke_token(user, token_id), said, user=user)
 
 
 def add_grant(parser: Parser) -> None:
@@ -177,4 +187,4 @@ def users_of(client: AsyncClient) -> Users:
     """The users and roles of its cluster."""
     from kvstore.client.access import Users  # noqa: PLC0415 - not for --help
 
-    return Users(client)
+    return Users(client, is_strict=True)

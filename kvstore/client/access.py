@@ -14,11 +14,11 @@ from google.protobuf.message import Message
 from kvstore.client.channel import STATUS
 from kvstore.client.connection import Connection
 from kvstore.client.leaders import ChangeRun
-from kvstore.errors import InvariantViolation
+from kvstore.errors import InvalidArgument, InvariantViolation
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed
-from kvstore.security.access import Role, hash_of
+from kvstore.security.access import Role, hash_of, token_id_in
 from kvstore.security.login import new_token
 
 if TYPE_CHECKING:
@@ -64,15 +64,18 @@ class Users:
         timeout_s: float | None = None,
         *,
         make_token: Callable[[], str] = new_token,
+        is_strict: bool = False,
     ) -> None:
-        """`make_token` is for simulations, where all chance comes from a seed."""
+        """`make_token` is for simulations, where all chance comes from a seed. With `is_strict`,
+        taking away what is not there raises, so that a mistyped name does not look like success."""
+        self._is_strict = is_strict
         self._client = client
         self._timeout_s = timeout_s
         self._make_token = make_token
 
-    async def list(self) -> tuple[list[UserShown], list[Role]]:
+    async def list(self, *, omit_prefixes: bool = False) -> tuple[list[UserShown], list[Role]]:
         """All of them, in order of their names."""
-        said = await self._ask(GET_ACCESS, pb.GetAccessRequest())
+        said = await self._ask(GET_ACCESS, pb.GetAccessRequest(omit_prefixes=omit_prefixes))
         users = [UserShown(u.name, tuple(u.roles), tuple(u.token_ids)) for u in said.users]
         roles = [
             Role(role.name, tuple(role.read_prefixes), tuple(role.write_prefixes), role.is_admin)
@@ -86,7 +89,9 @@ class Users:
 
     async def remove(self, user: str) -> None:
         """Takes a user away, with its tokens."""
-        await self._change(pb.ChangeAccessRequest(remove_user=user))
+        before = await self._change(pb.ChangeAccessRequest(remove_user=user))
+        if self._is_strict and all(each.name != user for each in before.users):
+            raise InvalidArgument(f"nothing was removed: there is no user {user!r}")
 
     async def grant(self, user: str, role: str) -> None:
         """Gives a user a role."""
@@ -94,7 +99,10 @@ class Users:
 
     async def revoke(self, user: str, role: str) -> None:
         """Takes a role from a user."""
-        await self._change(pb.ChangeAccessRequest(revoke=pb.UserRole(user=user, role=role)))
+        asked = pb.UserRole(user=user, role=role)
+        before = await self._change(pb.ChangeAccessRequest(revoke=asked))
+        if self._is_strict and role not in _user_in(before, user).roles:
+            raise InvalidArgument(f"nothing was revoked: {user} has no role {role!r}")
 
     async def new_token(self, user: str, *, revoke_others: bool = False) -> str:
         """Makes a token. The cluster hears its hash only, so nobody can tell it a second time."""
@@ -109,9 +117,12 @@ class Users:
         return token
 
     async def revoke_token(self, user: str, token_id: str = "") -> None:
-        """Takes a token from a user; without an id, all."""
+        """Takes a token from a user; without an id, all. The token itself may stand for its id."""
+        token_id = token_id and token_id_in(token_id)
         gone = pb.UserToken(user=user, token_id=token_id)
-        await self._change(pb.ChangeAccessRequest(revoke_token=gone))
+        before = await self._change(pb.ChangeAccessRequest(revoke_token=gone))
+        if self._is_strict and token_id and token_id not in _user_in(before, user).token_ids:
+            raise InvalidArgument(f"nothing was revoked: {user} has no token {token_id}")
 
     async def set_role(self, role: Role) -> None:
         """Makes a role, or has it allow something else."""
@@ -125,11 +136,15 @@ class Users:
 
     async def remove_role(self, role: str) -> None:
         """Takes a role away, also from the users that have it."""
-        await self._change(pb.ChangeAccessRequest(remove_role=role))
+        before = await self._change(pb.ChangeAccessRequest(remove_role=role))
+        if self._is_strict and all(each.name != role for each in before.roles):
+            raise InvalidArgument(f"nothing was removed: there is no role {role!r}")
 
-    async def _change(self, request: pb.ChangeAccessRequest) -> None:
+    async def _change(self, request: pb.ChangeAccessRequest) -> pb.GetAccessResponse:
+        """Makes a change. Returns the users and roles from before it."""
         while True:
-            request.seen_epoch = (await self._ask(GET_ACCESS, pb.GetAccessRequest())).epoch
+            before = await self._ask(GET_ACCESS, pb.GetAccessRequest(omit_prefixes=True))
+            request.seen_epoch = before.epoch
             done = await self._ask(CHANGE_ACCESS, request)
             if not done.is_outdated:
                 break  # else another change was faster
@@ -137,6 +152,7 @@ class Users:
             async with asyncio.timeout(_LOOK_S_MAX):
                 while not await self._is_known(done.epoch):  # noqa: ASYNC110 - nodes do not call
                     await asyncio.sleep(_LOOK_S)
+        return before
 
     async def _is_known(self, epoch: int) -> bool:
         """Whether all nodes that answer know the users as of `epoch`."""
@@ -154,6 +170,10 @@ class Users:
         newest_map = partial(self._client.cluster_map, timeout_s=self._timeout_s)
         run = AccessRun(dispatcher.connections, newest_map, deadline_s)
         return await run.run(method, request)
+
+
+def _user_in(access: pb.GetAccessResponse, name: str) -> pb.User:
+    return next((each for each in access.users if each.name == name), pb.User())
 
 
 async def _status_of(connection: Connection) -> pb.StatusResponse | None:

@@ -10,7 +10,7 @@ from enum import StrEnum, unique
 from typing import Final
 
 from kvstore.client.connection import Connections
-from kvstore.client.outcomes import judge
+from kvstore.client.outcomes import Verdict, judge
 from kvstore.client.status import ask_status
 from kvstore.cluster.ids import GroupId, NodeId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap
@@ -120,7 +120,7 @@ class ScrubRun:
         self._problems: dict[GroupId, str] = {}
 
     async def run(self) -> tuple[GroupScrub, ...]:
-        """Gives the results in the order of the groups; never fails."""
+        """Gives the results in the order of the groups. Fails only if the user is refused."""
         while True:
             await self._ask_leaders()
             await self._poll()
@@ -174,9 +174,11 @@ class ScrubRun:
         try:
             answer = await self._connections.to(address).call(SCRUB, request, CALL_TIMEOUT_S)
         except CallFailed as error:
-            detail = judge(error).detail
+            failure = judge(error)
+            if failure.verdict in (Verdict.STRANGER, Verdict.DENIED):
+                raise failure.error() from None
             for group in groups:
-                self._lose(group, f"{address}: {detail}")
+                self._lose(group, f"{address}: {failure.detail}")
             return
         for each in answer.groups:
             self._take(address, each, begin)

@@ -28,12 +28,17 @@ PREFIXES_MAX: Final = 64
 ROLES_OF_USER_MAX: Final = 16
 TOKENS_OF_USER_MAX: Final = 8
 PREFIX_BYTES_MAX: Final = 4096
+ALL_PREFIXES_BYTES_MAX: Final = 4 << 20
+"""Of all roles together: nodes store them as one record, and send them in one message."""
 TOKEN_START: Final = "kvstore"  # noqa: S105 - by this, tools that look for lost secrets find them
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 _TOKEN_ID: Final = re.compile(r"[0-9a-f]{16}")
 _TOKEN: Final = re.compile(rf"{TOKEN_START}_([0-9a-f]{{16}})_[A-Za-z0-9_-]{{43}}")
 _NO_HASH: Final = bytes(32)
+_MALFORMED_ID: Final = (
+    "nothing was revoked: the id of a token has 16 hexadecimal digits (kvstore user list)"
+)
 
 N = TypeVar("N", "Role", "User")
 
@@ -203,6 +208,15 @@ def is_token_id(text: str) -> bool:
     return _TOKEN_ID.fullmatch(text) is not None
 
 
+def token_id_in(text: str) -> str:
+    """The id in `text`, which is a token or its id. Raises InvalidArgument, without quoting it."""
+    token = hash_of(text.strip())
+    token_id = text.strip().lower() if token is None else token.id
+    if not is_token_id(token_id):
+        raise InvalidArgument(_MALFORMED_ID)
+    return token_id
+
+
 def check_name(kind: str, name: str) -> None:
     """Raises InvalidArgument where no user or role can have that name."""
     if _NAME.fullmatch(name) is None:
@@ -257,6 +271,8 @@ def add_token(
 def revoke_tokens(access: Access, name: str, token_id: str = "") -> AccessChange | None:
     """Takes a token from a user; without an id, all."""
     user = _user(access, name)
+    if token_id and not is_token_id(token_id):
+        raise InvalidArgument(_MALFORMED_ID)
     left = tuple(each for each in user.tokens if token_id and each.id != token_id)
     if left == user.tokens:
         return None
@@ -285,6 +301,13 @@ def set_role(access: Access, role: Role) -> AccessChange | None:
     """Makes a role, or has it allow something else."""
     if access.roles.get(role.name) == role:
         return None
+    before = _prefix_bytes(access.roles.values())
+    after = _prefix_bytes(_replaced(access.roles, {role.name: role}))
+    if after > max(before, ALL_PREFIXES_BYTES_MAX):  # roles of 0.2.0 may be larger, and may shrink
+        raise InvalidArgument(
+            f"the prefixes of all roles would have {after} bytes; the limit is"
+            f" {ALL_PREFIXES_BYTES_MAX}: shorten them, or remove roles"
+        )
     return _checked(access, AccessChange(access.epoch, roles={role.name: role}))
 
 
@@ -298,6 +321,10 @@ def remove_role(access: Access, name: str) -> AccessChange | None:
         if name in user.roles
     }
     return AccessChange(access.epoch, {name: None}, users)
+
+
+def _prefix_bytes(roles: Iterable[Role]) -> int:
+    return sum(sum(map(len, role.read + role.write)) for role in roles)
 
 
 def _checked(access: Access, change: AccessChange) -> AccessChange:

@@ -13,6 +13,7 @@ from typing import Final
 
 from kvstore.errors import ConfigurationError, InvalidArgument
 from kvstore.security.access import TOKEN_START, hash_of
+from kvstore.security.redaction import redacted
 
 Headers = tuple[tuple[str, str], ...]
 
@@ -86,7 +87,15 @@ def with_token(token: str | Path) -> Login:
         text = _text_in(token)
     except (OSError, ValueError) as problem:
         reason = problem.strerror if isinstance(problem, OSError) else "it is no text"
-        raise ConfigurationError(f"the token in {token} cannot be read: {reason}") from None
+        name = redacted(str(token))
+        if name != str(token):
+            reason = "this is a token, not the name of a file. Put it into one, or in KVSTORE_TOKEN"
+        raise ConfigurationError(f"the token in {name} cannot be read: {reason}") from None
+    if not text.strip():
+        raise InvalidArgument(
+            f"the token file {token} is empty. If `>` has just emptied it, an admin or a node's"
+            " certificate can make a new token; write that to another file first"
+        )
     return Login(_token_headers(text), token)
 
 

@@ -16,6 +16,7 @@ from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.security import access as rules
 from kvstore.security.access import Access, AccessChange, Role, TokenHash
+from kvstore.service import audit
 from kvstore.service.handlers import Context
 from kvstore.service.joining import require_elastic
 from kvstore.service.meta_calls import MetaCalls
@@ -47,15 +48,15 @@ class AccessService:
         """Does what is asked for, or raises InvalidArgument."""
         return await self._calls.answer(CHANGE_ACCESS, request, self._decide)
 
-    async def _tell(self, _map: ClusterMap, _request: pb.GetAccessRequest) -> pb.GetAccessResponse:
+    async def _tell(self, _map: ClusterMap, request: pb.GetAccessRequest) -> pb.GetAccessResponse:
         access = self._view.host.meta.access
         return pb.GetAccessResponse(
             epoch=access.epoch,
             roles=[
                 pb.Role(
                     name=role.name,
-                    read_prefixes=role.read,
-                    write_prefixes=role.write,
+                    read_prefixes=() if request.omit_prefixes else role.read,
+                    write_prefixes=() if request.omit_prefixes else role.write,
                     is_admin=role.is_admin,
                 )
                 for role in access.roles.values()
@@ -72,11 +73,15 @@ class AccessService:
         require_elastic(cluster_map, self._levels())
         meta = self._view.host.meta
         seen = request.seen_epoch if request.HasField("seen_epoch") else None
+        has_proposed = False
         # Another leader's change may come in between, but not for ever: this one leads now.
         while (change := _change_of(meta.access, request)) is not None:
             if seen is not None and meta.access.epoch != seen:
                 return pb.ChangeAccessResponse(epoch=meta.access.epoch, is_outdated=True)
             await self._calls.propose_access(change)
+            has_proposed = True
+        if has_proposed:
+            audit.access_changed(request, meta.access.epoch)
         return pb.ChangeAccessResponse(epoch=meta.access.epoch)
 
 

@@ -10,6 +10,7 @@ refuse: others may allow it. One that has just started serves no keys before it 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -104,7 +105,7 @@ class Doorkeeper:
         if visit.problem or need is not Need.USER or self._is_catching_up:
             visit = await self._admitted(path, need, context)
         if need is Need.ADMIN:
-            audit.admin_call(visit, path)
+            audit.admin_call(visit, path, request)
         VISIT.set(None if need is Need.NODE else visit)
         return await answer(request, context)
 
@@ -180,7 +181,7 @@ class Doorkeeper:
         """Who calls; raises CallFailed where that may not be."""
         visit = self._visit_of(context)
         if visit.is_guess and self._knows_all:
-            await self._hold_back(path, visit)
+            await self._hold_back(path, visit, context.time_remaining())
             visit = self._visit_of(context)  # this node may have learnt of the token meanwhile
         is_of_keys = need is Need.READ_ALL or path.startswith(_KEYS)
         if self._is_catching_up and is_of_keys and visit.caller.node is None:
@@ -199,15 +200,16 @@ class Doorkeeper:
         """Whether no change of users is older than it may be before all nodes know it."""
         return self._has_news_of(self._now_s() - NEWS_S)
 
-    async def _hold_back(self, path: str, visit: Visit) -> None:
-        """Returns later and later where wrong tokens are shown."""
+    async def _hold_back(self, path: str, visit: Visit, left_s: float | None) -> None:
+        """Delays the refusal of a wrong token, longer each time. The delay is at most half of
+        `left_s`, the time left for the call, so that a revoked caller learns why it is refused."""
         address = visit.caller.peer.rpartition(":")[0]
         count = self._slowdown.note_wrong(address, self._now_s())
         audit.wrong_token(visit, path, count)
         if self._delayed < _DELAYED_MAX:
             self._delayed += 1
             try:
-                await asyncio.sleep(delay_s(count))
+                await asyncio.sleep(min(delay_s(count), math.inf if left_s is None else left_s / 2))
             finally:
                 self._delayed -= 1
 
@@ -217,6 +219,7 @@ class Doorkeeper:
         """Ends the calls under way that are not allowed any more."""
         if self._is_on:
             self._ask_for_news()
+            audit.flush_refusals()
         access = self._meta.access
         if access is self._checked:
             return

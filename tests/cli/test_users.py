@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.local import LocalCluster
+from kvstore.security.login import new_token
 from tests.conftest import Command, one_sentence
 
 pytestmark = pytest.mark.process
@@ -47,6 +48,41 @@ def test_what_cannot_be_done_is_said_in_a_sentence(at_cluster: Command) -> None:
     assert "there is no user 'nobody'" in one_sentence(at_cluster("user", "token", "nobody"))
     assert "a name has 1 to 64" in one_sentence(at_cluster("user", "add", "a b"))
     assert "a name has 1 to 64" in one_sentence(at_cluster("role", "set", "a/b"))
+
+
+def test_a_mistyped_revocation_fails_and_a_whole_token_is_revoked(at_cluster: Command) -> None:
+    assert at_cluster("user", "add", "cli-bob").code == 0
+    token = at_cluster("user", "token", "cli-bob").out.decode().strip()
+    token_id = token.split("_")[1]
+    for words in (
+        ("user", "token", "cli-bob", "--revoke", token_id[:-1]),
+        ("user", "token", "cli-bob", "--revoke", token[:-1]),
+        ("user", "token", "cli-bob", "--revoke", "0" * 16),
+        ("user", "token", "cli-bob", "--revoke", ""),
+        ("user", "revoke", "cli-bob", "no-such-role"),
+        ("user", "remove", "cli-bobb"),
+        ("role", "remove", "no-such-role"),
+    ):
+        refused = at_cluster(*words)
+        assert refused.code == 5
+        assert one_sentence(refused).startswith("nothing was re")
+        assert token[-43:-1] not in refused.err
+    assert token_id.encode() in at_cluster("user", "list").out
+    revoked = at_cluster("user", "token", "cli-bob", "--revoke", token)
+    assert revoked.err == f"kvstore: token {token_id} of cli-bob ended\n"
+    assert token_id.encode() not in at_cluster("user", "list").out
+    assert at_cluster("user", "remove", "cli-bob").code == 0
+
+
+def test_a_token_file_that_is_empty_or_a_token_is_explained(
+    at_cluster: Command, tmp_path: Path
+) -> None:
+    token, empty = new_token(), tmp_path / "empty.token"
+    empty.touch()
+    assert "is empty" in one_sentence(at_cluster("get", "a", "--token-file", str(empty)))
+    said = one_sentence(at_cluster("get", "a", "--token-file", token))
+    assert "this is a token, not the name of a file" in said
+    assert token[-43:] not in said
 
 
 def test_a_token_that_is_none_is_not_repeated(

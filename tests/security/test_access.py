@@ -157,3 +157,12 @@ def test_there_are_no_more_users_than_the_limit() -> None:
     # And where somebody proposes it all the same, all nodes refuse it alike.
     change = AccessChange(1, users={"one-more": User("one-more")})
     assert full.changed(change) is full
+
+
+def test_roles_cannot_outgrow_a_message_and_older_ones_that_have_can_shrink() -> None:
+    prefixes = tuple(b"%04096d" % number for number in range(64))
+    roles = [Role(f"r{number}", prefixes, prefixes) for number in range(10)]
+    assert rules.set_role(Access(1, roles[:7]), roles[7]) is not None
+    with pytest.raises(InvalidArgument, match="the prefixes of all roles would have"):
+        rules.set_role(Access(1, roles[:8]), roles[8])
+    assert rules.set_role(Access(1, roles), Role("r0", prefixes)) is not None

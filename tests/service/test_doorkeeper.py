@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any, cast
 
 import pytest
+from google.protobuf.empty_pb2 import Empty
 
 from kvstore.errors import InvariantViolation, PermissionDenied
 from kvstore.net.http2.served_call import Handler
@@ -39,6 +40,9 @@ class Call:
         self.headers: Mapping[str, str] = dict(headers)
         self.visits: dict[Any, Any] = {}
         self.ending: CallFailed | None = None
+
+    def time_remaining(self) -> float | None:
+        return None
 
     def end(self, problem: CallFailed) -> None:
         self.ending = problem
@@ -83,7 +87,7 @@ class Door:
     async def run(self, path: str, call: Call, answer: Any) -> object:
         handler = Handler(answer, bytes, bytes, writes_many=path == BACKUP)
         guarded = self.keeper.guarded({path: handler})[path]
-        return await guarded.answer(None, cast("Context", call))
+        return await guarded.answer(Empty(), cast("Context", call))
 
     async def refused(self, path: str, call: Call) -> Code:
         with pytest.raises(CallFailed) as caught:

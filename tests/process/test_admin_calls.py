@@ -1,0 +1,32 @@
+"""What admins change is logged, and other users hear that they are refused."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from structlog.testing import capture_logs
+
+from kvstore import PermissionDenied
+from kvstore.client.access import Users
+from kvstore.security.access import Role
+from tests.support.guarded import guarded
+
+pytestmark = pytest.mark.process
+
+
+async def test_a_user_who_is_no_admin_is_told_so(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as cluster:
+        with capture_logs() as logs:
+            await cluster.make("bob", Role("app", (b"app/",), (b"app/",)))
+        changes = [each for each in logs if each["event"] == "access changed"]
+        assert ("bob", "app") in [
+            (each.get("grant.user"), each.get("grant.role")) for each in changes
+        ]
+        async with cluster.client("bob") as bob:
+            for call in (bob.scrub, bob.spread_leaders, bob.hot_keys, Users(bob).list):
+                with pytest.raises(PermissionDenied):
+                    await call()
+        async with cluster.client(certificate="n1") as node:
+            _users, roles = await Users(node).list(omit_prefixes=True)
+            assert roles == [Role("app")]
