@@ -17,6 +17,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from kvstore.cli.main import main
+from kvstore.client import short_call
 from kvstore.local import LocalCluster, plan
 from kvstore.system import machine
 from tests.compat import released
@@ -136,6 +137,13 @@ def at_cluster(command: Command, cluster: LocalCluster, monkeypatch: pytest.Monk
     monkeypatch.setenv("KVSTORE_ENDPOINTS", cluster.endpoints)
     monkeypatch.setenv("KVSTORE_TIMEOUT", "20")
     return command
+
+
+@pytest.fixture
+def patient_short_commands(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Short commands wait for a slow node, instead of leaving the call to the full client."""
+    monkeypatch.setattr(short_call, "PATIENCE_S", 30.0)
+    monkeypatch.setattr(short_call, "_MAP_PATIENCE_S", 30.0)
 
 
 def status_when(command: Command, holds: Callable[[Any], bool]) -> Any:

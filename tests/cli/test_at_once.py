@@ -20,6 +20,7 @@ from kvstore.net.http2.blocking import BlockingConnection
 from tests.conftest import Command
 
 process = pytest.mark.process
+pytestmark = pytest.mark.usefixtures("patient_short_commands")
 
 
 SCRIPT = (

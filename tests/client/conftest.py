@@ -5,11 +5,13 @@ from random import Random
 
 import pytest
 
-from kvstore.client import AsyncClient, lane
+from kvstore.client import AsyncClient, lane, own_sockets
 from kvstore.net.http2 import calls
 from tests.client.background import Background, in_background
 from tests.client.fake_cluster import FakeCluster, running
 from tests.support import solo_time
+
+HOUR_MS = 3_600_000
 
 
 @pytest.fixture(autouse=True)
@@ -17,7 +19,9 @@ def without_real_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Leaves the event loop's clock as the only one (see `solo_time`). Locks and near caches read
     it, and gRPC's servers, which cancel calls by the real clock, get a timeout of an hour."""
     monkeypatch.setitem(AsyncClient.__init__.__kwdefaults__, "boot_time", solo_time.boot_time)
-    monkeypatch.setattr(calls, "_coarse", lambda _timeout_ms: 3_600_000)
+    monkeypatch.setattr(calls, "_coarse", lambda _timeout_ms: HOUR_MS)
+    monkeypatch.setattr(own_sockets, "_TIMEOUT_MS", HOUR_MS)
+    monkeypatch.setattr(own_sockets, "_CONNECT_S", 60.0)
 
 
 @pytest.fixture
@@ -38,6 +42,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """No call is ever overdue, so that what waits behind it waits however slow the machine is."""
     monkeypatch.setattr(lane, "OVERDUE_S_MIN", 60.0)
     monkeypatch.setattr(lane, "OVERDUE_S_MAX", 60.0)
+    monkeypatch.setattr(own_sockets, "PATIENCE_S", 60.0)
 
 
 @pytest.fixture

@@ -25,7 +25,7 @@ Fault = Callable[[Ask], bytes]
 
 
 @pytest.fixture
-def kv(background: Background) -> Iterator[Client]:
+def kv(background: Background, patient: None) -> Iterator[Client]:
     """One that has seen all partitions, so that its next call is a blocking one."""
     with Client(background.cluster.endpoints) as kv:
         for number in range(max(CALLS_BEFORE, 32)):

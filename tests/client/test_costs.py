@@ -19,6 +19,8 @@ from tests.client.background import Background
 CALLS = 200
 TOLERANCE = 0.1
 
+pytestmark = pytest.mark.usefixtures("patient")
+
 
 class Counter:
     """Counts the functions of kvstore that this thread begins, in a `with` block."""

@@ -88,7 +88,7 @@ async def test_what_nobody_can_serve_says_why(
 ) -> None:
     for node in cluster.nodes.values():
         node.always = fake.every_section(kv_pb2.SECTION_STATUS_BEHIND, "has applied entry 3")
-    filled._timeout_s = 0.3
+    filled._core.timeout_s = 0.3
     with pytest.raises(Unavailable, match="has applied entry 3"):
         await read(filled, "session")
 

@@ -40,7 +40,7 @@ def kv(background: Background, monkeypatch: pytest.MonkeyPatch) -> Iterator[Clie
 
 
 @pytest.fixture
-def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+def patient(patient: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """No thread gives up, so one that nobody wakes hangs."""
     monkeypatch.setattr(shared_reads, "WAIT_S", DEADLINE_S)
 

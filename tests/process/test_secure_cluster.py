@@ -116,6 +116,7 @@ def test_a_node_joins_and_leaves_a_secure_cluster(secure: LocalCluster) -> None:
         assert client.get("before") == b"x"
 
 
+@pytest.mark.usefixtures("patient_short_commands")
 def test_commands_take_the_files_from_options_and_variables(
     secure: LocalCluster, command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -192,6 +193,7 @@ def test_no_secret_is_in_logs_and_command_lines(secure: LocalCluster) -> None:
     assert not any(key in shown for key in keys)
 
 
+@pytest.mark.usefixtures("patient_short_commands")
 def test_users_come_with_tokens_of_which_nothing_is_seen(
     secure: LocalCluster, command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

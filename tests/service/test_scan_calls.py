@@ -14,6 +14,7 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.codec.tokens import Cursor, encode_cursor
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.service import handlers
 from kvstore.service.kv_service import KVService
 from kvstore.service.node_view import NodeView
 from tests.client.fake_cluster import CLUSTER_ID, FakeCluster, running
@@ -174,13 +175,15 @@ async def test_a_page_is_of_the_level_that_is_asked_for(filled: Plain) -> None:
         assert found == KEYS
 
 
-async def test_a_session_that_nobody_can_serve_is_refused_as_unavailable(filled: Plain) -> None:
+async def test_a_session_that_nobody_can_serve_is_refused_as_unavailable(
+    filled: Plain, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for node in filled.cluster.nodes.values():
         node.is_behind = True
     assert (await filled.scan(consistency=2, min_indexes={0: 1})).records, "leaders lack nothing"
     for partition in filled.cluster.partitions:
         partition.leader = 9
-    filled.kv._timeout_s = 0.3
+    monkeypatch.setattr(handlers, "_TIMEOUT_S_MAX", 0.5)  # the caller's deadline is in real time
     request = pb.ScanRequest(consistency=2, min_indexes={0: 1000})  # type: ignore[arg-type]  # its number
     call = filled._channel.unary_unary(
         "/kvstore.v1.KV/Scan",
@@ -188,7 +191,7 @@ async def test_a_session_that_nobody_can_serve_is_refused_as_unavailable(filled:
         response_deserializer=pb.ScanResponse.FromString,
     )
     with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await call(request, timeout=0.5)
+        await call(request, timeout=60)
     assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
 
 
