@@ -28,7 +28,7 @@ from kvstore.client.lane import Lane, Parts, Queue
 from kvstore.client.levels import Receipt
 from kvstore.client.operations import Section, WriteSection
 from kvstore.client.outcomes import Failure, Verdict, judge
-from kvstore.client.reads import IndexScans
+from kvstore.client.reads import IndexScans, StaleReads
 from kvstore.client.write_queue import WriteQueue
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import NodeInfo
@@ -204,7 +204,11 @@ class AnsweredLane(Lane):
                 self._try_again(queue, section, Failure(said, Verdict.OVERLOADED), at_once=True)
         elif status == kv_pb2.SECTION_STATUS_BEHIND:
             queue.failed(Failure(said))
+            least_bound = min(section.bounds, default=0)
             queue.give_back(section)
+            if isinstance(queue.section, StaleReads):
+                # The replica may be fresh enough for those that shared the section.
+                queue.operations_max = queue.section.put_lenient_first(least_bound)
             self._routing.behind(queue.partition, self.node.replica)
             if self._routing.has_readers(queue.partition):
                 self._dispatcher.resubmit(queue)

@@ -65,7 +65,7 @@ class PartitionQueue(Generic[S]):
         self.failure: Failure | None = None
         """The last of them."""
         self.operations_max = 0
-        """In one section, while the client looks for an operation that nodes refuse; 0: any."""
+        """In one section, to keep operations apart from one that nodes refuse; 0: any number."""
 
     @property
     def waits(self) -> bool:

@@ -109,6 +109,14 @@ class StaleReads(SessionReads):
         self.receipt, records = _with_age(self.receipt, result)
         return super().answer(records)
 
+    def put_lenient_first(self, age_ms: int) -> int:
+        """Moves the reads that allow more than `age_ms` to the front, and returns their number."""
+        lenient = [place for place, bound in enumerate(self.bounds) if bound > age_ms]
+        strict = [place for place, bound in enumerate(self.bounds) if bound <= age_ms]
+        for column in self.columns():
+            column[:] = [column[place] for place in lenient + strict]
+        return len(lenient)
+
 
 class ScanSection(Section):
     """One page of one partition. `keys` holds the question, encoded."""

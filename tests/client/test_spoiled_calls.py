@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from kvstore import InvalidArgument, Unavailable
-from kvstore.client import AsyncClient, lane
+from kvstore import InvalidArgument, Stale, Unavailable
+from kvstore.client import AsyncClient, dispatch, lane
 from kvstore.codec.change import ChangeAnswer, ChangeStatus, encode_answer
 from kvstore.codec.command import OperationKind, decode_command
 from kvstore.codec.results import encode_results
@@ -79,6 +79,17 @@ def test_an_operation_that_cannot_be_encoded_fails_alone() -> None:
     assert failures(found) == {0: InvalidArgument}
 
 
+def test_a_read_that_no_replica_is_fresh_enough_for_fails_alone() -> None:
+    world = World(iter(()))
+    for partition in world.cluster.partitions:
+        partition.leader = 0
+
+    def gets(kv: AsyncClient) -> list[Awaitable[Any]]:
+        return [kv.get("key", consistency=Stale(age_s), timeout_s=5) for age_s in (9, 0, 0.002, 1)]
+
+    assert failures(outcomes(world, gets)) == {1: Unavailable, 2: Unavailable}
+
+
 def test_small_writes_pass_a_proxy_that_refuses_large_calls() -> None:
     world = Picky()
     found = outcomes(world, lambda kv: [kv.append(str(n), bytes(20_000)) for n in range(100)])
@@ -100,7 +111,10 @@ def test_a_write_that_is_too_large_for_a_proxy_fails_alone(large: int) -> None:
     assert "413" in str(found[large])
 
 
-def test_writes_in_doubt_keep_their_stamps_in_smaller_calls() -> None:
+def test_writes_in_doubt_keep_their_stamps_in_smaller_calls(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(dispatch, "backoff_s", lambda *_: 0.0)  # so they are sent again together
     world = Picky(Fate.LOST)
 
     def appends(kv: AsyncClient) -> list[Awaitable[int]]:
@@ -109,6 +123,7 @@ def test_writes_in_doubt_keep_their_stamps_in_smaller_calls() -> None:
 
     keys_of = world.cluster.keys_of
     assert outcomes(world, appends) == [20_000] * 4
+    assert world.sizes[1] > world.bytes_max
     assert set(map(len, world.cluster.data.values())) == {20_000}
 
 
