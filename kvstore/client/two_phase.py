@@ -24,6 +24,7 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import ChangeStatus, decode_answer
 from kvstore.codec.command import OperationKind
 from kvstore.codec.steps import (
+    HOLD_MS_MAX,
     ID_BYTES,
     Commit,
     Prepare,
@@ -39,7 +40,7 @@ from kvstore.codec.steps import (
 from kvstore.errors import KVStoreError, OutcomeUnknown, TransactionConflict, Unavailable
 from kvstore.operations.operation import refusal, unreadable
 
-PATIENCE_MS_MAX = 2000
+PATIENCE_MS_MAX = HOLD_MS_MAX
 """If a transaction is not decided so long after its first step, others may abort it."""
 _FORGET_EVERY_S: Final = 0.25
 """Homes forget what is done so often: many transactions with one log entry."""
