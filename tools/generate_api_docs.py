@@ -15,6 +15,12 @@ from pathlib import Path
 from typing import Final
 
 import kvstore
+from kvstore.client.status import NodeShape, Shape
+from kvstore.client.view import ByKey
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.errors import ConfigurationError
+from kvstore.local.cluster import NodeReport
+from kvstore.local.processes import ProcessState
 from tools import generate_sync_client
 
 TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "api.md"
@@ -23,9 +29,9 @@ WIDTH: Final = 92
 SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     (
         "Clients",
-        "`AsyncClient` is for asyncio programs, `Client` for all others. Both say the same words. "
-        "A `Ttl` is seconds (`int` or `float`) or a `timedelta`; an `Operation` is one of Put, "
-        "Delete, Get, Increment, Append and Touch.",
+        "`AsyncClient` is for asyncio programs, `Client` for all others. Both have the same "
+        "methods. A `Ttl` is seconds (`int` or `float`) or a `timedelta`; an `Operation` is one of "
+        "Put, Delete, Get, Increment, Append and Touch.",
         ("AsyncClient", "Client", "Tls"),
     ),
     ("Results", "What calls give.", ("Record", "PutResult", "DeleteResult", "Location", "Codec")),
@@ -90,6 +96,47 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
 CONSTRUCTED: Final = ("AsyncClient", "Client", "LocalCluster")
 """What users make themselves and is no plain value."""
 
+INTERNAL: Final = frozenset(
+    (
+        *("AsyncScan.cursor_behind", "AsyncWatch.there", "AsyncWatch.wait"),
+        *("AsyncTransaction.changed", "AsyncTransaction.commit.in_order"),
+        *("ClientMetrics.measuring", "Codec.decoded", "Codec.encoded", "Codec.value_of"),
+    )
+)
+"""Methods and parameters for other parts of kvstore. They keep their names for compatibility."""
+
+OTHER_TYPES: Final = (
+    ByKey,
+    ClusterMap,
+    Shape,
+    NodeShape,
+    NodeReport,
+    ProcessState,
+    ConfigurationError,
+)
+"""Calls return or raise these, but `kvstore` does not export them."""
+ALIASES: Final = {
+    "NodeId": "a node's name, a `str`",
+    "PartitionId, GroupId, ReplicaId": "the number of a partition, a Raft group or a node",
+    "NodeInfo": "a node of the map, with `node_id`, `address`, `replica`, `zone` and `weight`",
+    "PartitionInfo": "a partition of the map, with `partition` and `replicas`",
+    "ClusterSettings": "`partitions`, `replication_factor`, `key_bytes_max` and `value_bytes_max`",
+    "Write": "a Put, Delete, Increment, Append or Touch",
+    "OperationResult": "`int`, `bool`, Record or None",
+    "RelationName": '`"=="`, `"!="`, `"<"` or `">"`',
+    "Subject": "the part of a record that a Compare looks at",
+    "Until": '`"exists"`, `"gone"` or `"changed"`',
+    "HotBy": '`"reads"`, `"writes"` or `"bytes"`',
+    "ShapeChange": "one of the words that `reshape` lists",
+    "CountProgress, DeleteProgress": "a function that takes the number of keys so far",
+    "ScrubProgress": "a function that takes the number of finished groups, and their total",
+    "BackupEvent": "the start of a partition, a chunk of its rows, a restart or its end",
+    "OpenChannel": "a function that opens a connection to an address",
+    "Labels": "a frozenset of a metric's label names with their values",
+    "Histogram": "counts of durations by bucket",
+}
+"""The other names in signatures."""
+
 
 @dataclass(frozen=True, slots=True)
 class Member:
@@ -121,7 +168,27 @@ def render() -> str:
         parts += [f"## {title}", introduction]
         for name in names:
             parts += _class(getattr(kvstore, name))
+    parts += _other_types()
     return "\n\n".join(parts) + "\n"
+
+
+def _other_types() -> Iterator[str]:
+    yield "## Other types"
+    yield "Signatures name these types, which `kvstore` does not export."
+    yield "\n".join(f"- {names}: {meaning}" for names, meaning in ALIASES.items())
+    for cls in OTHER_TYPES:
+        yield f"#### {cls.__name__}"
+        summary = _documented(cls.__name__, cls.__doc__).split("\n\n")[0]
+        yield f"In `{cls.__module__}`. {_one_line(summary)}"
+        yield from _fields(list(_members(cls)))
+
+
+def _fields(members: list[Member]) -> Iterator[str]:
+    if fields := [each for each in members if not each.is_method]:
+        yield "\n".join(
+            f"- `{each.signature}`" + (f": {_one_line(each.text)}" if each.text else "")
+            for each in fields
+        )
 
 
 def _class(cls: type) -> Iterator[str]:
@@ -133,7 +200,7 @@ def _class(cls: type) -> Iterator[str]:
         tree = _tree(home)
         (init,) = (n for n in tree.body if isinstance(n, ast.FunctionDef) and n.name == "__init__")
         yield f"```python\n{_signature(home, cls.__name__, init)}\n```"
-    members = list(_members(cls))
+    members = [each for each in _members(cls) if f"{cls.__name__}.{each.name}" not in INTERNAL]
     same = [
         each.name
         for each in members
@@ -141,12 +208,7 @@ def _class(cls: type) -> Iterator[str]:
     ]
     if same:
         yield "As those of AsyncClient, without `await`: " + ", ".join(f"`{n}`" for n in same) + "."
-    fields = [each for each in members if not each.is_method]
-    if fields:
-        yield "\n".join(
-            f"- `{each.signature}`" + (f": {_one_line(each.text)}" if each.text else "")
-            for each in fields
-        )
+    yield from _fields(members)
     for each in members:
         if each.is_method and each.name not in same:
             yield f"#### {cls.__name__}.{each.name}\n\n```python\n{each.signature}\n```"
@@ -221,10 +283,17 @@ def _function(
     returns = ast.unparse(node.returns) if node.returns else ""
     if "property" in decorators:
         return Member(node.name, f"{node.name}: {returns}", text, False)
+    _drop_internal_keywords(f"{cls.__name__}.{node.name}", node.args)
     name = f"{cls.__name__}.{node.name}" if "classmethod" in decorators else node.name
     if isinstance(node, ast.AsyncFunctionDef):
         name = f"async for … in {name}" if "Generator" in returns else f"await {name}"
     return Member(node.name, _signature(cls, name, node), text, True)
+
+
+def _drop_internal_keywords(method: str, arguments: ast.arguments) -> None:
+    for place, each in reversed(list(enumerate(arguments.kwonlyargs))):
+        if f"{method}.{each.arg}" in INTERNAL:
+            del arguments.kwonlyargs[place], arguments.kw_defaults[place]
 
 
 def _signature(cls: type, name: str, node: ast.FunctionDef | ast.AsyncFunctionDef) -> str:

@@ -275,10 +275,10 @@ class AsyncScan(Generic[T]):
     def pin(self) -> str:
         """A cursor with which another scan goes on in this one, of the same revisions.
 
-        For consistent scans, after an entry and before the end. The nodes then keep what is read
-        from when this scan ends; they let go of it when nobody went on for 30 s, which is
-        ScanExpired for who comes later, when the other scan ends, or by `unpin`. Raises
-        InvalidArgument where there is nothing to be kept.
+        For consistent scans, after an entry and before the end. The nodes keep the snapshot after
+        this scan closes, until the other scan ends or you call `unpin`. It expires after 30 s
+        without use; resuming then raises ScanExpired. Raises InvalidArgument if there is no
+        snapshot to keep.
         """
         return self._merge.pin()
 

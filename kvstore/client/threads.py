@@ -53,11 +53,14 @@ class ThreadedClient(Generic[V]):
         value = kv.get("greeting")  # b"hello"
     ```
 
-    Says and raises what AsyncClient does. It runs one on an event loop in a thread of its own,
-    which ends with `close`, with the client, or with the program; `progress` is called there. If
-    only one thread calls, it speaks to the nodes itself, which is faster. After a fork the client
-    goes on in both processes: the child has a thread and connections of its own. Scans and locks
-    stay the parent's.
+    Has the methods and exceptions of AsyncClient. It runs one on an event loop in a thread of its
+    own, which ends with `close`, with the client, or with the program; `progress` is called there.
+    If only one thread calls, it speaks to the nodes itself, which is faster. After a fork the
+    client goes on in both processes: the child has a thread and connections of its own. Scans and
+    locks stay the parent's.
+
+    The client stays usable after Ctrl-C. An interrupted write may have been applied, an interrupted
+    `acquire` leaves the lock free, and an interrupted scan raises ScanExpired if you go on with it.
     """
 
     def __init__(

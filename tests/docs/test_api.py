@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import builtins
 import re
+import typing
 
 import pytest
 
 import kvstore
-from tools.generate_api_docs import TARGET, Undocumented, render
+from tools.generate_api_docs import ALIASES, TARGET, Undocumented, render
 
 
 def test_the_page_is_up_to_date() -> None:
@@ -27,6 +29,29 @@ def test_methods_stand_with_their_signature_and_their_words() -> None:
     assert "async for … in backup(" in page
     assert "- `token`: Of the later holder." in page
     assert "ttl: Ttl = 10.0" in page
+
+
+@pytest.mark.parametrize("cls", ["Transaction", "AsyncTransaction"])
+def test_transactions_list_their_reads_and_writes(cls: str) -> None:
+    listed = set(re.findall(rf"^#### {cls}\.(\w+)", render(), re.MULTILINE))
+    assert listed >= {"get", "get_many", "put", "delete", "increment", "append", "touch", "do"}
+
+
+def test_internals_are_left_out() -> None:
+    assert not re.findall(r"\.there\b|in_order|\.measuring|\.value_of", render())
+
+
+def test_every_type_in_a_signature_is_explained() -> None:
+    page = render()
+    signatures = re.findall(r"^#### .*\n\n```python\n([^`]*)```", page, re.MULTILINE)
+    signatures += re.findall(r"^- `([^`]*)`", page, re.MULTILINE)
+    named = set(re.findall(r"\b[A-Z][a-z]\w+", " ".join(signatures)))
+    explained = re.findall(r"^###+ (\w+)", page, re.MULTILINE)
+    explained += re.findall(r"\w+", " ".join(ALIASES))
+    explained += re.findall(r"`(\w+)` is", page)
+    of_python = {*dir(builtins), *typing.__all__, "Path", "PathLike"}
+    unexplained = named - set(explained) - of_python
+    assert not unexplained, "add them to OTHER_TYPES or ALIASES in tools/generate_api_docs.py"
 
 
 def test_what_has_no_docstring_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
