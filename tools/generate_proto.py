@@ -3,26 +3,50 @@
 from __future__ import annotations
 
 import re
+import shutil
+import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-from grpc_tools import protoc
-
 ROOT = Path(__file__).resolve().parent.parent
 PROTO = ROOT / "proto"
 TARGET = ROOT / "kvstore" / "generated"
+PUBLIC = Path("kvstore", "v1")
+"""The package has grpcio stubs and copies of the .proto files in this folder."""
+GENERATOR_VERSION = "1.76.0"
+"""Of grpcio-tools. Generated code needs a grpcio and a protobuf that are at least as new as its
+generator, so this version goes with the lower bounds in pyproject.toml."""
 # protoc writes imports relative to proto/; ours live under kvstore.generated.
 IMPORT = re.compile(r"^from (kvstore|cluster)\.v1 import", re.MULTILINE)
 
 
-def generate(target: Path) -> None:
-    """Writes the modules and stubs of every .proto file below `target`."""
-    sources = sorted(str(path.relative_to(PROTO)) for path in PROTO.rglob("*.proto"))
-    arguments = ["protoc", f"-I{PROTO}", f"--python_out={target}", f"--pyi_out={target}", *sources]
-    if protoc.main(arguments) != 0:
+def generator() -> Path:
+    """The folder with grpcio-tools, which is installed on first use. It stays out of the virtual
+    environment, where it would hold protobuf back."""
+    folder = ROOT / "build" / f"grpcio-tools-{GENERATOR_VERSION}-{sys.implementation.cache_tag}"
+    if not folder.exists():
+        install = ("install", "--quiet", "--no-deps", f"grpcio-tools=={GENERATOR_VERSION}")
+        subprocess.run((sys.executable, "-m", "pip", *install, "--target", folder), check=True)
+    return folder
+
+
+def protoc(sources: list[Path], *options: str) -> None:
+    """Runs the generator, without the packages of the virtual environment."""
+    command = (sys.executable, "-S", "-m", "grpc_tools.protoc", f"-I{PROTO}", *options)
+    if subprocess.call((*command, *map(str, sources)), cwd=generator()) != 0:
         sys.exit("protoc failed")
-    for path in sorted([*target.rglob("*_pb2.py"), *target.rglob("*_pb2.pyi")]):
+
+
+def generate(target: Path) -> None:
+    """Writes the modules and type stubs of every .proto file below `target`; see PUBLIC."""
+    protoc(sorted(PROTO.rglob("*.proto")), f"--python_out={target}", f"--pyi_out={target}")
+    public = sorted((PROTO / PUBLIC).glob("*.proto"))
+    services = [path for path in public if "\nservice " in path.read_text()]
+    protoc(services, f"--grpc_python_out={target}")
+    for path in public:
+        shutil.copy(path, target / PUBLIC)
+    for path in sorted([*target.rglob("*_pb2*.py"), *target.rglob("*_pb2.pyi")]):
         text = IMPORT.sub(r"from kvstore.generated.\1.v1 import", path.read_text())
         path.write_text(text)
         for folder in path.relative_to(target).parents:
@@ -33,8 +57,8 @@ def contents(folder: Path) -> dict[str, str]:
     """Every generated file's text by its name relative to `folder`."""
     return {
         str(p.relative_to(folder)): p.read_text()
-        for p in sorted(folder.rglob("*_pb2.py*"))
-        if p.suffix != ".pyc"
+        for p in sorted(folder.rglob("*"))
+        if p.suffix in (".py", ".pyi", ".proto") and p.stem != "__init__"
     }
 
 
