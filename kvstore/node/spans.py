@@ -7,9 +7,11 @@ collector that cannot be reached costs the node nothing but the spans.
 from __future__ import annotations
 
 import logging
+import os
+import re
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import structlog
@@ -23,6 +25,8 @@ _CLOSE_S_MAX: Final = 2.0
 _SAY_AGAIN_S: Final = 60.0
 _DRIFT_NS_MAX: Final = 1_000_000
 _TRACE_BYTES: Final = 16
+_PROTOCOL: Final = "http/protobuf"
+_TIMEOUT_MS_DEFAULT: Final = 10_000
 
 _log = structlog.get_logger("kvstore.node")
 
@@ -124,8 +128,50 @@ class _Seldom(logging.Handler):
             _log.warning("traces are lost", reason=record.getMessage())
 
 
-def open_spans(node_id: str, monotonic_s: Callable[[], float]) -> ExportedSpans:
-    """Spans that are exported by OTLP over HTTP. Raises ConfigurationError."""
+def _otlp_variable(environ: Mapping[str, str], setting: str) -> tuple[str, str]:
+    """The name and value of a variable of the exporter. The variable for traces comes first."""
+    name = f"OTEL_EXPORTER_OTLP_TRACES_{setting}"
+    if not environ.get(name):
+        name = f"OTEL_EXPORTER_OTLP_{setting}"
+    return name, environ.get(name, "").strip().lower()
+
+
+def _ignore(name: str, value: str, reason: str) -> None:
+    _log.warning("a variable is ignored", name=name, value=value, reason=reason)
+
+
+def wants_export(environ: Mapping[str, str]) -> bool:
+    """Whether OpenTelemetry's variables allow an export. Warns if they ask for an exporter or a
+    protocol that nodes do not have."""
+    name = "OTEL_TRACES_EXPORTER"
+    exporters = {each.strip() for each in (environ.get(name) or "otlp").lower().split(",")}
+    if "none" in exporters or environ.get("OTEL_SDK_DISABLED", "").strip().lower() == "true":
+        return False
+    if exporters != {"otlp"}:
+        _ignore(name, environ[name], "nodes export by OTLP only")
+    name, protocol = _otlp_variable(environ, "PROTOCOL")
+    if protocol not in ("", _PROTOCOL):
+        _ignore(
+            name, protocol, f"nodes export by {_PROTOCOL}: name the collector's HTTP port, 4318"
+        )
+    return True
+
+
+def export_timeout_s(environ: Mapping[str, str]) -> float:
+    """The timeout of an export. The specification has milliseconds; Python's SDK reads seconds."""
+    name, value = _otlp_variable(environ, "TIMEOUT")
+    if re.fullmatch(r"[1-9][0-9]{0,9}", value):
+        return int(value) / 1000
+    if value:
+        _ignore(name, value, "it must be a positive number of milliseconds")
+    return _TIMEOUT_MS_DEFAULT / 1000
+
+
+def open_spans(node_id: str, monotonic_s: Callable[[], float]) -> ExportedSpans | None:
+    """Spans that are exported by OTLP over HTTP; None if OpenTelemetry's variables turn the export
+    off. Raises ConfigurationError."""
+    if not wants_export(os.environ):
+        return None
     try:
         from opentelemetry.exporter.otlp.proto.http.trace_exporter import (  # noqa: PLC0415
             OTLPSpanExporter,
@@ -135,7 +181,8 @@ def open_spans(node_id: str, monotonic_s: Callable[[], float]) -> ExportedSpans:
         from opentelemetry.sdk.trace.export import BatchSpanProcessor  # noqa: PLC0415
     except ImportError as problem:
         raise ConfigurationError(
-            "traces is on, which needs OpenTelemetry: pip install 'kvstore[telemetry]'"
+            "traces is on, which needs OpenTelemetry:"
+            " pip install opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
         ) from problem
     logger = logging.getLogger("opentelemetry")
     logger.addHandler(_Seldom())
@@ -144,7 +191,7 @@ def open_spans(node_id: str, monotonic_s: Callable[[], float]) -> ExportedSpans:
     named.update(OTELResourceDetector().detect().attributes)
     try:
         provider = TracerProvider(resource=Resource.create(named), shutdown_on_exit=False)
-        exporter = BatchSpanProcessor(OTLPSpanExporter())
+        exporter = BatchSpanProcessor(OTLPSpanExporter(timeout=export_timeout_s(os.environ)))
     except ValueError as problem:
         raise ConfigurationError(f"a variable OTEL_… is wrong: {problem}") from problem
     provider.add_span_processor(exporter)

@@ -1,4 +1,4 @@
-"""A node with traces needs the extra, and says so."""
+"""A node with traces needs the extra, and follows OpenTelemetry's variables."""
 
 from __future__ import annotations
 
@@ -6,6 +6,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+from structlog.testing import capture_logs
+
+from kvstore.node.spans import export_timeout_s, wants_export
 from tests.http2.support import unused_port
 
 
@@ -22,5 +26,37 @@ sys.exit(main())
     command = [sys.executable, "-c", script, *flags, *nodes]
     ran = subprocess.run(command, capture_output=True, text=True, check=False)
     assert ran.returncode == 2
-    assert "pip install 'kvstore[telemetry]'" in ran.stderr
+    assert "pip install opentelemetry-sdk" in ran.stderr
     assert "Traceback" not in ran.stderr
+
+
+@pytest.mark.parametrize(
+    ("environ", "exports", "ignored"),
+    [
+        ({}, True, []),
+        ({"OTEL_TRACES_EXPORTER": "", "OTEL_SDK_DISABLED": "1"}, True, []),
+        ({"OTEL_TRACES_EXPORTER": "None"}, False, []),
+        ({"OTEL_SDK_DISABLED": "TRUE"}, False, []),
+        ({"OTEL_TRACES_EXPORTER": "otlp, zipkin"}, True, ["OTEL_TRACES_EXPORTER"]),
+        ({"OTEL_EXPORTER_OTLP_PROTOCOL": "grpc"}, True, ["OTEL_EXPORTER_OTLP_PROTOCOL"]),
+        (
+            {
+                "OTEL_EXPORTER_OTLP_PROTOCOL": "grpc",
+                "OTEL_EXPORTER_OTLP_TRACES_PROTOCOL": "http/protobuf",
+            },
+            True,
+            [],
+        ),
+    ],
+)
+def test_variables_turn_the_export_off_or_are_reported_as_ignored(
+    environ: dict[str, str], exports: bool, ignored: list[str]
+) -> None:
+    with capture_logs() as logs:
+        assert wants_export(environ) is exports
+    assert [each["name"] for each in logs] == ignored
+
+
+@pytest.mark.parametrize(("value", "seconds"), [("2500", 2.5), ("", 10), ("soon", 10), ("-1", 10)])
+def test_the_timeout_of_an_export_is_in_milliseconds(value: str, seconds: float) -> None:
+    assert export_timeout_s({"OTEL_EXPORTER_OTLP_TIMEOUT": value}) == seconds
