@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Mapping
-from functools import partial
-from socket import socket
+from collections.abc import Mapping
 
 from kvstore.client.short_call import Door, Node, NotDone
 from kvstore.errors import ConfigurationError
+from kvstore.net.http2.blocking import Encrypt
 
 TYPE_CHECKING = False  # see kvstore/cli/at_once.py
 if TYPE_CHECKING:
@@ -105,7 +104,7 @@ def _node_at(endpoint: str) -> Node:
     return found[1], int(found[2])
 
 
-def _encryption(shared: Mapping[str, str]) -> Callable[[socket], socket]:
+def _encryption(shared: Mapping[str, str]) -> Encrypt:
     from kvstore.security import tls_contexts  # noqa: PLC0415 - OpenSSL takes long to load
 
     cert, key = (
@@ -115,7 +114,7 @@ def _encryption(shared: Mapping[str, str]) -> Callable[[socket], socket]:
         context = tls_contexts.calling_context(_regular_file(shared["tls-ca"]), cert, key)
     except ConfigurationError as problem:
         raise NotDone(str(problem)) from problem
-    return partial(tls_contexts.encrypted_to_node, context)
+    return lambda plain, _: tls_contexts.encrypted_to_node(context, plain)
 
 
 def _token(shared: Mapping[str, str]) -> str:

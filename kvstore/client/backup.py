@@ -16,7 +16,7 @@ from typing import Final
 
 from kvstore.client.channel import ANSWER_S, CONNECT_TIMEOUT_S, IDLE_S, STATUS
 from kvstore.client.core import Core
-from kvstore.client.detours import ASK_TIMEOUT_S, DIALS_MAX
+from kvstore.client.detours import ASK_TIMEOUT_S, DIALS_MAX, TRIES_PER_NODE, is_misrouted
 from kvstore.client.dispatch import Dispatcher
 from kvstore.client.outcomes import Failure, Verdict, backoff_s, judge
 from kvstore.cluster.ids import Index, PartitionId, Term
@@ -25,10 +25,10 @@ from kvstore.codec.backup import SectionEnd, SectionStart, SectionTally
 from kvstore.codec.byteslist import CodecError, checksum
 from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2
-from kvstore.net.http2.calls import ClientLink, ReadStream
+from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.connecting import FAILURES, connect
 from kvstore.net.methods import Method
-from kvstore.net.status import CallFailed, Code
+from kvstore.net.status import NODE_KEY, CallFailed, Code
 from kvstore.security.login import Headers
 from kvstore.security.tls import Credentials
 
@@ -126,14 +126,15 @@ async def _events_of(
     cluster_id, _epoch = dispatcher.routing.header
     request = admin_pb2.BackupRequest(cluster_id=cluster_id, partition_id=partition)
     tally = SectionTally(partition, dispatcher.partitions)
-    headers = core.login.headers
-    async with _connected(node, way, core.tls, headers) as link:
-        call: ReadStream[admin_pb2.BackupChunk] = link.read_stream(
-            BACKUP.path, request.SerializeToString(), BACKUP.response.FromString, headers
-        )
+    headers = (*core.login.headers, (NODE_KEY, node.node_id))
+    tries = TRIES_PER_NODE * len(dispatcher.routing.nodes)
+    async with (
+        _connected(node, way, core.tls, headers) as link,
+        aclosing(_chunks(link, request, headers, tries)) as chunks,
+    ):
         for sequence in count():
             async with asyncio.timeout_at(deadline_s):
-                chunk = await call.read()
+                chunk = await anext(chunks, None)
             deadline_s = dispatcher.loop.time() + max(timeout_s, SILENCE_S_MIN)
             if chunk is None:
                 raise CodecError("the stream ended before the partition did")
@@ -152,6 +153,22 @@ async def _events_of(
                     raise CodecError("the chunks are not all that was sent")
                 yield end
                 return
+
+
+async def _chunks(
+    link: ClientLink, request: admin_pb2.BackupRequest, headers: Headers, tries: int
+) -> AsyncGenerator[admin_pb2.BackupChunk, None]:
+    """The answers to `request`. Calls again while a gRPC proxy chooses another node."""
+    message = request.SerializeToString()
+    for tries_left in reversed(range(tries)):
+        call = link.read_stream(BACKUP.path, message, BACKUP.response.FromString, headers)
+        try:
+            while (chunk := await call.read()) is not None:
+                yield chunk
+            return
+        except CallFailed as error:
+            if not (is_misrouted(error) and tries_left and link.is_open):
+                raise
 
 
 @asynccontextmanager
@@ -176,5 +193,10 @@ async def _connected(
 
 async def _node_behind(link: ClientLink, headers: Headers) -> str:
     answer = link.unary(STATUS.path, b"", ASK_TIMEOUT_S, STATUS.response.FromString, headers)
-    said: admin_pb2.StatusResponse = await answer
+    try:
+        said: admin_pb2.StatusResponse = await answer
+    except CallFailed as error:
+        if not is_misrouted(error):
+            raise
+        return ""
     return said.node_id

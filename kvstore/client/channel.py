@@ -98,7 +98,7 @@ class DirectChannel:
         if link is None:
             return self._connect_and_call(method, request, timeout_s)
         decode = method.response.FromString
-        headers = self._login.headers
+        headers = self._login.headers + method.headers
         answer = link.unary(method.path, request.SerializeToString(), timeout_s, decode, headers)
         self._dialer.expect()
         return answer

@@ -59,6 +59,11 @@ class Connection:
         is_replaceable = self.address in self._detours
         return "; no endpoint leads there either: give one that does" if is_replaceable else ""
 
+    @property
+    def endpoint(self) -> str:
+        """The address that leads to the node now: its own, or that of a detour."""
+        return self.address if self._detour is None else self._detour.endpoint
+
     def is_ready(self) -> bool:
         """Whether what is sent now goes out on an open connection; if not, begins to connect."""
         return self._is_open() and not self._suspects(self.address)
@@ -82,14 +87,14 @@ class Connection:
     def place(self) -> tuple[str, int] | None:
         """Where the node answers now, by whichever way, as a host's address and a port; None: that
         is not known."""
-        channel = self._channel
+        channel = self._direct if self._detour is None else self._detour.channel
         return channel.place() if isinstance(channel, DirectChannel) else None
 
     async def way(self, timeout_s: float) -> str:
         """The address that leads to the node, for those who bring a connection of their own."""
         if self.address in self._detours:
             await self.connected(timeout_s)
-        return self.address if self._detour is None else self._detour.endpoint
+        return self.endpoint
 
     async def close(self) -> None:
         """Ends the connection and what is under way on it."""
@@ -118,8 +123,8 @@ class Connection:
     # --- the two ways
 
     @property
-    def _channel(self) -> Channel:
-        return self._direct if self._detour is None else self._detour.channel
+    def _channel(self) -> Channel | Detour:
+        return self._direct if self._detour is None else self._detour
 
     @property
     def _may_mislead(self) -> bool:

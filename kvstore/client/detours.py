@@ -4,6 +4,9 @@ Where a machine reaches published ports, a tunnel or a load balancer alone, the 
 the nodes know each other lead nowhere. An endpoint does not say which node is behind it, and the
 next connection to it may end at another one. So each connection is asked, and serves for that node
 for as long as it lasts.
+
+A gRPC proxy chooses a node for each call instead. So each call names its node in a header. A proxy
+can route by that header; otherwise other nodes refuse the call unread, and it is sent again.
 """
 
 from __future__ import annotations
@@ -11,13 +14,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection
 from functools import partial
+from random import Random
 from typing import Final
 
 from kvstore.client.channel import CONNECT_TIMEOUT_S, STATUS, Channel, OpenChannel
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.http2.connecting import any_succeeds
-from kvstore.net.status import CallFailed
+from kvstore.net.methods import Method, Q, R
+from kvstore.net.status import NODE_KEY, OTHER_NODE, REASON_KEY, CallFailed
 
 ASK_TIMEOUT_S: Final = 1.0
 DIALS_MAX: Final = 16
@@ -29,16 +34,52 @@ _COMPOSE_FIRST: Final = frozenset({COMPOSE_ENDPOINTS[0], "localhost:7001"})
 """One of these stands for all of them: without endpoints, a client has the first one alone."""
 REPEATS_MAX: Final = 6
 """An endpoint that led to one node so many times in a row is taken to lead nowhere else."""
+TRIES_PER_NODE: Final = 12
+"""A call is sent at most so often for each node of the cluster. A proxy that chooses at random then
+misses the right node with fewer than one in 100,000 calls."""
+_JITTER_S: Final = 0.002
+
+
+def is_misrouted(error: CallFailed) -> bool:
+    """Whether a proxy has passed the call to another node than the one that the call names."""
+    return error.trailers.get(REASON_KEY) == OTHER_NODE
 
 
 class Detour:
     """A channel to an endpoint, for as long as its first connection lasts."""
 
-    def __init__(self, endpoint: str, channel: Channel) -> None:
-        """`channel` is connected."""
+    def __init__(self, endpoint: str, channel: Channel, node_id: str, nodes: int) -> None:
+        """`channel` is connected, and has led to `node_id`, one of so many `nodes`."""
         self.endpoint = endpoint
         self.channel = channel
+        self._node_id = node_id
+        self._nodes = nodes
+        self._random = Random(node_id)
         self._is_lost = False
+
+    async def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
+        """The node's response to `request`. Raises CallFailed, and is lost if only other nodes
+        answer."""
+        method = method.with_header(NODE_KEY, self._node_id)
+        loop = asyncio.get_running_loop()
+        end_s = loop.time() + timeout_s
+        tries = 0
+        while True:
+            try:
+                return await self.channel.call(method, request, timeout_s)
+            except CallFailed as error:
+                if not is_misrouted(error):
+                    raise
+                tries += 1
+                if tries >= TRIES_PER_NODE * self._nodes:
+                    self.lose()
+                    raise
+                if tries >= self._nodes:
+                    # Calls that are repeated in step get the same nodes from a round robin.
+                    await asyncio.sleep(self._random.uniform(0, _JITTER_S))
+                timeout_s = end_s - loop.time()
+                if timeout_s <= 0:
+                    raise
 
     def is_ready(self) -> bool:
         """Whether the connection is open; once it was not, it never is."""
@@ -165,7 +206,8 @@ class Detours:
             last, times = self._repeats.get(endpoint, ("", 0))
             self._repeats[endpoint] = (address, times + 1 if address == last else 1)
             if self.to(address) is None:
-                self._found[address] = Detour(endpoint, channel)
+                node_id = next(each for each, at in self._addresses.items() if at == address)
+                self._found[address] = Detour(endpoint, channel, node_id, len(self._addresses))
                 is_kept = True
             return True
         finally:

@@ -8,7 +8,7 @@ from collections.abc import Awaitable
 from itertools import chain
 from typing import Final
 
-from kvstore.client.channel import BATCH, Channel, OpenChannel
+from kvstore.client.channel import Channel, OpenChannel
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed
@@ -98,7 +98,7 @@ class _MeasuredChannel:
     def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
         """See Channel."""
         name = method.name
-        if method is BATCH and isinstance(request, kv_pb2.BatchRequest) and request.kinds:
+        if isinstance(request, kv_pb2.BatchRequest) and request.kinds:
             name = kv_pb2.SectionKind.Name(request.kinds[0]).removeprefix(_SECTION).lower()
         began_s = time.perf_counter()
         return self._measured(name, began_s, self._channel.call(method, request, timeout_s))

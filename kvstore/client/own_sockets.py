@@ -7,7 +7,6 @@ Ctrl-C: a connection that it interrupts is not used again.
 
 from __future__ import annotations
 
-import socket
 import time
 from collections.abc import Sequence
 from functools import partial
@@ -29,7 +28,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.http2.blocking import REQUEST_BYTES_MAX, BlockingConnection, NoAnswer
 from kvstore.net.http2.calls import status_in
 from kvstore.net.http2.headers import decode, request_block
-from kvstore.net.status import CallFailed
+from kvstore.net.status import NODE_KEY, CallFailed
 from kvstore.security.tls_contexts import encrypted_to_node
 
 if TYPE_CHECKING:
@@ -78,7 +77,8 @@ class OwnSockets:
         self._not_before_s = 0.0
         self._is_off = core.tls is not None and core.tls.files.is_optional
         """All goes by the event loop, which tries both."""
-        self._connections: dict[tuple[str, int], BlockingConnection] = {}
+        self._connections: dict[tuple[str, tuple[str, int]], BlockingConnection] = {}
+        """By a node's address and the place where it answers: a proxy is the place of many."""
         self.turn = Lock()
         """The thread that acquires it has to call `end_turn`."""
 
@@ -121,7 +121,7 @@ class OwnSockets:
         if patience_s <= 0:
             raise NotDone
         try:
-            data = _answer(connection, self.opening(node), request, patience_s)
+            data = _answer(connection, self.opening(connection, node), request, patience_s)
             response = self.response_in(dispatcher, data, [partition])
         except FAILURES as problem:
             self._not_before_s = time.monotonic() + TROUBLE_S
@@ -133,9 +133,10 @@ class OwnSockets:
             raise InDoubt(", ".join(response.details))
         return response.results[0]
 
-    def opening(self, node: NodeInfo) -> bytes:
-        """The header block of a call."""
-        return request_block(BATCH.path, node.address, _TIMEOUT_MS, self._core.login.headers)
+    def opening(self, connection: BlockingConnection, node: NodeInfo) -> bytes:
+        """The header block of a call to `node`."""
+        more = (*self._core.login.headers, (NODE_KEY, node.node_id))
+        return request_block(BATCH.path, connection.authority, _TIMEOUT_MS, more, connection.scheme)
 
     def response_in(
         self, dispatcher: Dispatcher, data: bytes, partitions: Sequence[PartitionId]
@@ -157,28 +158,31 @@ class OwnSockets:
         place = dispatcher.connections.place_of(node.address)
         if place is None:
             raise NotDone
-        connection = self._connections.get(place)
+        key = (node.address, place)
+        connection = self._connections.get(key)
         now_s = time.monotonic()
         if connection is not None:
             if connection.is_usable and now_s - connection.used_s < _IDLE_S:
                 connection.used_s = now_s
                 return connection
-            del self._connections[place]
+            del self._connections[key]
             connection.close()
         if len(self._connections) >= CONNECTIONS_MAX:
             self._drop_connections()
         try:
-            connection = BlockingConnection(place, _CONNECT_S, self._secured)
+            connection = self._connect(dispatcher.connections.to(node.address).endpoint, place)
         except OSError:
             self._not_before_s = now_s + TROUBLE_S
             raise NotDone from None
-        self._connections[place] = connection
+        self._connections[key] = connection
         return connection
 
-    def _secured(self, connected: socket.socket) -> socket.socket:
-        """Encrypts a connection as the event loop does."""
+    def _connect(self, endpoint: str, place: tuple[str, int]) -> BlockingConnection:
+        """Connects to `place` under the name in `endpoint`, as the event loop has done."""
         tls = self._core.tls
-        return connected if tls is None else encrypted_to_node(tls.calling(), connected)
+        secure = None if tls is None else lambda plain, _: encrypted_to_node(tls.calling(), plain)
+        host = endpoint.rpartition(":")[0].strip("[]")
+        return BlockingConnection((host, place[1]), _CONNECT_S, secure, place[0])
 
     def _drop_connections(self) -> None:
         while self._connections:

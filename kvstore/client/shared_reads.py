@@ -131,7 +131,7 @@ class Group:
             bodies = [encode_list([each.key for each in section]) for section in some.values()]
             request = batch_of(dispatcher.routing, ReadSection.wire, list(some), bodies)
             connection = sockets.connection_to(dispatcher, node)
-            connection.send(sockets.opening(node), request, WAIT_S)
+            connection.send(sockets.opening(connection, node), request, WAIT_S)
             sent.append((connection, some))
         for connection, some in sent:
             response = sockets.response_in(dispatcher, connection.answer(), list(some))

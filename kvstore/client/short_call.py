@@ -12,9 +12,8 @@ under the same one, so that it takes effect once.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import closing
-from socket import socket
 from struct import error
 
 from xxhash import xxh3_64_intdigest
@@ -23,7 +22,7 @@ from kvstore.client import short_wire as wire
 from kvstore.client.short_wire import Change, Found, field, fields, list_of, varint
 from kvstore.codec.tags import routing_key
 from kvstore.errors import condition_failed
-from kvstore.net.http2.blocking import BlockingConnection, NoAnswer, plain
+from kvstore.net.http2.blocking import BlockingConnection, Encrypt, NoAnswer
 
 TYPE_CHECKING = False  # see kvstore/cli/at_once.py
 if TYPE_CHECKING:
@@ -49,7 +48,7 @@ class Door:
     """The way into a cluster: nodes to ask first, what encrypts a connection, and who calls."""
 
     def __init__(
-        self, nodes: Sequence[Node], secure: Callable[[socket], socket] = plain, token: str = ""
+        self, nodes: Sequence[Node], secure: Encrypt | None = None, token: str = ""
     ) -> None:
         self.nodes = nodes
         self.secure = secure
@@ -99,9 +98,16 @@ def serves(door: Door) -> bool:
     """Whether the first node says that it serves. Raises NotDone if it does not answer."""
     try:
         with closing(BlockingConnection(door.nodes[0], _MAP_PATIENCE_S, door.secure)) as connection:
-            return connection.call(wire.opening(_CHECK), b"", PATIENCE_S) == _SERVING
+            return _call(connection, _CHECK, "", b"", PATIENCE_S) == _SERVING
     except _FAILURES as problem:
         raise NotDone(str(problem)) from problem
+
+
+def _call(
+    connection: BlockingConnection, method: str, token: str, request: bytes, patience_s: float
+) -> bytes:
+    opening = wire.opening(method, connection.scheme, connection.authority, token)
+    return connection.call(opening, request, patience_s)
 
 
 def _outcome(key: bytes, result: bytes) -> tuple[int, Found | None]:
@@ -125,8 +131,8 @@ class _Calls:
         self._door = door
         self._connections: dict[Node, BlockingConnection] = {}
         try:
-            opening = wire.opening(_GET_MAP, door.token)
-            self._map = next(fields(self._first().call(opening, b"", _MAP_PATIENCE_S), 1))
+            answer = _call(self._first(), _GET_MAP, door.token, b"", _MAP_PATIENCE_S)
+            self._map = next(fields(answer, 1))
             self._partitions = list(fields(self._map, 4))
         except BaseException:
             self.close()
@@ -193,8 +199,7 @@ class _Calls:
                 field(5, body),
             )
         )
-        opening = wire.opening(_BATCH, self._door.token)
-        answer = self.leader_of(partition).call(opening, request, PATIENCE_S)
+        answer = _call(self.leader_of(partition), _BATCH, self._door.token, request, PATIENCE_S)
         if next(fields(answer, 1)) != _OK:
             raise NotDone("the node does not do it now")
         return next(fields(answer, 2), b"")

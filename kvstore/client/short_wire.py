@@ -84,24 +84,27 @@ def strings_in(data: bytes) -> Iterator[bytes | None]:
             at += length
 
 
-def opening(method: str, token: str = "") -> bytes:
-    """The header block of a call: literals, and no dynamic table (kvstore/net/http2/headers.py).
-    All texts are shorter than 127 bytes."""
+def opening(method: str, scheme: str, authority: str, token: str = "") -> bytes:
+    """The header block of a call: literals, and no dynamic table (kvstore/net/http2/headers.py)."""
     headers = {
         ":method": "POST",
-        ":scheme": "http",
+        ":scheme": scheme,
         ":path": method,
-        ":authority": "kvstore",
+        ":authority": authority,
         "te": "trailers",
         "content-type": "application/grpc",
     }
     if token:
         headers["authorization"] = f"Bearer {token}"
-    texts = (each.encode() for pair in headers.items() for each in pair)
-    strings = [bytes((len(text),)) + text for text in texts]
-    return b"\x20" + b"".join(
-        b"\0" + name + value for name, value in zip(strings[::2], strings[1::2], strict=True)
-    )
+    literals = (b"\0" + _literal(name) + _literal(value) for name, value in headers.items())
+    return b"\x20" + b"".join(literals)
+
+
+def _literal(text: str) -> bytes:
+    """A string of HPACK, behind its length."""
+    data = text.encode()
+    length = len(data)
+    return (bytes((length,)) if length < 0x7F else b"\x7f" + varint(length - 0x7F)) + data
 
 
 # --- Protocol Buffers: fields of numbers and of bytes

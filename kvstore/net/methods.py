@@ -7,6 +7,7 @@ answer = await channel.call(SCRUB, request, timeout_s)
 from __future__ import annotations
 
 import re
+from copy import copy
 from typing import Final, Generic, TypeVar
 
 from google.protobuf.message import Message
@@ -25,7 +26,7 @@ def python_name(method: str) -> str:
 class Method(Generic[Q, R]):
     """The RPC that takes a `request` and answers with a `response`, or with a stream of them."""
 
-    __slots__ = ("name", "path", "request", "response")
+    __slots__ = ("headers", "name", "path", "request", "response")
 
     def __init__(self, request: type[Q], response: type[R]) -> None:
         wanted = (request.DESCRIPTOR, response.DESCRIPTOR)
@@ -38,6 +39,14 @@ class Method(Generic[Q, R]):
         self.name = python_name(self.path.rpartition("/")[2])
         self.request = request
         self.response = response
+        self.headers: tuple[tuple[str, str], ...] = ()
+        """Sent with each call."""
+
+    def with_header(self, name: str, value: str) -> Method[Q, R]:
+        """The same RPC, whose calls carry one more header."""
+        method = copy(self)
+        method.headers = (*self.headers, (name, value))
+        return method
 
     def __repr__(self) -> str:
         return f"<Method {self.path}>"

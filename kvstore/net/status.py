@@ -16,6 +16,11 @@ NUMBER_KEY: Final = "kvstore-number"
 PUSHBACK_KEY: Final = "grpc-retry-pushback-ms"
 """When to try again: known to every gRPC library that retries (gRFC A6)."""
 
+NODE_KEY: Final = "kvstore-node"
+"""A request header: the node that a call through a proxy is meant for."""
+OTHER_NODE: Final = "other-node"
+"""The value of REASON_KEY where a call has reached another node than NODE_KEY names."""
+
 # Values of REASON_KEY where a node refuses a caller for who it is.
 STRANGER: Final = "unauthenticated"
 DENIED: Final = "permission-denied"

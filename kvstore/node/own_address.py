@@ -1,37 +1,66 @@
-"""Where others reach a node that joins and listens on all interfaces, as in a container."""
+"""A node's own addresses: where others reach one that joins, and where a node reaches itself."""
 
 from __future__ import annotations
 
+import asyncio
 import socket
-from collections.abc import Iterator
 from contextlib import suppress
+from itertools import count
+from typing import Final
 
-from kvstore.errors import ConfigurationError
+import structlog
+
+from kvstore.net.http2.connecting import addresses_of
 from kvstore.node.settings import ANY_HOST, NodeSettings, parse_address
+
+RETRY_S: Final = 1.0
+_TRIES_PER_WARNING: Final = 30
+
+_log: Final = structlog.get_logger("kvstore.node")
+
+
+def local_address(settings: NodeSettings) -> str:
+    """Where the node reaches itself. Behind address translation its advertised address may lead to
+    it from other machines only."""
+    host, port = parse_address(settings.listen)
+    return f"127.0.0.1:{port}" if host in ANY_HOST else settings.listen
 
 
 def with_own_address(settings: NodeSettings) -> NodeSettings:
-    """`settings` with the address from which this machine connects to the cluster, unless they say
-    another; raises ConfigurationError where there is none."""
+    """`find_own_address` for a caller without an event loop."""
+    return asyncio.run(find_own_address(settings))
+
+
+async def find_own_address(settings: NodeSettings) -> NodeSettings:
+    """`settings` with the address from which this machine connects to the cluster, if the node
+    joins, listens on all interfaces and advertises nothing.
+
+    Waits until a name in `join` resolves and has a route: in a container both can come late.
+    """
     host, port = parse_address(settings.listen)
     if not settings.join or settings.advertise or host not in ANY_HOST:
         return settings
-    for own in _own_addresses(settings):
-        shown = f"[{own}]" if ":" in own else own
-        return settings.model_copy(update={"advertise": f"{shown}:{port}"})
-    raise ConfigurationError(
-        f"listen is {settings.listen}, and no way to {', '.join(settings.join)} tells which address"
-        " others reach this node at: give --advertise"
-    )
+    tries = count()
+    while not (own := await _source_address(settings)):
+        if next(tries) % _TRIES_PER_WARNING == 0:
+            _log.warning(
+                "waiting for an address in --join to resolve and have a route; check the names, or"
+                " give --advertise",
+                join=",".join(settings.join),
+            )
+        await asyncio.sleep(RETRY_S)
+    shown = f"[{own}]" if ":" in own else own
+    return settings.model_copy(update={"advertise": f"{shown}:{port}"})
 
 
-def _own_addresses(settings: NodeSettings) -> Iterator[str]:
+async def _source_address(settings: NodeSettings) -> str:
+    """This machine's address on the route to the cluster; empty if there is no route."""
     for address in settings.join:
         host, port = parse_address(address)
-        with suppress(OSError):
-            for family, kind, _protocol, _name, to in socket.getaddrinfo(
-                host, port, type=socket.SOCK_DGRAM
-            ):
-                with suppress(OSError), socket.socket(family, kind) as way:
-                    way.connect(to)  # of UDP: it chooses the interface, and sends nothing
-                    yield way.getsockname()[0]
+        with suppress(OSError, ValueError):
+            for ip in await addresses_of(host):
+                family = socket.AF_INET6 if ":" in ip else socket.AF_INET
+                with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+                    probe.connect((ip, port))  # of UDP: it chooses the interface, and sends nothing
+                    return str(probe.getsockname()[0])
+    return ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from typing import Final
 
 from kvstore.client import AsyncClient
@@ -11,6 +12,7 @@ from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.partition.outlook import PlannerSettings
 from kvstore.metrics.calls import MetricsCalls
 from kvstore.metrics.sources import Sources
+from kvstore.node.own_address import local_address
 from kvstore.node.peers import Peers
 from kvstore.node.seams import Seams
 from kvstore.node.settings import NodeSettings
@@ -43,6 +45,7 @@ class Services:
         """`cleanup` closes what is made here."""
         self._settings = settings
         self._seams = seams
+        self._open_channel = self._with_local_way(seams.open_channel)
         self._view = view = sources.view
         self._sources = sources
         self._peers = peers
@@ -53,7 +56,7 @@ class Services:
         is_on = settings.auth == "on"
         own = behalf.router
         if is_on:  # what others have left open, the node ends in its own name
-            own = self._client_by(seams.open_channel)
+            own = self._client_by(self._open_channel)
             cleanup.push_async_callback(own.aclose)
         self.open_transactions: Final = OpenTransactions(host, own, settings.tick_ms)
         cleanup.push_async_callback(self.open_transactions.close)
@@ -69,12 +72,17 @@ class Services:
             backups.handler(),
             peers.service(host.meet, host.receive).handler(),
         ]
-        self.methods: Final = [self.doorkeeper.guarded(each) for each in methods]
+        self.methods: Final = [self._signed(self.doorkeeper.guarded(each)) for each in methods]
         """All that the port takes."""
+
+    def _signed(self, methods: Methods) -> Methods:
+        """`methods` with this node's id, so that calls for other nodes are refused."""
+        node_id = self._settings.node_id
+        return {path: replace(each, node_id=node_id) for path, each in methods.items()}
 
     def _open_admin(self) -> Methods:
         """The calls of operators and other nodes, and the planner behind them."""
-        settings, view, open_channel = self._settings, self._view, self._seams.open_channel
+        settings, view, open_channel = self._settings, self._view, self._open_channel
         admin = AdminService(
             view,
             open_channel,
@@ -104,7 +112,12 @@ class Services:
     def _open_for(self, user: str) -> OpenChannel:
         """See Seams.open_channel_for."""
         open_for = self._seams.open_channel_for
-        return self._seams.open_channel if open_for is None else open_for(user)
+        return self._open_channel if open_for is None else self._with_local_way(open_for(user))
+
+    def _with_local_way(self, open_channel: OpenChannel) -> OpenChannel:
+        """Opens channels as `open_channel` does, but to this node without the network."""
+        advertised, local = self._settings.advertised_address, local_address(self._settings)
+        return lambda address: open_channel(local if address == advertised else address)
 
     def _client_for(self, user: str) -> AsyncClient:
         """A client for calls of `user`; empty: nobody has said who calls."""

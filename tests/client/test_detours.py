@@ -16,13 +16,14 @@ from typing import Any, cast
 import pytest
 
 from kvstore.client import AsyncClient
-from kvstore.client.channel import BATCH, GET_MAP, STATUS, Channel
+from kvstore.client.channel import STATUS, Channel
 from kvstore.client.connection import HEAD_START_S, LOOK_BACK_S, Connections
 from kvstore.client.core import ENDPOINTS_DEFAULT
 from kvstore.client.detours import COMPOSE_ENDPOINTS
 from kvstore.generated.kvstore.v1 import admin_pb2
+from kvstore.net.http2.endings import NOT_READ
 from kvstore.net.methods import Method
-from kvstore.net.status import CallFailed, Code
+from kvstore.net.status import NODE_KEY, OTHER_NODE, REASON_KEY, CallFailed, Code
 from kvstore.net.wire.map import map_from_wire
 from tests.client.fake_cluster import Context, FakeCluster, FakeNode
 from tests.support import virtual_time
@@ -38,6 +39,8 @@ class Network:
         self.nodes = list(cluster.nodes.values())
         self.behind: dict[str, list[FakeNode]] = {}
         self.refuses: set[str] = set()
+        self.per_call: set[str] = set()
+        """Addresses of gRPC proxies, which choose a node for each call."""
         self.down: set[FakeNode] = set()
         self.cuts = 0
         """How often all connections were cut so far."""
@@ -48,6 +51,14 @@ class Network:
 
     def drops(self, address: str) -> bool:
         return address not in self.behind and address not in self.refuses
+
+    def next_node(self, address: str) -> FakeNode:
+        """The next node behind `address` that is not down."""
+        nodes = self.behind[address]
+        while True:
+            nodes.append(nodes.pop(0))
+            if nodes[-1] not in self.down:
+                return nodes[-1]
 
     def connect(self, address: str) -> FakeNode | None:
         self.dials.append(address)
@@ -68,7 +79,7 @@ class NetworkChannel:
 
     def is_ready(self) -> bool:
         if self._node is not None and self._cuts == self._network.cuts:
-            return self._node not in self._network.down
+            return self._address in self._network.per_call or self._node not in self._network.down
         self._node = self._network.connect(self._address)
         self._cuts = self._network.cuts
         return False
@@ -91,8 +102,12 @@ class NetworkChannel:
 
     async def call(self, method: Method[Any, Any], request: Any, timeout_s: float) -> Any:
         node = await self._to(timeout_s)
-        answers = {BATCH: node.batch, GET_MAP: node.get_map, STATUS: node.status}
-        return await answers[method](request, cast("Context", None))
+        if self._address in self._network.per_call:
+            await asyncio.sleep(0.001)
+            node = self._network.next_node(self._address)
+        if dict(method.headers).get(NODE_KEY, node.name) != node.name:
+            raise CallFailed(Code.UNAVAILABLE, "another node", {**NOT_READ, REASON_KEY: OTHER_NODE})
+        return await getattr(node, method.name)(request, cast("Context", None))
 
 
 def unserved() -> FakeCluster:
@@ -217,6 +232,24 @@ def test_every_node_behind_one_load_balancer_is_found(network: Network) -> None:
         async with client(network, ["balancer:7001"]) as kv:
             await use_all(kv, network)
             assert all(node.is_reachable for node in (await kv.status()).nodes)
+
+    virtual_time.run(main())
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_every_node_is_reached_through_a_proxy_that_balances_calls(
+    network: Network, seed: int
+) -> None:
+    network.behind["proxy:1"] = list(network.nodes)
+    network.per_call.add("proxy:1")
+
+    async def main() -> None:
+        async with client(network, ["proxy:1"], seed) as kv:
+            await use_all(kv, network)
+            for _ in range(20):  # three calls in step, which a round robin keeps in their order
+                assert all(node.is_reachable for node in (await kv.status()).nodes)
+            network.down.add(network.nodes[1])
+            assert [node.is_reachable for node in (await kv.status()).nodes] == [True, False, True]
 
     virtual_time.run(main())
 

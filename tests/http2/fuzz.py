@@ -5,16 +5,19 @@
 An input is random bytes, frames whose fields are any, or a valid conversation with random damage;
 it comes in pieces. Nothing may be raised but for the calls, no call may stay without an end, what
 is counted of unfinished messages must be nothing in the end, and what is answered must be frames.
+A caller whose frames are valid keeps its connection, whatever its headers and messages hold.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import gzip
 import time
 from collections import Counter
 from random import Random
 
+from hpack import Decoder
 from structlog.testing import capture_logs
 
 from kvstore.net.http2 import frames
@@ -22,11 +25,13 @@ from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.frames import FrameType, Setting
 from kvstore.net.http2.headers import OK_TRAILERS, RESPONSE_BLOCK, encode, error_response
 from kvstore.net.http2.link import Link
-from kvstore.net.status import CallFailed
+from kvstore.net.status import NODE_KEY, OUTCOME_KEY, CallFailed
 from tests.http2.support import (
+    GRPC,
     SETTINGS,
     Pipe,
     Service,
+    block_frames,
     call_frames,
     data_frame,
     frames_of,
@@ -38,6 +43,15 @@ from tests.http2.support import (
 
 _WRITTEN_BYTES_MAX = 1 << 20
 """What an input of some kilobytes may be answered with."""
+_ODD_HEADERS = (
+    (":method", "GET"),
+    ("content-type", "text/plain"),
+    ("content-type", "application/grpc+proto; a=b"),
+    ("grpc-encoding", "gzip"),
+    ("grpc-encoding", "snappy"),
+    ("grpc-timeout", "soon"),
+    (NODE_KEY, "n2"),
+)
 
 
 class Fuzzer:
@@ -53,6 +67,9 @@ class Fuzzer:
 
     async def _run(self, count: int) -> None:
         for _ in range(count):
+            if self._random.random() < 0.1:
+                await self._check_odd_calls()
+                continue
             choice = self._random.random()
             for_server = self._random.random() < 0.6
             if choice < 0.1:
@@ -85,6 +102,26 @@ class Fuzzer:
         await link.stop(None)
         assert not link.tasks
         assert link.waiting_bytes == 0 or link.is_closed
+
+    async def _check_odd_calls(self) -> None:
+        """Each call ends with a status, and each failure says whether anything was done."""
+        link, pipe = served(Service())
+        numbers = range(1, 2 * self._random.randint(1, 4), 2)
+        self._feed(link, SETTINGS + b"".join(self._odd_call(number) for number in numbers))
+        while link.tasks:
+            await asyncio.sleep(0)
+        assert not link.is_closed
+        assert not link.streams
+        ends = {
+            number: dict(Decoder().decode(payload))
+            for kind, flags, number, payload in pipe.taken()
+            if kind == FrameType.HEADERS and flags & frames.END_STREAM
+        }
+        assert sorted(ends) == list(numbers)
+        for end in ends.values():
+            assert end["grpc-status"] == "0" or OUTCOME_KEY in end
+            self.outcomes["odd calls " + ("refused" if OUTCOME_KEY in end else "answered")] += 1
+        await link.stop(None)
 
     async def _check_client(self, data: bytes) -> None:
         link, pipe = ClientLink("host"), Pipe()
@@ -120,6 +157,20 @@ class Fuzzer:
 
     # Inputs
 
+    def _odd_call(self, number: int) -> bytes:
+        """Valid frames with unusual headers, and a message that may be compressed."""
+        random = self._random
+        odd = random.sample(_ODD_HEADERS, random.randrange(3))
+        block = encode([*GRPC, (":path", path("Echo")), *odd])
+        block += b"\0\1x\x08" + random.randbytes(8)
+        if random.random() < 0.05:
+            block += encode([("long", "x" * random.choice((16_000, 17_000, 70_000)))])
+        elif random.random() < 0.01:
+            block += b"\x90" * 1200  # each byte stands for a whole header
+        message = random.choice((gzip.compress(b"text", mtime=0), random.randbytes(9)))
+        data = random.choice((b"\0", b"\0", b"\1", b"\2")) + with_prefix(message)[1:]
+        return block_frames(number, block) + data_frame(number, data, is_last=True)
+
     def _noise(self) -> bytes:
         data = self._random.randbytes(self._random.randrange(300))
         return SETTINGS + data if self._random.random() < 0.5 else data
@@ -145,7 +196,7 @@ class Fuzzer:
                 return message[: random.choice((len(message), len(message), 3, 6))]
             case FrameType.HEADERS | FrameType.CONTINUATION:
                 method = random.choice(("Echo", "Count", "Fail", "Nothing", "Many", "Size"))
-                request = encode([(":path", path(method)), ("grpc-timeout", "9S")])
+                request = encode([*GRPC, (":path", path(method)), ("grpc-timeout", "9S")])
                 return random.choice((request, request, RESPONSE_BLOCK, OK_TRAILERS))
             case FrameType.SETTINGS:
                 name: int = random.choice((*Setting, random.getrandbits(16)))

@@ -29,6 +29,7 @@ OPTIONS = [
     ("grpc.enable_http_proxy", 0),
 ]
 SETTINGS = frames.settings(())
+GRPC = ((":method", "POST"), ("content-type", "application/grpc"))
 Frame = tuple[int, int, int, bytes]
 """Type, flags, stream, payload."""
 
@@ -128,7 +129,9 @@ class Service:
         readers = {"Count": self.count, "Leave": self.leave, "Slow": self.slow, "Take": self.take}
         writers = {"Many": self.many, "Endless": self.endless, "Some": self.some}
         return {
-            path(name): Handler(answer, bytes, bytes, name in readers, name in writers)
+            path(name): Handler(
+                answer, bytes, bytes, name in readers, name in writers, node_id="n1"
+            )
             for name, answer in (answers | readers | writers).items()
         }
 
@@ -204,9 +207,23 @@ def headers_frame(
     number: int, method: str, *, is_last: bool = False, more: tuple[tuple[str, str], ...] = ()
 ) -> bytes:
     """Opens a call."""
-    block = encode([(":method", "POST"), (":path", path(method)), *more])
+    block = encode([*GRPC, (":path", path(method)), *more])
     flags = frames.END_HEADERS | (frames.END_STREAM if is_last else 0)
     return frames.frame(FrameType.HEADERS, flags, number, block)
+
+
+def block_frames(number: int, block: bytes) -> bytes:
+    """A header block of any size, in frames that every receiver takes."""
+    size = frames.FRAME_BYTES_DEFAULT
+    return b"".join(
+        frames.frame(
+            FrameType.CONTINUATION if start else FrameType.HEADERS,
+            frames.END_HEADERS if start + size >= len(block) else 0,
+            number,
+            block[start : start + size],
+        )
+        for start in range(0, len(block), size)
+    )
 
 
 def data_frame(number: int, data: bytes, *, is_last: bool = False) -> bytes:

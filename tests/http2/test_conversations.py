@@ -12,6 +12,7 @@ from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import ErrorCode, FrameType, Setting
 from kvstore.net.http2.headers import encode
 from tests.http2.support import (
+    GRPC,
     SETTINGS,
     Frame,
     Service,
@@ -29,7 +30,7 @@ from tests.http2.support import (
 def conversation() -> bytes:
     """What a caller says who uses all that there is."""
     padded = b"\x03" + with_prefix(b"padded") + bytes(3)
-    block = encode([(":path", path("Count"))])
+    block = encode([*GRPC, (":path", path("Count"))])
     return b"".join(
         [
             frames.settings([(Setting.INITIAL_WINDOW_SIZE, 50)]),

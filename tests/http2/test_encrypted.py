@@ -116,3 +116,12 @@ async def test_a_connection_that_is_cut_in_the_handshake_is_lost(certs: Certs) -
     wire.ends[0].connection_lost(ConnectionResetError("cut"))
     with pytest.raises(ConnectionError, match="cut"):
         await wire.client.opened
+
+
+@pytest.mark.timeout(20)
+async def test_bytes_behind_the_closing_alert_are_ignored(certs: Certs) -> None:
+    wire = Wire(certs, lambda: 1 << 20)
+    wire.carry()
+    wire.ends[0].close()
+    wire.ends[1].data_received(bytes(wire.pipes[0].written) + b"more")
+    assert wire.server.is_closed

@@ -11,4 +11,5 @@ def test_bytes_that_nobody_wrote_end_a_connection_and_nothing_else() -> None:
     outcomes = fuzzer.outcomes
     assert min(outcomes["server ended"], outcomes["client ended"]) > 200
     assert min(outcomes["server goes on"], outcomes["client goes on"]) > 200
+    assert min(outcomes["odd calls answered"], outcomes["odd calls refused"]) > 100
     assert min(outcomes["answers"], outcomes["failures"]) > 200

@@ -45,12 +45,11 @@ def test_the_last_of_two_headers_of_one_name_counts() -> None:
         b"\xbf",
         b"\x00\x7f",
         b"\x00\x05ab",
-        b"\x00\x01a\x01\xff",
         b"\x3f\xe1\x1f",
         b"\x40\x01a\x01b\xbe",
         b"\xff" * 2000,
     ],
-    ids=["half", "index 0", "no entry", "length", "string", "utf-8", "table", "added", "number"],
+    ids=["half", "index 0", "no entry", "length", "string", "table", "added", "number"],
 )
 def test_blocks_that_cannot_be_read_are_refused(block: bytes) -> None:
     with pytest.raises(Violation, match="headers cannot be read") as caught:
@@ -59,7 +58,7 @@ def test_blocks_that_cannot_be_read_are_refused(block: bytes) -> None:
 
 
 def test_a_small_block_that_stands_for_very_much_is_refused() -> None:
-    with pytest.raises(Violation):
+    with pytest.raises(blocks.HeadersTooLarge):
         blocks.decode(b"\x90" * 8000)  # "accept-encoding: gzip, deflate", by its number
 
 

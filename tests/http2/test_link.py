@@ -10,8 +10,8 @@ from hpack import Encoder
 from kvstore.net.http2 import frames, link, serving
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.frames import ErrorCode, FrameType, Setting
-from kvstore.net.http2.headers import BLOCK_BYTES_MAX
 from tests.http2.support import (
+    GRPC,
     SETTINGS,
     Pipe,
     Service,
@@ -73,7 +73,7 @@ async def test_a_caller_may_use_a_table_of_headers_until_it_has_heard_that_there
     service = Service()
     server, pipe = served(service)
     encoder = Encoder()
-    request = [(":method", "POST"), (":path", path("Echo")), ("long", "x" * 100)]
+    request = [*GRPC, (":path", path("Echo")), ("long", "x" * 100)]
 
     async def ask(number: int) -> int:
         block = encoder.encode(request)
@@ -212,11 +212,6 @@ BROKEN: dict[str, tuple[bytes, ErrorCode]] = {
     "headers continued on another stream": (
         frames.frame(FrameType.HEADERS, 0, 1, b"")
         + frames.frame(FrameType.CONTINUATION, frames.END_HEADERS, 3, b""),
-        ErrorCode.PROTOCOL_ERROR,
-    ),
-    "headers that are too long": (
-        frames.frame(FrameType.HEADERS, 0, 1, bytes(BLOCK_BYTES_MAX))
-        + frames.frame(FrameType.CONTINUATION, frames.END_HEADERS, 1, b"x"),
         ErrorCode.PROTOCOL_ERROR,
     ),
     "a frame beyond the limit": (

@@ -77,10 +77,13 @@ async def test_silence_is_told_soon_although_the_call_was_given_up_before() -> N
 async def test_a_peer_that_answers_pings_may_take_its_time() -> None:
     watched = Watched()
     call = watched.call()
+    pings = 0
     for _ in range(1000):
         if FrameType.PING in watched.pipe.kinds():
+            pings += 1
             watched.link.data_received(PONG)
         await asyncio.sleep(0.1)
+    assert 100 <= pings <= 140, "docs/format-wire.md says about once a second"
     assert not watched.silences
     assert not call.done()
 

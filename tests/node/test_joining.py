@@ -6,9 +6,10 @@ import socket
 from collections.abc import Callable
 from random import Random
 from types import SimpleNamespace
-from typing import Any, NoReturn, cast
+from typing import Any, cast
 
 import pytest
+from structlog.testing import capture_logs
 
 from kvstore.client.channel import GET_MAP, Channel
 from kvstore.cluster.ids import NodeId, ReplicaId
@@ -17,8 +18,9 @@ from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed, Code
+from kvstore.node import own_address
 from kvstore.node.data_directory import DataDirectory
-from kvstore.node.own_address import with_own_address
+from kvstore.node.own_address import find_own_address, local_address
 from kvstore.node.seams import Seams
 from kvstore.node.settings_sources import load_settings
 from kvstore.node.standing import Standing, find_standing
@@ -147,21 +149,35 @@ def test_a_node_begins_a_cluster_or_joins_one() -> None:
         ({"listen": "0.0.0.0:9", "advertise": "elsewhere:7"}, "elsewhere:7"),
     ],
 )
-def test_others_reach_it_where_it_listens_or_from_where_it_connects(
+async def test_others_reach_it_where_it_listens_or_from_where_it_connects(
     given: dict[str, Any], reached_at: str
 ) -> None:
     """In a container a node listens on all interfaces, and nobody knows its address before."""
     settings = load_settings(OWN | {"join": "127.0.0.1:9"} | given)
-    assert with_own_address(settings).advertised_address == reached_at
+    assert (await find_own_address(settings)).advertised_address == reached_at
 
 
-def test_without_a_way_to_the_cluster_the_address_has_to_be_given(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    def nobody(*_asked: Any, **_more: Any) -> NoReturn:
-        raise OSError("no such host")
+async def test_it_waits_for_a_name_that_resolves_late(monkeypatch: pytest.MonkeyPatch) -> None:
+    look_up, asked = socket.getaddrinfo, []
 
-    monkeypatch.setattr(socket, "getaddrinfo", nobody)
-    settings = load_settings(OWN | {"listen": "0.0.0.0:9"})
-    with pytest.raises(ConfigurationError, match=r"no way to a:1, b:1 tells .*: give --advertise$"):
-        with_own_address(settings)
+    def late(host: str, *rest: Any, **more: Any) -> Any:
+        asked.append(host)
+        if len(asked) < 6:
+            raise socket.gaierror(socket.EAI_NONAME, "no such host")
+        return look_up("127.0.0.1", *rest, **more)
+
+    monkeypatch.setattr(socket, "getaddrinfo", late)
+    monkeypatch.setattr(own_address, "RETRY_S", 0)
+    with capture_logs() as logs:
+        settings = await find_own_address(load_settings(OWN | {"listen": "0.0.0.0:9"}))
+    assert settings.advertised_address == "127.0.0.1:9"
+    assert [each["join"] for each in logs] == ["a:1,b:1"]
+
+
+@pytest.mark.parametrize(
+    ("listen", "local"),
+    [("0.0.0.0:9", "127.0.0.1:9"), ("[::]:9", "127.0.0.1:9"), ("10.0.0.5:9", "10.0.0.5:9")],
+)
+def test_it_reaches_itself_where_it_listens(listen: str, local: str) -> None:
+    settings = load_settings(OWN | {"listen": listen, "advertise": "elsewhere:7"})
+    assert local_address(settings) == local

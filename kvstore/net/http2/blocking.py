@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import FrameType, Setting
+from kvstore.net.http2.names import ascii_name, authority, server_name
 
 TYPE_CHECKING = False  # see kvstore/cli/at_once.py
 if TYPE_CHECKING:
@@ -22,6 +23,7 @@ REQUEST_BYTES_MAX: Final = 60_000
 _RECEIVE_BYTES: Final = 64 << 10
 _SETTINGS: Final = (
     (Setting.HEADER_TABLE_SIZE, 0),
+    (Setting.ENABLE_PUSH, 0),
     (Setting.INITIAL_WINDOW_SIZE, frames.WINDOW_MAX),
 )
 _WINDOW_REFILL: Final = frames.WINDOW_MAX // 2
@@ -36,35 +38,38 @@ class NoAnswer(Exception):
         """The last header block."""
 
 
-def plain(connected: socket.socket) -> socket.socket:
-    """Leaves a connection unencrypted."""
-    return connected
+Encrypt = Callable[[socket.socket, bytes | None], socket.socket]
+"""Makes the TLS handshake on a socket, and sends the given server name (SNI)."""
 
 
 class BlockingConnection:
-    """See the module. `secure` encrypts it. Raises OSError if there is no connection within
-    `patience_s`."""
+    """See the module. With `ip`, the host of `address` is not looked up. Raises OSError if there is
+    no connection within `patience_s`."""
 
     def __init__(
         self,
         address: tuple[str, int],
         patience_s: float,
-        secure: Callable[[socket.socket], socket.socket] = plain,
+        secure: Encrypt | None = None,
+        ip: str = "",
     ) -> None:
-        self.address = address
+        host, port = address
+        self.authority = authority(host, port)
+        self.scheme = "http" if secure is None else "https"
         self.is_usable = True
         """False during a call, and for good if it was interrupted or failed."""
         self.used_s = time.monotonic()
         """For its owner to keep."""
-        host, port = address
         # As a string, even an IP address would load the codec for international names.
-        name = host.encode("ascii" if host.isascii() else "idna")
+        name = ascii_name(ip or host)
         connected = socket.create_connection((name, port), patience_s)  # type: ignore[arg-type]
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._socket = secure(connected)
+        self._socket = connected if secure is None else secure(connected, server_name(host))
         self._received = b""
         self._stream = -1
         self._window = frames.WINDOW_DEFAULT
+        self._request_bytes_max = REQUEST_BYTES_MAX
+        self._is_going_away = False
         self._read_bytes = 0
         """Since the peer was last given more room."""
         self._socket.sendall(
@@ -103,7 +108,8 @@ class BlockingConnection:
         self.is_usable = False
         self._stream += 2
         data = b"\0" + len(message).to_bytes(4, "big") + message
-        if len(data) > min(self._window, REQUEST_BYTES_MAX) or self._stream > frames.STREAM_MAX:
+        room = min(self._window, self._request_bytes_max)
+        if len(data) > room or self._stream > frames.STREAM_MAX:
             raise ConnectionError("there is no room on this connection")
         self._window -= len(data)
         size = frames.FRAME_BYTES_DEFAULT
@@ -122,9 +128,9 @@ class BlockingConnection:
             kind, flags, stream, payload = self._frame()
             if stream == self._stream:
                 if kind == FrameType.DATA:
-                    answer += frames.without_padding(flags, payload)
+                    answer += frames.without_padding(flags & frames.PADDED, payload)
                 elif kind == FrameType.HEADERS:
-                    trailers = payload
+                    trailers = frames.without_padding(flags, payload)
                 elif kind == FrameType.RST_STREAM:
                     raise ConnectionError("the peer reset the call")
                 if flags & frames.END_STREAM and kind in (FrameType.DATA, FrameType.HEADERS):
@@ -132,22 +138,29 @@ class BlockingConnection:
             elif not stream:
                 self._take_control(kind, flags, payload)
         if not answer:
-            self.is_usable = True
+            self.is_usable = not self._is_going_away
             raise NoAnswer(trailers)
         if len(answer) < 5 or len(answer) != 5 + int.from_bytes(answer[1:5], "big") or answer[0]:
             raise ConnectionError("the answer is no message")
-        self.is_usable = True
+        self.is_usable = not self._is_going_away
         return answer[5:]
 
     def _take_control(self, kind: int, flags: int, payload: bytes) -> None:
         """Takes a frame that concerns the whole connection."""
         if kind == FrameType.GOAWAY:
-            raise ConnectionError("the peer ends the connection")
-        if kind == FrameType.WINDOW_UPDATE:
+            # Proxies end a connection after some number of calls, and still answer the last one.
+            self._is_going_away = True
+            if frames.read_goaway(payload)[0] < self._stream:
+                raise ConnectionError("the peer ends the connection")
+        elif kind == FrameType.WINDOW_UPDATE:
             self._window += frames.read_uint32(payload)
-        elif kind in (FrameType.SETTINGS, FrameType.PING) and not flags & frames.ACK:
-            echo = payload if kind == FrameType.PING else b""
-            self._socket.sendall(frames.frame(FrameType(kind), frames.ACK, 0, echo))
+        elif kind == FrameType.PING and not flags & frames.ACK:
+            self._socket.sendall(frames.frame(kind, frames.ACK, 0, payload))
+        elif kind == FrameType.SETTINGS and not flags & frames.ACK:
+            window = dict(frames.read_settings(payload)).get(Setting.INITIAL_WINDOW_SIZE)
+            if window is not None:
+                self._request_bytes_max = min(window, REQUEST_BYTES_MAX)
+            self._socket.sendall(frames.frame(kind, frames.ACK, 0))
 
     def _frame(self) -> tuple[int, int, int, bytes]:
         upper, lower, kind, flags, stream = frames.HEADER.unpack(self._read(frames.HEADER_BYTES))

@@ -9,7 +9,7 @@ from typing import Any, Final, Generic, TypeVar, cast
 from kvstore.net.http2 import frames
 from kvstore.net.http2.endings import NOT_READ, Status, is_interim, page_status, reset_status
 from kvstore.net.http2.frames import ErrorCode
-from kvstore.net.http2.headers import Headers, decode, details_of, request_block
+from kvstore.net.http2.headers import Headers, HeadersTooLarge, decode, details_of, request_block
 from kvstore.net.http2.link import Link
 from kvstore.net.http2.stream import Stream
 from kvstore.net.status import NO_TRAILERS, CallFailed, Code
@@ -42,7 +42,11 @@ class CallStream(Stream):
 
     def on_headers(self, block: bytes, *, is_last: bool) -> None:
         """See Stream."""
-        headers = decode(block)
+        try:
+            headers = decode(block)
+        except HeadersTooLarge as problem:
+            self.on_unusable(CallFailed(Code.INTERNAL, str(problem)))
+            return
         said = headers.get("grpc-status")
         if not self._has_headers:
             if not is_last and is_interim(headers):
@@ -215,11 +219,12 @@ class MessageStream(CallStream):
 class ClientLink(Link):
     """See the module. `opened` completes when the peer has said what it takes."""
 
-    def __init__(self, authority: str, *, is_direct: bool = True) -> None:
+    def __init__(self, authority: str, *, is_direct: bool = True, scheme: str = "http") -> None:
         """For `is_direct` see Link."""
         super().__init__(is_direct=is_direct)
         self.opened: asyncio.Future[None] = self.loop.create_future()
         self._authority = authority
+        self._scheme = scheme
         self._next = 1
         self._is_going_away = False
         self.farewell = ""
@@ -305,7 +310,7 @@ class ClientLink(Link):
         self, call: CallStream, method: str, timeout_s: float | None, headers: Headers = ()
     ) -> bytes:
         timeout_ms = None if timeout_s is None else _coarse(max(1, round(timeout_s * 1000)))
-        block = request_block(method, self._authority, timeout_ms, headers)
+        block = request_block(method, self._authority, timeout_ms, headers, self._scheme)
         return frames.headers(call.number, block)
 
     def _number(self) -> int:

@@ -16,6 +16,7 @@ from weakref import WeakKeyDictionary
 
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.encrypted import EncryptedTransport
+from kvstore.net.http2.names import authority, server_name
 from kvstore.security.tls import Credentials
 from kvstore.security.tls_contexts import objection_to_node
 
@@ -61,14 +62,13 @@ async def connect(
     the connection is not encrypted.
     """
     host, _, port = address.rpartition(":")
+    host = host.strip("[]")
     problems: dict[str, None] = {}
     opened: list[ClientLink] = []
 
     async def attempt(place: Place) -> bool:
         try:
-            opened.append(
-                await _open(partial(ClientLink, address, is_direct=is_direct), place, tls)
-            )
+            opened.append(await _open(host, place, tls, is_direct=is_direct))
         except FAILURES as problem:
             problems[str(problem)] = None
             return False
@@ -77,7 +77,7 @@ async def connect(
     waits_for = f"what {host} stands for is still being looked up"
     try:
         async with asyncio.timeout(timeout_s):
-            found = await addresses_of(host.strip("[]"))
+            found = await addresses_of(host)
             waits_for = "no answer"
             places = _least_used_first([(each, int(port)) for each in found])
             stagger_s = min(STAGGER_S, timeout_s / (len(places) + 1))
@@ -100,18 +100,18 @@ def _least_used_first(places: Sequence[Place]) -> Sequence[Place]:
     return sorted(places, key=used.count)
 
 
-async def _open(
-    make: Callable[[], ClientLink], place: Place, tls: Credentials | None
-) -> ClientLink:
-    link = make()
-    if tls is None:
-        return await _begin(link, link, place)
-    encrypted = EncryptedTransport(link, tls.calling(), objection_to_node)
-    try:
-        return await _begin(link, encrypted, place)
-    except FAILURES:
-        if not (tls.files.is_optional and encrypted.has_met_plain):
-            raise
+async def _open(host: str, place: Place, tls: Credentials | None, *, is_direct: bool) -> ClientLink:
+    make = partial(ClientLink, authority(host, place[1]), is_direct=is_direct)
+    if tls is not None:
+        link = make(scheme="https")
+        encrypted = EncryptedTransport(
+            link, tls.calling(), objection_to_node, server_name=server_name(host)
+        )
+        try:
+            return await _begin(link, encrypted, place)
+        except FAILURES:
+            if not (tls.files.is_optional and encrypted.has_met_plain):
+                raise
     link = make()
     return await _begin(link, link, place)
 

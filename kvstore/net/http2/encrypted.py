@@ -31,17 +31,18 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
         check: Callable[[ssl.SSLObject], str],
         *,
         is_server: bool = False,
+        server_name: bytes | None = None,
         report: Callable[[str], None] = lambda _reason: None,
     ) -> None:
         """`check` is given the connection after the handshake, and may refuse it with a reason.
-        `report` is told why the two ends do not agree."""
+        `report` is told why the two ends do not agree. A caller sends `server_name` (SNI)."""
         super().__init__()
         self._report = report
         self._link = link
         self._check = check
         self._is_server = is_server
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
+        self._ssl = context.wrap_bio(self._incoming, self._outgoing, is_server, server_name)
         self._below: asyncio.Transport
         self._is_open = False
         self._is_closing = False
@@ -76,6 +77,8 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
         try:
             while incoming.pending:
                 parts.append(self._ssl.read(_RECORD_BYTES_MAX))
+                if not parts[-1]:
+                    break  # the peer has closed: what follows is ignored (RFC 8446, 6.1)
         except ssl.SSLWantReadError:
             pass  # the last record is not whole
         except ssl.SSLError as problem:

@@ -11,26 +11,42 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
-from typing import Final
+from http import HTTPStatus
+from typing import Final, cast
 from urllib.parse import quote, unquote
 
 from hpack import Decoder
-from hpack.exceptions import HPACKError
+from hpack.exceptions import HPACKError, OversizedHeaderListError
 
 from kvstore.net.http2.frames import ErrorCode, Violation
 
 Headers = tuple[tuple[str, str], ...]
 
 BLOCK_BYTES_MAX: Final = 16 << 10
+"""A larger block fails its call."""
+READ_BYTES_MAX: Final = 4 * BLOCK_BYTES_MAX
+"""Headers are not read beyond this size, encoded or decoded."""
+_CACHED_BYTES_MAX: Final = 1 << 10
 _TIMEOUT_UNITS: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 _TIMEOUT_DIGITS_MAX: Final = 8
 _DETAILS_BYTES_MAX: Final = 2048
 """Three times as many at most when they are written: far below what a receiver takes."""
+_GRPC_TYPES: Final = frozenset({"application/grpc", "application/grpc+proto"})
 _MESSAGE_SAFE: Final = " !#$&'()*+,/:;=?@[]"
 NO_TABLE: Final = b"\x20"
 """The dynamic table has no bytes from here on."""
 _STATUS_200: Final = b"\x88"
 """":status: 200", by its place in the static table."""
+
+
+class HeadersTooLarge(ValueError):
+    """Headers exceed a limit. That fails their call; the connection stays (RFC 9113, 10.5.1)."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            f"the headers are too large: the limit is {BLOCK_BYTES_MAX} bytes,"
+            f" and {READ_BYTES_MAX} after decompression"
+        )
 
 
 def encode(headers: Iterable[tuple[str, str]]) -> bytes:
@@ -55,36 +71,67 @@ def _string(data: bytes) -> bytes:
     return bytes(prefix) + data
 
 
-@lru_cache(maxsize=4096)
 def decode(block: bytes) -> Mapping[str, str]:
-    """The headers in a block, the last one where a name stands twice; raises Violation."""
-    decoder = new_decoder()
+    """The headers in a block, the last one where a name stands twice. Raises HeadersTooLarge and
+    Violation."""
+    if len(block) <= _CACHED_BYTES_MAX:
+        return _decode_cached(block)
+    if len(block) > BLOCK_BYTES_MAX:
+        raise HeadersTooLarge
+    return _decode_without_table(block)
+
+
+def _decode_without_table(block: bytes) -> Mapping[str, str]:
+    decoder = Decoder(max_header_list_size=READ_BYTES_MAX)
     decoder.max_allowed_table_size = 0
     decoder.header_table_size = 0
-    return decode_with(decoder, block)
+    return _decode_with(decoder, block)
 
 
-def new_decoder() -> Decoder:
-    """Reads the blocks of a peer that may have a table, one after another."""
-    return Decoder(max_header_list_size=4 * BLOCK_BYTES_MAX)
+_decode_cached: Final = lru_cache(maxsize=4096)(_decode_without_table)
 
 
-def decode_with(decoder: Decoder, block: bytes) -> Mapping[str, str]:
-    """As `decode`, by a table that earlier blocks have filled."""
+def _decode_with(decoder: Decoder, block: bytes) -> Mapping[str, str]:
+    """HTTP allows any bytes in a value, so those that are not UTF-8 are replaced."""
     try:
-        return {str(name): str(value) for name, value in decoder.decode(block)}
-    except (HPACKError, UnicodeError) as problem:
+        pairs = cast("Iterable[tuple[bytes, bytes]]", decoder.decode(block, raw=True))
+    except OversizedHeaderListError:
+        raise HeadersTooLarge from None
+    except HPACKError as problem:
         raise Violation(
             ErrorCode.COMPRESSION_ERROR, f"headers cannot be read: {problem}"
         ) from problem
+    return {name.decode("latin-1"): value.decode(errors="replace") for name, value in pairs}
+
+
+class BlockReader:
+    """Reads the blocks of one caller in order. A caller may use the dynamic table until it has
+    heard that there is none, and says so (RFC 7541, 4.2)."""
+
+    def __init__(self) -> None:
+        self._decoder: Decoder | None = Decoder(max_header_list_size=READ_BYTES_MAX)
+
+    def read(self, block: bytes) -> Mapping[str, str]:
+        """The headers in the next block. Raises HeadersTooLarge and Violation."""
+        # A block that is not read to its end loses the table: a later reference to it is an error.
+        decoder, self._decoder = self._decoder, None
+        if decoder is None or block.startswith(NO_TABLE) or len(block) > READ_BYTES_MAX:
+            return decode(block)
+        headers = _decode_with(decoder, block)
+        self._decoder = decoder
+        if len(block) > BLOCK_BYTES_MAX:
+            raise HeadersTooLarge
+        return headers
 
 
 @lru_cache(maxsize=1024)
-def request_block(method: str, authority: str, timeout_ms: int | None, more: Headers = ()) -> bytes:
+def request_block(
+    method: str, authority: str, timeout_ms: int | None, more: Headers = (), scheme: str = "http"
+) -> bytes:
     """The header block that opens a call of `method`, "/package.Service/Method"."""
     headers = [
         (":method", "POST"),
-        (":scheme", "http"),
+        (":scheme", scheme),
         (":path", method),
         (":authority", authority),
         ("te", "trailers"),
@@ -116,15 +163,33 @@ def timeout_s(headers: Mapping[str, str]) -> float | None:
     return int(digits) * unit
 
 
-RESPONSE_BLOCK: Final = NO_TABLE + _STATUS_200 + encode([("content-type", "application/grpc")])
+def is_grpc(content_type: str) -> bool:
+    """Whether the content type is that of gRPC with Protocol Buffers; gRPC-Web's is not."""
+    return content_type.partition(";")[0].strip().lower() in _GRPC_TYPES
+
+
+_CONTENT_TYPE: Final = encode([("content-type", "application/grpc")])
+RESPONSE_BLOCK: Final = NO_TABLE + _STATUS_200 + _CONTENT_TYPE
 OK_TRAILERS: Final = encode([("grpc-status", "0")])
 
 
-def error_response(code: int, details: str, metadata: Iterable[tuple[str, str]] = ()) -> bytes:
-    """The only header block of the response to a call that failed."""
+def error_trailers(code: int, details: str, metadata: Iterable[tuple[str, str]] = ()) -> bytes:
+    """The last header block of the response to a call that failed."""
     said = quote(details.encode(errors="replace")[:_DETAILS_BYTES_MAX], safe=_MESSAGE_SAFE)
-    error = encode([("grpc-status", str(code)), ("grpc-message", said), *metadata])
-    return RESPONSE_BLOCK + error
+    return encode([("grpc-status", str(code)), ("grpc-message", said), *metadata])
+
+
+def error_response(
+    code: int,
+    details: str,
+    metadata: Iterable[tuple[str, str]] = (),
+    status: HTTPStatus = HTTPStatus.OK,
+) -> bytes:
+    """The only header block of the response to a call that failed before any answer."""
+    head = RESPONSE_BLOCK
+    if status is not HTTPStatus.OK:
+        head = NO_TABLE + encode([(":status", str(status.value))]) + _CONTENT_TYPE
+    return head + error_trailers(code, details, metadata)
 
 
 def details_of(headers: Mapping[str, str]) -> str:

@@ -14,7 +14,7 @@ from typing import Final, cast
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import ErrorCode, FrameType, Setting, Violation
-from kvstore.net.http2.headers import BLOCK_BYTES_MAX
+from kvstore.net.http2.headers import READ_BYTES_MAX
 from kvstore.net.http2.keep_alive import KeepAlive
 from kvstore.net.http2.outflow import Outflow
 from kvstore.net.http2.stream import Stream
@@ -213,11 +213,11 @@ class Link(asyncio.Protocol):
     def _on_continuation(self, flags: int, number: int, payload: bytes) -> None:
         if not number or number != self._header_stream:
             raise ValueError("CONTINUATION continues nothing")
-        self._take_block(number, self._header_block + payload, flags)
+        # The call of a block that is too long fails, so the rest of the block is not kept.
+        block = self._header_block
+        self._take_block(number, block if len(block) > READ_BYTES_MAX else block + payload, flags)
 
     def _take_block(self, number: int, block: bytes, flags: int) -> None:
-        if len(block) > BLOCK_BYTES_MAX:
-            raise ValueError(f"headers have {len(block)} bytes; the limit is {BLOCK_BYTES_MAX}")
         if not flags & frames.END_HEADERS:
             self._count_control()
             self._header_stream, self._header_block = number, block

@@ -6,18 +6,20 @@ import asyncio
 import zlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
+from kvstore.errors import Outcome
 from kvstore.net.http2 import frames
 from kvstore.net.http2.endings import NOT_READ
 from kvstore.net.http2.frames import ErrorCode, Violation
-from kvstore.net.http2.headers import OK_TRAILERS, RESPONSE_BLOCK, error_response
+from kvstore.net.http2.headers import OK_TRAILERS, RESPONSE_BLOCK, HeadersTooLarge, error_trailers
 from kvstore.net.http2.stream import PREFIX_BYTES, Stream
-from kvstore.net.status import CallFailed, Code
+from kvstore.net.status import OUTCOME_KEY, CallFailed, Code
 from kvstore.security.caller import Caller
 
 if TYPE_CHECKING:
@@ -26,6 +28,9 @@ if TYPE_CHECKING:
 DoneCallback = Callable[[Any], None]
 
 _GZIP_OR_ZLIB: Final = 32 + zlib.MAX_WBITS
+_ENCODINGS: Final = ("gzip", "deflate")
+_ACCEPTED: Final = {"grpc-accept-encoding": ",".join(("identity", *_ENCODINGS))}
+_MAY_BE_DONE: Final = {OUTCOME_KEY: Outcome.UNKNOWN.value}
 _SMALL_BYTES: Final = 16 << 10
 """Requests up to that size are not counted: the number of calls bounds them."""
 _STREAM_UNPACKED_BYTES_MAX: Final = 1 << 20
@@ -49,6 +54,8 @@ class Handler:
     request_bytes_max: Callable[[], int] | None = None
     """Returns the size limit of a request, which is checked before the request is buffered or
     decompressed. None: MESSAGE_BYTES_MAX."""
+    node_id: str = ""
+    """The node that answers: calls that are meant for another one are refused. Empty: any node."""
 
 
 class ServedCall(Stream):
@@ -178,30 +185,42 @@ class ServedCall(Stream):
         except CallFailed:
             raise
         except Exception as problem:  # whatever a deserializer raises
-            raise CallFailed(Code.INTERNAL, f"unreadable: {problem}") from problem
+            raise CallFailed(Code.INTERNAL, f"unreadable: {problem}", NOT_READ) from problem
 
     # --- what comes in
 
     def on_headers(self, block: bytes, *, is_last: bool) -> None:
         """See Stream."""
-        self._link.read_headers(block)
+        with suppress(HeadersTooLarge):  # the trailers of a request mean nothing in gRPC
+            self._link.blocks.read(block)
         if not is_last:
             raise ValueError(f"stream {self.number} has headers in its middle")
         self.on_end()
 
     def unpacked(self, message: bytes) -> bytes:
         """See Stream. Clients of gRPC may be set to compress."""
+        encoding = self.headers.get("grpc-encoding", "identity")
+        if encoding == "identity":
+            raise CallFailed(
+                Code.INTERNAL, "a message is compressed, but no grpc-encoding says how"
+            )
+        if encoding not in _ENCODINGS:
+            sentence = f"grpc-encoding is {encoding!r}: use {' or '.join(_ENCODINGS)}"
+            raise CallFailed(Code.UNIMPLEMENTED, sentence, _ACCEPTED)
         unpacker = zlib.decompressobj(_GZIP_OR_ZLIB)
         bytes_max = _STREAM_UNPACKED_BYTES_MAX if self._handler.reads_many else self._bytes_max()
         room = bytes_max - self._unpacked_bytes
         try:
             data = unpacker.decompress(message, room + 1)
         except zlib.error as problem:
-            sentence = f"a message is compressed neither by gzip nor by deflate: {problem}"
-            raise CallFailed(Code.UNIMPLEMENTED, sentence) from None
-        if not unpacker.eof or len(data) > room:
-            sentence = f"a compressed message is not whole, or has over {bytes_max} bytes"
+            raise CallFailed(
+                Code.INTERNAL, f"a message is not valid {encoding}: {problem}"
+            ) from None
+        if len(data) > room:
+            sentence = f"a compressed message expands to more than {bytes_max} bytes"
             raise CallFailed(Code.RESOURCE_EXHAUSTED, sentence)
+        if not unpacker.eof:
+            raise CallFailed(Code.INTERNAL, "a compressed message is not whole")
         self._unpacked_bytes += len(data)
         return data
 
@@ -337,15 +356,23 @@ class ServedCall(Stream):
         except CallFailed as end:
             self._finish(end)
         except asyncio.CancelledError:
-            self._finish(CallFailed(Code.CANCELLED, "the call was cancelled"))
+            self._on_cancelled()
             raise
         except Exception as problem:
             _log.exception("a call failed")
             self._finish(CallFailed(Code.UNKNOWN, f"Unexpected {type(problem)}: {problem}"))
 
+    def _on_cancelled(self) -> None:
+        if not self._link.is_stopping:
+            self._finish(CallFailed(Code.CANCELLED, "the call was cancelled"))
+        elif not self.unsent:
+            # Clients take trailers behind half a message for INTERNAL. There the end of the
+            # connection, which follows, says UNAVAILABLE.
+            self._finish(CallFailed(Code.UNAVAILABLE, "the node is stopping"))
+
     def _request(self) -> Any:
         if len(self._inbox) != 1:
-            raise CallFailed(Code.INTERNAL, f"{len(self._inbox)} messages came, not one")
+            raise CallFailed(Code.INTERNAL, f"{len(self._inbox)} messages came, not one", NOT_READ)
         return self._decoded(self._inbox.popleft())
 
     # --- its end
@@ -370,8 +397,9 @@ class ServedCall(Stream):
 
     def _finish(self, end: CallFailed) -> None:
         """Ends the call with a status and no response, or no further ones."""
-        block = error_response(end.code, end.details, end.trailers.items())
-        self._end(block.removeprefix(RESPONSE_BLOCK) if self._has_begun else block)
+        metadata = {**(NOT_READ if self.task is None else _MAY_BE_DONE), **end.trailers}
+        trailers = error_trailers(end.code, end.details, metadata.items())
+        self._end(trailers if self._has_begun else RESPONSE_BLOCK + trailers)
 
     def _end(self, trailers: bytes) -> None:
         """Where the caller would go on sending, it is told not to."""

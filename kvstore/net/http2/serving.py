@@ -7,19 +7,18 @@ import contextlib
 import ssl
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from http import HTTPStatus
 from typing import Any, Final
-
-from hpack import Decoder
 
 from kvstore.net.http2 import frames
 from kvstore.net.http2 import headers as header_blocks
-from kvstore.net.http2.endings import NOT_READ
 from kvstore.net.http2.frames import ErrorCode
-from kvstore.net.http2.headers import NO_TABLE
+from kvstore.net.http2.headers import BlockReader, HeadersTooLarge
 from kvstore.net.http2.link import PREFACE, Link
+from kvstore.net.http2.requests import Refused, handler_for
 from kvstore.net.http2.served_call import Handler, ServedCall
 from kvstore.net.http2.stream import Stream
-from kvstore.net.status import NO_TRAILERS, Code
+from kvstore.net.status import Code
 from kvstore.security.caller import Caller
 from kvstore.security.tls_contexts import names_of
 
@@ -57,9 +56,11 @@ class ServerLink(Link):
         self._methods = methods
         self._links = links
         self._patience: asyncio.TimerHandle | None = None
-        self._decoder: Decoder | None = header_blocks.new_decoder()
+        self.blocks: Final = BlockReader()
         self._last = 0
         self._is_going_away = False
+        self.is_stopping = False
+        """Whether the grace period is over, and the remaining calls are being ended."""
         self._paused: dict[int, None] = {}
         self._drained: asyncio.Future[None] | None = None
         self._writers: list[asyncio.Future[None]] = []
@@ -149,15 +150,6 @@ class ServerLink(Link):
         if self._patience is not None and not self._refusal:
             self._patience.cancel()
 
-    def read_headers(self, block: bytes) -> Mapping[str, str]:
-        """The headers in a block. Callers may use a table until they have heard that there is none,
-        and say so (RFC 7541, 4.2): from then on equal bytes always mean equal headers."""
-        if self._decoder is not None:
-            if not block.startswith(NO_TABLE):
-                return header_blocks.decode_with(self._decoder, block)
-            self._decoder = None
-        return header_blocks.decode(block)
-
     def is_new(self, number: int) -> bool:
         """See Link."""
         return number > self._last or number % 2 == 0
@@ -168,7 +160,10 @@ class ServerLink(Link):
 
     def on_new_stream(self, number: int, block: bytes, *, is_last: bool) -> None:
         """See Link."""
-        headers = self.read_headers(block)
+        try:
+            headers: Mapping[str, str] | HeadersTooLarge = self.blocks.read(block)
+        except HeadersTooLarge as problem:
+            headers = problem
         if number % 2 == 0:
             raise ValueError(f"a caller opens stream {number}")
         if number <= self._last:
@@ -178,31 +173,31 @@ class ServerLink(Link):
         if self._is_going_away or max(len(self.streams), len(self.tasks)) >= _STREAMS_MAX:
             self.transport.write(frames.reset_stream(number, ErrorCode.REFUSED_STREAM))
             return
-        path = headers.get(":path", "")
-        handler = self._methods.get(path)
-        if handler is None:
-            self._refuse(number, Code.UNIMPLEMENTED, f"there is no method {path} here")
-            return
-        if self._refusal and not handler.reads_many:
-            self._refuse(number, Code.UNAVAILABLE, self._refusal, NOT_READ)
-            self.refuse_idle()
-            return
         try:
-            timeout_s = header_blocks.timeout_s(headers)
-        except ValueError as problem:
-            self._refuse(number, Code.INTERNAL, str(problem))
+            call = self._call_for(number, headers)
+        except Refused as refused:
+            self.transport.write(frames.headers(number, refused.response, is_last=True))
+            if self._refusal:
+                self.refuse_idle()
             return
-        call = ServedCall(self, number, handler, timeout_s, headers)
         self.streams[call.number] = call
         call.begin()
         if is_last:
             call.on_end()
 
-    def _refuse(
-        self, number: int, code: Code, sentence: str, trailers: Mapping[str, str] = NO_TRAILERS
-    ) -> None:
-        block = header_blocks.error_response(code, sentence, trailers.items())
-        self.transport.write(frames.headers(number, block, is_last=True))
+    def _call_for(self, number: int, headers: Mapping[str, str] | HeadersTooLarge) -> ServedCall:
+        """The call that these headers open. Raises Refused."""
+        if isinstance(headers, HeadersTooLarge):
+            status = HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE
+            raise Refused(Code.RESOURCE_EXHAUSTED, str(headers), status=status)
+        handler = handler_for(headers, self._methods)
+        if self._refusal and not handler.reads_many:
+            raise Refused(Code.UNAVAILABLE, self._refusal)
+        try:
+            timeout_s = header_blocks.timeout_s(headers)
+        except ValueError as problem:
+            raise Refused(Code.INTERNAL, str(problem)) from None
+        return ServedCall(self, number, handler, timeout_s, headers)
 
     def forget(self, number: int) -> Stream | None:
         """See Link."""
@@ -234,6 +229,7 @@ class ServerLink(Link):
         if self.streams and grace_s:
             self._drained = self.loop.create_future()
             await asyncio.wait((self._drained,), timeout=grace_s)
+        self.is_stopping = True
         for task in list(self.tasks):
             task.cancel()
         if self.tasks:

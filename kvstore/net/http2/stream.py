@@ -94,6 +94,10 @@ class Stream:
                 self.wanted_bytes = stop - start
                 break
             message = data[start + PREFIX_BYTES : stop]
+            if compressed > 1:
+                raise CallFailed(
+                    Code.INTERNAL, f"the compression flag of a message is {compressed}"
+                )
             self.on_message(self.unpacked(message) if compressed else message)
             start = stop
         if self.partial or start < end:

@@ -1,0 +1,48 @@
+"""Decides by its headers whether a request is a gRPC call that this node answers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from http import HTTPStatus
+
+from kvstore.net.http2.endings import NOT_READ
+from kvstore.net.http2.headers import error_response, is_grpc
+from kvstore.net.http2.served_call import Handler
+from kvstore.net.status import NO_TRAILERS, NODE_KEY, OTHER_NODE, REASON_KEY, Code
+
+
+class Refused(Exception):
+    """A request is answered with the header block `response` alone, and no handler sees it."""
+
+    def __init__(
+        self,
+        code: Code,
+        sentence: str,
+        more: Mapping[str, str] = NO_TRAILERS,
+        status: HTTPStatus = HTTPStatus.OK,
+    ) -> None:
+        super().__init__(sentence)
+        self.response = error_response(code, sentence, {**NOT_READ, **more}.items(), status)
+
+
+def handler_for(headers: Mapping[str, str], methods: Mapping[str, Handler]) -> Handler:
+    """The handler of the request with these headers. Raises Refused.
+
+    A request that is not gRPC gets an HTTP error, because its sender would take 200 for success.
+    """
+    content_type = headers.get("content-type", "")
+    if content_type != "application/grpc" and not is_grpc(content_type):
+        sentence = f"this port serves gRPC, and the content type is {content_type!r}"
+        raise Refused(Code.INTERNAL, sentence, status=HTTPStatus.UNSUPPORTED_MEDIA_TYPE)
+    if headers.get(":method") != "POST":
+        sentence = f"gRPC calls use POST, not {headers.get(':method', '')!r}"
+        raise Refused(Code.INTERNAL, sentence, {"allow": "POST"}, HTTPStatus.METHOD_NOT_ALLOWED)
+    path = headers.get(":path", "")
+    handler = methods.get(path)
+    if handler is None:
+        raise Refused(Code.UNIMPLEMENTED, f"there is no method {path} here")
+    node_id = headers.get(NODE_KEY)
+    if node_id and handler.node_id and node_id != handler.node_id:
+        sentence = f"the call is for node {node_id}, and has reached another node"
+        raise Refused(Code.UNAVAILABLE, sentence, {REASON_KEY: OTHER_NODE})
+    return handler

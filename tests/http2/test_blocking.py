@@ -1,0 +1,70 @@
+"""The blocking connection, against a peer that behaves as proxies do."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+
+from kvstore.client.short_wire import opening
+from kvstore.net.http2 import frames
+from kvstore.net.http2.blocking import BlockingConnection
+from kvstore.net.http2.frames import ErrorCode, Setting
+from kvstore.net.http2.headers import decode
+from kvstore.net.http2.names import authority, server_name
+from tests.http2.support import answer
+
+Ends = tuple[BlockingConnection, socket.socket]
+
+
+@pytest.fixture
+def ends() -> Iterator[Ends]:
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        address = ("kv.example", listening.getsockname()[1])
+        connection = BlockingConnection(address, 30, ip="127.0.0.1")
+        with closing(connection), listening.accept()[0] as peer:
+            yield connection, peer
+
+
+def test_the_last_call_before_a_goaway_is_answered(ends: Ends) -> None:
+    connection, peer = ends
+    peer.sendall(frames.goaway(1, ErrorCode.NO_ERROR) + answer(1, b"done"))
+    assert connection.call(b"", b"", 30) == b"done"
+    assert not connection.is_usable
+
+
+def test_a_call_after_a_goaway_fails(ends: Ends) -> None:
+    connection, peer = ends
+    peer.sendall(frames.goaway(0, ErrorCode.NO_ERROR))
+    with pytest.raises(ConnectionError, match="ends the connection"):
+        connection.call(b"", b"", 30)
+
+
+def test_a_request_stays_within_the_window_of_its_stream(ends: Ends) -> None:
+    connection, peer = ends
+    peer.sendall(frames.settings([(Setting.INITIAL_WINDOW_SIZE, 100)]) + answer(1, b""))
+    connection.call(b"", b"", 30)
+    with pytest.raises(ConnectionError, match="no room"):
+        connection.call(b"", bytes(96), 30)
+
+
+@pytest.mark.parametrize(
+    ("host", "in_handshake", "in_header"),
+    [
+        ("kv.example", b"kv.example", "kv.example:7"),
+        ("kv.example.", b"kv.example", "kv.example.:7"),
+        ("bücher.example", b"xn--bcher-kva.example", "xn--bcher-kva.example:7"),
+        ("10.0.0.1", None, "10.0.0.1:7"),
+        ("::1", None, "[::1]:7"),
+    ],
+)
+def test_the_names_of_a_host(host: str, in_handshake: bytes | None, in_header: str) -> None:
+    assert (server_name(host), authority(host, 7)) == (in_handshake, in_header)
+
+
+@pytest.mark.parametrize("length", [126, 127, 128, 259])
+def test_short_commands_name_hosts_of_any_length(length: int) -> None:
+    headers = decode(opening("/a.B/C", "https", "h" * length))
+    assert (headers[":scheme"], headers[":authority"]) == ("https", "h" * length)

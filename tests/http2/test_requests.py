@@ -1,0 +1,196 @@
+"""Unusual requests fail as gRPC and RFC 9113 say, and no other call of their connection does."""
+
+from __future__ import annotations
+
+import gzip
+import zlib
+from collections.abc import AsyncIterator, Iterable
+
+import pytest
+from hpack import Decoder, Encoder
+
+from kvstore.net.http2 import frames
+from kvstore.net.http2 import headers as blocks
+from kvstore.net.http2.frames import ErrorCode, FrameType
+from kvstore.net.status import CallFailed, Code
+from tests.http2.support import (
+    GRPC,
+    SETTINGS,
+    Service,
+    answer,
+    block_frames,
+    call_frames,
+    calling,
+    code_of,
+    data_frame,
+    of_kind,
+    path,
+    served,
+    until,
+    with_prefix,
+)
+
+Header = tuple[str, str | bytes]
+
+
+class Caller:
+    """A connection on which another program's call is under way."""
+
+    def __init__(self) -> None:
+        self.service = Service()
+        self.link, self.pipe = served(self.service)
+        self.link.data_received(SETTINGS + call_frames(1, "Wait"))
+        self.encoder = Encoder()
+        self._number = 1
+
+    async def call(
+        self,
+        more: Iterable[Header] = (),
+        message: bytes = b"x",
+        flag: int = 0,
+        method: str = "Echo",
+    ) -> dict[str, str]:
+        """The headers and trailers of the response."""
+        self._number += 2
+        headers = {**dict(GRPC), ":path": path(method), **dict(more)}
+        block = self.encoder.encode(headers, huffman=False)
+        data = bytes((flag,)) + with_prefix(message)[1:]
+        self.link.data_received(
+            block_frames(self._number, block) + data_frame(self._number, data, is_last=True)
+        )
+        await until(lambda: self._number not in self.link.streams)
+        assert 1 in self.link.streams, "the other call has ended"
+        found = of_kind(self.pipe.taken(), FrameType.HEADERS)
+        return dict(pair for *_, payload in found for pair in Decoder().decode(payload))
+
+
+@pytest.fixture
+async def caller() -> AsyncIterator[Caller]:
+    caller = Caller()
+    yield caller
+    await caller.link.stop(None)
+
+
+def end_of(said: dict[str, str]) -> tuple[int, Code, str | None]:
+    return int(said[":status"]), Code(int(said["grpc-status"])), said.get("kvstore-outcome")
+
+
+OK = (200, Code.OK, None)
+
+
+@pytest.mark.parametrize(
+    "header",
+    [
+        ("x-user", b"Jos\xe9"),
+        ("x-user", "x" * 16_000),
+        ("content-type", "application/grpc+proto"),
+        ("content-type", "Application/gRPC; charset=utf-8"),
+        ("grpc-encoding", "snappy"),  # no message uses it
+        ("kvstore-node", "n1"),
+    ],
+    ids=lambda header: repr(header)[:50],
+)
+async def test_unusual_headers_are_accepted(caller: Caller, header: Header) -> None:
+    assert end_of(await caller.call([header])) == OK
+
+
+@pytest.mark.parametrize(
+    ("header", "status", "code"),
+    [
+        (("content-type", "text/plain"), 415, Code.INTERNAL),
+        (("content-type", "application/grpc-web"), 415, Code.INTERNAL),
+        (("content-type", "application/grpc+json"), 415, Code.INTERNAL),
+        ((":method", "GET"), 405, Code.INTERNAL),
+        ((":path", b"/\xff"), 200, Code.UNIMPLEMENTED),
+        (("grpc-timeout", b"1\xe9"), 200, Code.INTERNAL),
+        (("kvstore-node", "n2"), 200, Code.UNAVAILABLE),
+    ],
+)
+async def test_a_refused_request_reaches_no_handler(
+    caller: Caller, header: Header, status: int, code: Code
+) -> None:
+    said = await caller.call([("grpc-timeout", "9S"), header])
+    assert end_of(said) == (status, code, "definite")
+    assert caller.service.left_s is None
+
+
+@pytest.mark.parametrize("size", [17 << 10, 60 << 10])
+async def test_large_headers_fail_their_call_and_keep_the_table(caller: Caller, size: int) -> None:
+    assert end_of(await caller.call()) == OK
+    said = await caller.call([("x-long", "x" * size), ("x-new", "entry")])
+    assert end_of(said) == (431, Code.RESOURCE_EXHAUSTED, "definite")
+    assert end_of(await caller.call([("x-new", "entry")])) == OK
+
+
+async def test_huge_headers_are_not_kept(caller: Caller) -> None:
+    caller.encoder.header_table_size = 0
+    said = await caller.call([("x-long", "x" * (4 << 20))])
+    assert end_of(said) == (431, Code.RESOURCE_EXHAUSTED, "definite")
+    assert end_of(await caller.call()) == OK
+
+
+async def test_a_table_that_huge_headers_may_have_changed_is_not_used(caller: Caller) -> None:
+    await caller.call([("x-user", "ada")])
+    await caller.call([("x-long", "x" * (1 << 20))])
+    caller.link.data_received(frames.headers(99, b"\xbe"))  # the newest entry
+    assert code_of(caller.pipe) is ErrorCode.COMPRESSION_ERROR
+
+
+def test_large_blocks_are_not_cached() -> None:
+    block = blocks.encode([("x-long", "x" * 2000)])
+    assert blocks.decode(block) is not blocks.decode(block)
+
+
+async def test_large_headers_of_a_response_fail_one_call() -> None:
+    link, _pipe = calling()
+    first, second = (link.unary(path("Echo"), b"", None, bytes) for _ in range(2))
+    link.data_received(block_frames(1, blocks.encode([("set-cookie", "x" * 100_000)])))
+    link.data_received(answer(3, b"fine"))
+    with pytest.raises(CallFailed, match="headers are too large"):
+        await first
+    assert await second == b"fine"
+
+
+@pytest.mark.parametrize(
+    ("encoding", "flag", "message", "end"),
+    [
+        ("gzip", 1, gzip.compress(b"x"), OK),
+        ("deflate", 1, zlib.compress(b"x"), OK),
+        ("identity", 1, gzip.compress(b"x"), (200, Code.INTERNAL, "definite")),
+        ("gzip", 1, b"no gzip", (200, Code.INTERNAL, "definite")),
+        ("gzip", 1, gzip.compress(b"x")[:-4], (200, Code.INTERNAL, "definite")),
+        ("gzip", 2, gzip.compress(b"x"), (200, Code.INTERNAL, "definite")),
+    ],
+    ids=["gzip", "deflate", "no encoding", "damaged", "cut", "flag"],
+)
+async def test_compressed_messages(
+    caller: Caller, encoding: str, flag: int, message: bytes, end: object
+) -> None:
+    assert end_of(await caller.call([("grpc-encoding", encoding)], message, flag)) == end
+
+
+async def test_a_refused_compression_names_the_accepted_ones(caller: Caller) -> None:
+    said = await caller.call([("grpc-encoding", "snappy")], flag=1)
+    assert end_of(said) == (200, Code.UNIMPLEMENTED, "definite")
+    assert said["grpc-accept-encoding"] == "identity,gzip,deflate"
+
+
+async def test_a_handler_that_breaks_may_have_written(caller: Caller) -> None:
+    assert end_of(await caller.call(method="Break")) == (200, Code.UNKNOWN, "unknown")
+
+
+async def test_a_stopping_node_says_unavailable(caller: Caller) -> None:
+    await until(lambda: caller.service.running)
+    await caller.link.stop(None)
+    ((*_, block),) = of_kind(caller.pipe.taken(), FrameType.HEADERS)
+    assert end_of(dict(Decoder().decode(block))) == (200, Code.UNAVAILABLE, "unknown")
+
+
+async def test_a_stopping_node_sends_no_trailers_behind_half_a_message() -> None:
+    link, pipe = served(Service())
+    link.data_received(SETTINGS + call_frames(1, "Endless"))
+    await until(lambda: link.streams[1].unsent)
+    pipe.taken()
+    await link.stop(None)
+    assert pipe.kinds() == [FrameType.GOAWAY]
+    assert pipe.is_shut
