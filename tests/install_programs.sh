@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# Installs the programs without which some tests skip: a Prometheus, and a browser for the dashboard.
+# Installs the programs without which some tests skip: Prometheus, nginx, and a browser.
 #
 # That takes root on a Debian. Anywhere else, and where it does not work, it says so, and why. It
 # never fails, so nothing fails because of it.
 set -uo pipefail
 
 missing=()
-for program in prometheus chromium; do # Debian's packages have the same names
-    command -v "$program" >/dev/null || missing+=("$program")
+for program in prometheus chromium nginx; do # Debian's packages have the same names
+    command -v "$program" >/dev/null || [ -x "/usr/sbin/$program" ] || missing+=("$program")
 done
+[ -e /usr/lib/nginx/modules/ngx_stream_module.so ] || missing+=(libnginx-mod-stream)
 [ "${#missing[@]}" -gt 0 ] || exit 0
 
 give_up() {

@@ -1,0 +1,68 @@
+"""The programs of docs/grpc.md work. Its nginx runs in tests/process/test_proxies.py."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from kvstore import LocalCluster
+
+ROOT = Path(__file__).parents[2]
+PAGE = (ROOT / "docs" / "grpc.md").read_text()
+COMMANDS = re.findall(r"^\$ (.*)", PAGE, re.MULTILINE)
+
+
+def at(cluster: LocalCluster, text: str) -> str:
+    return text.replace("127.0.0.1:7001", cluster.addresses["n1"])
+
+
+def block(language: str) -> str:
+    (found,) = re.findall(rf"```{language}\n(.*?)```", PAGE, re.DOTALL)
+    return str(found)
+
+
+def output_of(*words: str | Path) -> str:
+    return subprocess.run(words, stdout=subprocess.PIPE, text=True, check=True, timeout=120).stdout
+
+
+def include_directory() -> Path:
+    return Path(output_of(sys.executable, *shlex.split(COMMANDS[0])[1:]).strip())
+
+
+def test_the_package_has_the_proto_files() -> None:
+    directory = include_directory()
+    shipped = {each.relative_to(directory) for each in directory.rglob("*.proto")}
+    assert shipped == {Path(f"kvstore/v1/{name}.proto") for name in ("admin", "kv", "map")}
+
+
+@pytest.mark.process
+def test_grpcio(cluster: LocalCluster) -> None:
+    assert output_of(sys.executable, "-c", at(cluster, block("python"))) == "user/1 Ada\n"
+
+
+@pytest.mark.process
+@pytest.mark.skipif(not shutil.which("grpcurl"), reason="needs grpcurl")
+def test_grpcurl(cluster: LocalCluster) -> None:
+    put, watch = (shlex.split(at(cluster, each)) for each in COMMANDS[1:])
+    assert '"revision"' in output_of(*put)
+    with subprocess.Popen(watch, stdout=subprocess.PIPE, text=True) as watching:
+        try:
+            assert any('"value": "QWRh"' in line for line in watching.stdout or ())
+        finally:
+            watching.kill()
+
+
+@pytest.mark.process
+def test_node_js(cluster: LocalCluster, tmp_path: Path) -> None:
+    probe = ("node", "-e", "require('@grpc/grpc-js'); require('@grpc/proto-loader')")
+    if not shutil.which("node") or subprocess.call(probe, stderr=subprocess.DEVNULL):
+        pytest.skip("needs Node.js, with @grpc/grpc-js and @grpc/proto-loader in NODE_PATH")
+    program = tmp_path / "example.js"
+    program.write_text(at(cluster, block("js")))
+    assert output_of("node", program, include_directory()) == "user/1 Ada\n"
