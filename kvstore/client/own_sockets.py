@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
-from threading import Lock
+from threading import RLock
 from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import DecodeError
@@ -79,7 +80,7 @@ class OwnSockets:
         """All goes by the event loop, which tries both."""
         self._connections: dict[tuple[str, tuple[str, int]], BlockingConnection] = {}
         """By a node's address and the place where it answers: a proxy is the place of many."""
-        self.turn = Lock()
+        self.turn = RLock()
         """The thread that acquires it has to call `end_turn`."""
 
     def are_usable(self, now_s: float) -> bool:
@@ -92,11 +93,16 @@ class OwnSockets:
             self._drop_connections()
         self.turn.release()
 
+    def drop_turn(self) -> None:
+        """Ends the turn if this thread has it. An interrupt may have come before `end_turn`."""
+        with suppress(RuntimeError):
+            self.turn.release()
+
     def on_fork(self) -> None:
         """Leaves the connections to the parent."""
         cut_off([each.fileno() for each in self._connections.values() if each.fileno() >= 0])
         self._drop_connections()
-        self.turn = Lock()
+        self.turn = RLock()
 
     def close(self) -> None:
         """Ends all connections. A call under way goes to the event loop, which ends it."""
