@@ -117,13 +117,16 @@ def test_writes_in_doubt_keep_their_stamps_in_smaller_calls(
     monkeypatch.setattr(dispatch, "backoff_s", lambda *_: 0.0)  # so they are sent again together
     world = Picky(Fate.LOST)
 
-    def appends(kv: AsyncClient) -> list[Awaitable[int]]:
-        world.loop.call_later(0.0005, setattr, world, "bytes_max", 50_000)
-        return [kv.append(key, bytes(20_000)) for n in range(4) for key in keys_of(n, 1)]
+    keys = [key for partition in range(4) for key in world.cluster.keys_of(partition, 1)]
 
-    keys_of = world.cluster.keys_of
-    assert outcomes(world, appends) == [20_000] * 4
-    assert world.sizes[1] > world.bytes_max
+    async def later(kv: AsyncClient) -> None:
+        await asyncio.sleep(0.0005)  # the first call is under way
+        world.bytes_max = 30_000
+        await asyncio.gather(*(kv.touch(key, None) for key in keys))
+
+    found = outcomes(world, lambda kv: [later(kv), *(kv.append(k, bytes(20_000)) for k in keys)])
+    assert found == [None, *[20_000] * 4]
+    assert max(world.sizes[1:]) > world.bytes_max
     assert set(map(len, world.cluster.data.values())) == {20_000}
 
 
