@@ -138,7 +138,9 @@ class ScanViews:
             return CLOSED
         self._views[key] = view, self._ticks, user
         page = _NOTHING if scan.view_action is ViewAction.KEEP else view.scan(scan)
-        return Answer(Status.OK, encode_page(page))
+        # The index lets the caller's session go on from what the view has shown.
+        where = view.applied_index, view.term, view.revision
+        return Answer(Status.OK, encode_page(page), "", None, *where)
 
     def drop(self, group: GroupId) -> None:
         """Lets go of those of `group`: its replica is closed."""

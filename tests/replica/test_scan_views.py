@@ -261,3 +261,10 @@ def test_a_user_cannot_take_the_views_of_others_and_all_together_are_bounded() -
     for user in range(VIEW_SHARES):
         assert [opens(f"user{user}") for _ in range(VIEWS_MAX + 1)] == [True] * VIEWS_MAX + [False]
     assert not opens("one more")
+
+
+def test_a_page_of_a_view_carries_its_index_for_the_caller_s_session() -> None:
+    stage = Stage()
+    stage.put(stage.keys[0], b"v")
+    applied = stage.world.members[stage.leader].host.replicas[GROUP].state.applied_index
+    assert stage.answer(ViewAction.OPEN).answer.index == applied

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from random import Random
 
-from hypothesis import given, settings
+from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from kvstore.codec.change import ChangeStatus
@@ -133,7 +133,7 @@ def played(seed, features, marked_from):
     return twins
 
 
-@settings(max_examples=EXAMPLES)
+@settings(max_examples=EXAMPLES, phases=(Phase.reuse, Phase.generate))  # a seed does not shrink
 @given(
     seed=st.integers(0, 1 << 32),
     features=st.sets(st.sampled_from(FEATURES)),
