@@ -14,7 +14,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 
-from kvstore.codec.text import to_cell
+from kvstore.codec.text import LAYOUT_CONTROLS, to_cell
 
 TYPE_CHECKING = False  # see kvstore/cli/at_once.py
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ _INPUT, _OUTPUT, _ERROR = range(3)
 _ERRORS: Final = "kvstore.escape"
 _PLAIN: Final = {"…": "...", "≤": "<="}
 _SHOWN_BYTES_MAX: Final = 100
-_CONTROL: Final = r"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]"
+_CONTROL: Final = rf"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f{LAYOUT_CONTROLS}]"
 """All control characters except tabs and ends of line."""
 
 
@@ -82,14 +82,14 @@ def write_table(columns: Sequence[str], rows: Iterable[Sequence[object]], title:
     width = None if sys.stdout.isatty() else 200
     console = Console(width=width, markup=False, highlight=False, emoji=False)
     if title:
-        console.print(title)
+        console.print(_as_cell(title))
     console.print(table)
 
 
 def _as_cell(value: object) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
-    return to_cell(value) if isinstance(value, bytes) else str(value)
+    return to_cell(value) if isinstance(value, bytes) else re.sub(_CONTROL, _escape, str(value))
 
 
 @contextmanager

@@ -166,11 +166,19 @@ class ScanPrinter:
 async def write_patiently(lines: bytearray, bytes_min: int = 1) -> None:
     """Prints and removes `lines`, down to less than `bytes_min`. Does not block the event loop."""
     while len(lines) >= bytes_min:
-        end = lines.rfind(b"\n", 0, _PIECE_BYTES) + 1 or _PIECE_BYTES
+        end = lines.rfind(b"\n", 0, _PIECE_BYTES) + 1 or _whole_characters(lines)
         await _room()
         write(bytes(lines[:end]))
         sys.stdout.flush()
         del lines[:end]
+
+
+def _whole_characters(line: bytearray) -> int:
+    """Where to cut a long line. A terminal would get escapes for a part of a character."""
+    for end in range(_PIECE_BYTES, _PIECE_BYTES - 4, -1):
+        if end >= len(line) or line[end] & 0xC0 != 0x80:
+            return end
+    return _PIECE_BYTES
 
 
 async def _room() -> None:

@@ -11,7 +11,13 @@ if TYPE_CHECKING:
 
 
 JsonText = str | dict[str, str]
-_CONTROLS: Final = {c: f"\\x{c:02x}" for c in (*range(32), 127, *range(128, 160))}
+LAYOUT_CONTROLS: Final = (
+    "\u061c\u200e\u200f\u2028\u2029\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069"
+)
+"""Characters beyond the control codes that break a line, or reverse the text after them."""
+_CONTROLS: Final = {c: f"\\x{c:02x}" for c in (*range(32), 127, *range(128, 160))} | {
+    ord(c): f"\\u{ord(c):04x}" for c in LAYOUT_CONTROLS
+}
 
 
 def to_json(data: bytes) -> JsonText:
@@ -43,5 +49,5 @@ def from_json(value: object, name: str) -> bytes:
 
 
 def to_cell(data: bytes) -> str:
-    """`data` for people: what is not text, or would move the cursor, is escaped."""
+    """`data` for people: what is not text, would move the cursor or reorder text, is escaped."""
     return data.decode(errors="backslashreplace").translate(_CONTROLS)

@@ -1,0 +1,62 @@
+"""Users' text stays text in tables, in messages and on a terminal, and unchanged in a pipe."""
+
+from __future__ import annotations
+
+import json
+import sys
+
+import pytest
+
+from kvstore.cli.printing import say, write, write_json, write_table
+from kvstore.cli.ranges import write_patiently
+
+Capture = pytest.CaptureFixture[str]
+CONTROLS = {
+    "\u202e": "\\u202e",
+    "\u2066": "\\u2066",
+    "\u2028": "\\u2028",
+    "\u2029": "\\u2029",
+    "\x1b[2J": "\\x1b[2J",
+}
+
+
+@pytest.fixture
+def terminal(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> Capture:
+    monkeypatch.setattr(type(sys.stdout), "isatty", lambda _self: True)
+    return capsys
+
+
+@pytest.mark.parametrize(("control", "shown"), CONTROLS.items())
+def test_tables_and_messages_escape_controls(capsys: Capture, control: str, shown: str) -> None:
+    write_table(["key", "zone"], [[f"a{control}b".encode(), f"c{control}d"]])
+    say(f"e{control}f")
+    out, err = capsys.readouterr()
+    assert out.split()[-2:] == [f"a{shown}b", f"c{shown}d"]
+    assert err == f"kvstore: e{shown}f\n"
+
+
+@pytest.mark.parametrize("text", ["[bold]a[/bold]", "[/x]", ":smile:", "a\\[b]", "שלום", "👩‍🔬"])
+def test_tables_show_other_text_as_it_is(capsys: Capture, text: str) -> None:
+    write_table(["key", "zone"], [[text.encode(), text]])
+    assert capsys.readouterr().out.split()[-2:] == [text, text]
+
+
+@pytest.mark.parametrize(("control", "shown"), CONTROLS.items())
+def test_a_terminal_gets_escapes(terminal: Capture, control: str, shown: str) -> None:
+    write(control.encode())
+    assert terminal.readouterr().out == shown
+    write_json({"key": control})
+    line = terminal.readouterr().out
+    assert line.isascii()
+    assert json.loads(line) == {"key": control}
+
+
+def test_a_pipe_gets_the_exact_bytes(capsys: Capture) -> None:
+    write("".join(CONTROLS).encode())
+    assert capsys.readouterr().out == "".join(CONTROLS)
+
+
+async def test_a_long_line_is_not_cut_within_a_character(terminal: Capture) -> None:
+    line = "漢" * 5000 + "\n"
+    await write_patiently(bytearray(line.encode()))
+    assert terminal.readouterr().out == line
