@@ -31,14 +31,17 @@ class BackupReader:
     """Reads a file once, from its beginning. Used with `with`."""
 
     def __init__(self, file: BinaryIO, name: str) -> None:
-        """Reads the header. `file` has to be seekable; the reader closes it."""
+        """Reads the header. `file` may be a stream; the reader closes it."""
         self._file = file
         self._name = name
         self._digest = xxhash.xxh3_64()
-        self.size_bytes = file.seek(0, os.SEEK_END)
+        self.size_bytes = 0
+        """The size of the file; 0 for a stream."""
+        if file.seekable():
+            self.size_bytes = file.seek(0, os.SEEK_END)
+            file.seek(0)
         self.position_bytes = 0
         """How much has been read."""
-        file.seek(0)
         self._check_prologue(file.read(file_format.PROLOGUE_BYTES))
         kind, payload, frame = self._frame()
         self._digest.update(frame)
@@ -118,7 +121,7 @@ class BackupReader:
             tuple(sections), records, at, file_hash
         ):
             raise CodecError("the footer is of another file")
-        if self.position_bytes != self.size_bytes:
+        if self._file.read(1):
             raise CodecError("there are bytes after the footer")
         self.footer = footer
 
@@ -145,12 +148,13 @@ class BackupReader:
             raise CorruptionError(f"{self._name} ends at byte {at + len(head)}: {_CUT_SHORT}")
         try:
             length = file_format.payload_bytes(head)
-            if at + file_format.FRAME_HEADER_BYTES + length > self.size_bytes:
+            # A damaged length must not reserve more memory than the file has bytes.
+            stored = self._file.read(min(length, self.size_bytes or length))
+            if len(stored) < length:
                 raise CorruptionError(
-                    f"{self._name} ends at byte {self.size_bytes}, within the frame at byte {at}:"
-                    f" {_CUT_SHORT}"
+                    f"{self._name} ends at byte {at + len(head) + len(stored)}, within the frame at"
+                    f" byte {at}: {_CUT_SHORT}"
                 )
-            stored = self._file.read(length)
             kind, payload = file_format.decode_frame(head, stored)
         except ValueError as problem:
             raise self._damaged(at, str(problem)) from problem

@@ -27,7 +27,7 @@ def add_read_options(parser: Parser) -> None:
     parser.option("--consistency LEVEL", "linearizable, session or stale. [default: linearizable]")
     text = "How old a stale answer may be: 5, 500ms, 2m."
     parser.option("--max-staleness TIME", text, duration(or_zero=True))
-    parser.option("--token TOKEN", "Continue the session of an earlier receipt.")
+    parser.option("--token TOKEN", "The session token of a receipt: continue that session.")
     add_receipt_option(parser)
 
 

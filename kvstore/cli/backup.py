@@ -12,11 +12,12 @@ from kvstore.errors import ConfigurationError
 
 
 def add_backup(parser: Parser) -> None:
-    """Write all data of a running cluster to a file.
+    """Write all keys and values of a running cluster to a file.
 
     The cluster goes on serving. The backup holds every write that was acknowledged before it began.
     It shows each partition as it was at one moment, and different partitions at different moments.
     If the node that sends a partition goes away, another one sends that partition from its start.
+    Users, roles and login tokens are not in a backup.
 
     The file is called FILE.partial until it is complete, checked and synced. An existing FILE stays
     as it is, unless you give --force. If FILE is a device, a pipe, or - for standard output, each

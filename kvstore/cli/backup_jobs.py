@@ -9,6 +9,7 @@ from contextlib import aclosing
 from datetime import UTC, datetime
 from importlib.metadata import version
 from pathlib import Path
+from typing import BinaryIO
 
 from kvstore.backup.contents import Contents
 from kvstore.backup.file_format import Footer, Header
@@ -94,13 +95,20 @@ async def take(client: AsyncClient, writer: BackupWriter) -> tuple[Header, Foote
 def restore(options: Options, typed: Namespace) -> int:
     """Runs `kvstore restore`."""
     try:
-        with rereadable(typed.file) as file:
+        with rereadable(typed.file, _read_backup) as file:
             return (_check if typed.check else _restore)(options, file, typed)
     except CorruptionError as problem:
         if not typed.check:
             raise
         say(str(problem))
         return ExitCode.NO
+
+
+def _read_backup(file: BinaryIO, name: str) -> None:
+    """Reads a backup to its end, and raises at its first wrong byte."""
+    with BackupReader(file, name) as reader:
+        for _chunk in reader.chunks():
+            pass
 
 
 def _check(options: Options, file: Path, typed: Namespace) -> int:

@@ -31,7 +31,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "watch": ("watch", "Print changes of keys as they happen."),
     "import": ("transfer", "Put all rows of a file: JSON, CSV or TSV."),
     "export": ("transfer", "Write all keys and values to a file: JSON, CSV or TSV."),
-    "backup": ("backup", "Write all data of a running cluster to a file."),
+    "backup": ("backup", "Write all keys and values of a running cluster to a file."),
     "restore": ("backup", "Load a backup into an empty cluster."),
     "status": ("cluster", "Show nodes, partitions, leaders and lag."),
     "top": ("top", "Watch nodes, busy partitions and hot keys as they change."),

@@ -51,7 +51,7 @@ def add_explain(parser: Parser) -> None:
       kvstore explain greeting --token "$TOKEN" --max-staleness 5s --output json
     """
     parser.add_argument("key", metavar="KEY", type=from_argument, help="Which key.")
-    text = "For session reads: the token of a receipt, which says what the session has seen."
+    text = "For session reads: the session token of a receipt, which says what was seen."
     parser.option("--token TOKEN", text)
     text = "For stale reads: how old an answer may be, such as 5 or 500ms."
     parser.option("--max-staleness TIME", text, duration(or_zero=True))

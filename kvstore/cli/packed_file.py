@@ -6,25 +6,29 @@ import gzip
 import io
 import lzma
 import os
-import shutil
 import stat
 import sys
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import BinaryIO, Final, Self, cast
+from typing import TYPE_CHECKING, BinaryIO, Final, Self, cast
 
 from kvstore.backup.places import STANDARD, naming
 from kvstore.errors import CorruptionError
 
-Contents = io.BufferedReader | gzip.GzipFile | lzma.LZMAFile
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
+Contents = io.BufferedReader | gzip.GzipFile
 DAMAGED: Final = (EOFError, gzip.BadGzipFile, lzma.LZMAError, zlib.error)
 """The errors of compressed data that are damaged or cut short."""
 
 _GZIP: Final = b"\x1f\x8b"
 _XZ: Final = b"\xfd7zXZ\0"
+_XZ_MEMORY_BYTES_MAX: Final = 256 << 20
+"""Four times what files of `xz -9` need. A file can ask for gigabytes."""
 
 
 class PackedFile:
@@ -42,6 +46,7 @@ class PackedFile:
         """The size on disk; None: the file is a stream."""
         self.contents = _unpacked(file)
         """The uncompressed data."""
+        self.is_compressed = self.contents is not file
         self._closing.enter_context(self.contents)
 
     def __enter__(self) -> Self:
@@ -67,21 +72,22 @@ class PackedFile:
 
 
 @contextmanager
-def rereadable(path: Path) -> Iterator[Path]:
+def rereadable(path: Path, read_all: Callable[[BinaryIO, str], None]) -> Iterator[Path]:
     """A plain file with the data of `path`, which may be read several times.
 
-    If `path` is compressed or a stream, this is a temporary copy. Raises CorruptionError if the
-    compressed data are damaged.
+    If `path` is compressed or a stream, this is a temporary copy. It gets only the bytes that
+    `read_all` reads, which is called with the data and their name. So `read_all` can refuse wrong
+    data before they fill the disk. Raises CorruptionError if the compressed data are damaged.
     """
     with closing(PackedFile(path)) as file:
-        if path.is_file() and isinstance(file.contents, io.BufferedReader):
+        if path.is_file() and not file.is_compressed:
             yield path
             return
         with TemporaryDirectory(prefix="kvstore-") as folder:
             copy = Path(folder, "standard-input" if path == STANDARD else path.name)
             try:
                 with naming(Path(folder)), copy.open("xb") as target:
-                    shutil.copyfileobj(file.contents, target)
+                    read_all(io.BufferedReader(_Copying(file.contents, target)), file.name)
             except DAMAGED as problem:
                 raise CorruptionError(
                     f"{file.name}: the compressed data is damaged: {problem}"
@@ -94,4 +100,57 @@ def _unpacked(file: io.BufferedReader) -> Contents:
     start = file.peek(len(_XZ))
     if start.startswith(_GZIP):
         return gzip.GzipFile(fileobj=file)
-    return lzma.LZMAFile(file) if start.startswith(_XZ) else file
+    return io.BufferedReader(_Xz(file)) if start.startswith(_XZ) else file
+
+
+class _Copying(io.RawIOBase):
+    """Reads from `source`, and writes what it has read to `target`."""
+
+    def __init__(self, source: Contents, target: BinaryIO) -> None:
+        self._source = source
+        self._target = target
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        size = self._source.readinto1(buffer)
+        return self._target.write(memoryview(buffer)[:size])
+
+
+class _Xz(io.RawIOBase):
+    """Decompresses xz within a memory limit, which lzma.LZMAFile does not offer."""
+
+    def __init__(self, file: io.BufferedReader) -> None:
+        self._file = file
+        self._stream: lzma.LZMADecompressor | None = None
+        """None: between two streams. A file may have several, with zeros between them."""
+        self._unread = b""
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        target, data = memoryview(buffer), b""
+        while not data:
+            if not self._unread and (self._stream is None or self._stream.needs_input):
+                self._unread = self._file.read1()
+                if not self._unread and self._stream is None:
+                    return 0
+                if not self._unread:
+                    raise EOFError("the file ends within a stream of xz")
+            data = self._decompressed(len(target))
+        target[: len(data)] = data
+        return len(data)
+
+    def _decompressed(self, bytes_max: int) -> bytes:
+        packed, self._unread = self._unread, b""
+        if self._stream is None:
+            if not (packed := packed.lstrip(b"\0")):
+                return b""
+            self._stream = lzma.LZMADecompressor(lzma.FORMAT_XZ, _XZ_MEMORY_BYTES_MAX)
+        data = self._stream.decompress(packed, bytes_max)
+        if self._stream.eof:
+            self._unread = self._stream.unused_data
+            self._stream = None
+        return data

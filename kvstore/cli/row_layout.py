@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum, unique
+from itertools import islice
 from pathlib import Path
 from string import Formatter
 from typing import Final
 
 from kvstore.cli.parser import DURATION_S_MAX
+from kvstore.cli.row_json import Digits, as_json, from_text
 from kvstore.codec.text import from_json, to_json
 from kvstore.errors import ConfigurationError
 
 TTL: Final = "ttl_ms"
 PACKED: Final = '{"base64":'
 """The start of a cell that holds bytes which are not UTF-8."""
-as_json: Final = json.JSONEncoder(ensure_ascii=False).encode
+COLUMNS_MAX: Final = 65_536
+_SHOWN_CHARACTERS_MAX: Final = 100
+_LISTED_MAX: Final = 50
 _OWN: Final = ("key", "value", TTL)
 _TTL_MS_MAX: Final = int(DURATION_S_MAX * 1000)
 
@@ -36,6 +39,14 @@ class Format(StrEnum):
     def is_json(self) -> bool:
         """Whether rows are objects. Otherwise they are lines of cells."""
         return self in (Format.JSON, Format.JSONL)
+
+
+@unique
+class Dump(StrEnum):
+    """A store whose dumps an import decodes."""
+
+    ETCD = "etcd"
+    CONSUL = "consul"
 
 
 _SUFFIXES: Final = {f".{each}": each for each in Format} | {".ndjson": Format.JSONL}
@@ -59,13 +70,18 @@ class Layout:
     encoding: str | None = None
     delimiter: str | None = None
     header: bool = True
+    quotes: bool | None = None
+    """Whether double quotes enclose cells. None: they do, unless that is in doubt."""
+    spreadsheet: bool = False
+    """Cells that look like formulas have an apostrophe in front."""
+    dump: Dump | None = None
 
     def __post_init__(self) -> None:
         if self.delimiter is not None and (len(self.delimiter) != 1 or self.delimiter in '"\r\n'):
             raise ConfigurationError(f"the delimiter is {self.delimiter!r}; it must be 1 character")
         try:
             "a".encode(self.encoding or "utf-8")
-        except (LookupError, UnicodeError):
+        except (LookupError, ValueError):
             raise ConfigurationError(
                 f"there is no encoding {self.encoding!r}; try utf-8, utf-16 or windows-1252"
             ) from None
@@ -76,20 +92,25 @@ class Layout:
             raise ConfigurationError(
                 "a file of JSON has neither a header nor a delimiter; --format csv reads cells"
             )
+        if kind.is_json and (self.spreadsheet or self.quotes is not None):
+            option = (
+                "--spreadsheet" if self.spreadsheet else f"--{'' if self.quotes else 'no-'}quotes"
+            )
+            raise ConfigurationError(f"{option} is for CSV and TSV, not for JSON")
 
 
 class Shape:
     """Turns the fields of a row into a key, a value and a lifetime, and back."""
 
     def __init__(self, layout: Layout) -> None:
-        self.is_own = layout.key is None and layout.value is None
+        self.is_own = layout.key is None and layout.value is None and layout.dump is None
         """Whether rows have only the fields key, value and ttl_ms."""
         self._has_header: Final = layout.header
         self._key: Final = layout.key or "key"
-        self._value: Final = layout.value or ("value" if layout.key is None else None)
+        is_whole_row = layout.key is not None and layout.dump is None
+        self._value: Final = layout.value or (None if is_whole_row else "value")
         self._parts: Final = _parts(self._key)
-        pattern = b"".join(re.escape(text) + b"(.+?)" * bool(name) for text, name in self._parts)
-        self._pattern: Final = re.compile(pattern, re.DOTALL)
+        self._pattern: Final = _pattern(self._parts)
 
     @property
     def columns(self) -> Sequence[str] | None:
@@ -102,7 +123,7 @@ class Shape:
             return (*names, TTL)
         if self.is_own:
             return tuple(names)
-        if not all(map(str.isdecimal, names)):
+        if not all(re.fullmatch("[0-9]{1,5}", name) for name in names):
             raise ConfigurationError(
                 "without a header, columns are 1, 2, 3 …: name them so by --key and --value"
             )
@@ -151,9 +172,8 @@ class Shape:
             if name:
                 part = _field(fields, name)
                 if isinstance(part, dict) and part and part.keys() != {"base64"}:
-                    raise ValueError(
-                        f"{name} is an object; the key may be a field of it: {name}.{min(part)}"
-                    )
+                    inner = f"{name}.{shown(min(part))}"
+                    raise ValueError(f"{name} is an object; the key may be a field of it: {inner}")
                 if part in ("", None) or (isinstance(part, list | dict) and not part):
                     raise ValueError(f"{name} is empty, and the key needs it: fill it in")
                 key += _as_bytes(part, name)
@@ -176,6 +196,18 @@ def _parts(key: str) -> list[tuple[bytes, str | None]]:
     if not any(name for _text, name in parts):
         raise ConfigurationError(f"--key {key} names no field, and all rows would have one key")
     return parts
+
+
+def _pattern(parts: Sequence[tuple[bytes, str | None]]) -> re.Pattern[bytes]:
+    """Matches the keys that `parts` build, with a group for each field."""
+    texts = [b""]
+    for text, name in parts:
+        texts[-1] += re.escape(text)
+        texts += [b""] * bool(name)
+    # Each field ends where the text after it first occurs. Trying other ends would find no further
+    # match, and would take time that is exponential in the number of fields.
+    inner = b"".join(b"(?>(.+?)%b)" % text for text in texts[1:-1])
+    return re.compile(texts[0] + inner + b"(.+?)" + texts[-1], re.DOTALL)
 
 
 def _field(fields: Mapping[str, object], name: str) -> object:
@@ -204,7 +236,7 @@ def _has(fields: Mapping[str, object], name: str) -> bool:
 def _object(value: bytes) -> dict[str, object]:
     """The JSON object in `value`; raises ValueError."""
     try:
-        found = json.loads(value)
+        found = from_text(value)
     except ValueError:
         found = None
     if not isinstance(found, dict):
@@ -223,17 +255,24 @@ def _check_own(fields: Mapping[str, object]) -> None:
         )
     if more := [name for name in fields if name not in _OWN]:
         raise ValueError(
-            f"the row has {more[0]} beside key, value and {TTL}; --value value leaves that out"
+            f"the row has {shown(more[0])} beside key, value and {TTL}; --value value leaves that"
+            " out"
         )
 
 
 def _listed(fields: Mapping[str, object]) -> str:
     """Names the fields. Web services often send the rows in a field such as data."""
     names = []
-    for name, value in fields.items():
+    for whole_name, value in islice(fields.items(), _LISTED_MAX):
+        name = shown(whole_name)
         has_rows = isinstance(value, list) and value and isinstance(value[0], dict)
         names.append(f"{name} (jq .{name} prints its rows)" if has_rows else name or "''")
-    return ", ".join(names) or "none"
+    return ", ".join(names + ["…"] * (len(fields) > _LISTED_MAX)) or "none"
+
+
+def shown(text: str) -> str:
+    """Shortens text from a file for a message."""
+    return text if len(text) <= _SHOWN_CHARACTERS_MAX else f"{text[:_SHOWN_CHARACTERS_MAX]}…"
 
 
 def _as_bytes(value: object, name: str) -> bytes:
@@ -247,11 +286,15 @@ def _lifetime_ms(fields: Mapping[str, object]) -> int:
     given = fields.get(TTL)
     if given in (None, ""):
         return 0
+    if isinstance(given, Digits):
+        given = float(given.text)
     number = int(given) if isinstance(given, str) and given.isdecimal() else given
     if (
         isinstance(number, bool)
         or not isinstance(number, int | float)
         or not 1 <= number <= _TTL_MS_MAX
     ):
-        raise ValueError(f"{TTL} is {given!r}; it must be a number from 1 to {_TTL_MS_MAX}")
+        raise ValueError(
+            f"{TTL} is {shown(repr(given))}; it must be a number from 1 to {_TTL_MS_MAX}"
+        )
     return int(number)

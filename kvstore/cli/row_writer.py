@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import codecs
 import gzip
-import json
 import lzma
 import re
 from base64 import b64encode
@@ -15,8 +14,10 @@ from tempfile import TemporaryFile
 from typing import Any, BinaryIO, Final, TextIO, cast
 
 from kvstore.backup.places import is_stream, replacing, stream_at
-from kvstore.cli.printing import shortened
-from kvstore.cli.row_layout import PACKED, Format, Layout, Shape, as_json, format_of
+from kvstore.cli.printing import say, shortened
+from kvstore.cli.row_formulas import escaped, is_formula
+from kvstore.cli.row_json import as_json, from_text
+from kvstore.cli.row_layout import COLUMNS_MAX, PACKED, Format, Layout, Shape, format_of
 from kvstore.errors import ConfigurationError
 
 _GZIP_LEVEL: Final = 6
@@ -31,7 +32,8 @@ def row_writer(path: Path, layout: Layout = Layout()) -> Iterator[RowWriter]:  #
 
     Only CSV and TSV without a field for the value come at the end: their columns are all fields.
     """
-    kind = layout.format or format_of(path) or (Format.JSONL if is_stream(path) else None)
+    of_streams = Format.CSV if layout.spreadsheet else Format.JSONL
+    kind = layout.format or format_of(path) or (of_streams if is_stream(path) else None)
     if kind is None:
         raise ConfigurationError(
             f"the name {path} does not tell the format: end it in .jsonl, .json, .csv or .tsv, with"
@@ -45,6 +47,11 @@ def row_writer(path: Path, layout: Layout = Layout()) -> Iterator[RowWriter]:  #
             yield writer
             writer.finish()
         file.flush()  # before anything is said of it
+    if writer.formulas:
+        say(
+            f"a spreadsheet may evaluate {writer.formulas} of the cells as formulas; --spreadsheet"
+            " keeps them text"
+        )
 
 
 class RowWriter:
@@ -62,7 +69,10 @@ class RowWriter:
         self._shape: Final = shape
         self._columns = dict.fromkeys(shape.columns or ())
         self._encoder: Final = codecs.getincrementalencoder(layout.encoding or "utf-8")()
+        self._delimiter: Final = layout.delimiter or ("\t" if kind is Format.TSV else ",")
         self._has_rows = False
+        self.formulas = 0
+        """How many cells were written that a spreadsheet may evaluate."""
         if not kind.is_json:
             self._put_header()
 
@@ -73,6 +83,8 @@ class RowWriter:
             fields = self._shape.fields(key, value, ttl_ms)
             if self._is_late:
                 self._columns |= dict.fromkeys(fields)
+                if len(self._columns) > COLUMNS_MAX:
+                    raise ValueError(f"the rows have more than {COLUMNS_MAX} different fields")
                 self._late.write(as_json(fields) + "\n")
             elif self._format is Format.JSON:
                 self._put((",\n" if self._has_rows else "[\n") + as_json(fields))
@@ -90,7 +102,7 @@ class RowWriter:
             self._put_header()
             self._late.seek(0)
             for line in self._late:
-                self._put(self._cells(json.loads(line)))
+                self._put(self._cells(cast("dict[str, object]", from_text(line))))
 
     def _put_header(self) -> None:
         if self._columns and self._layout.header:
@@ -99,28 +111,38 @@ class RowWriter:
     def _cells(self, fields: Mapping[str, object]) -> str:
         if more := fields.keys() - self._columns.keys():
             raise ValueError(f"a file without a header has no place for {min(more)}")
-        delimiter = self._layout.delimiter or ("\t" if self._format is Format.TSV else ",")
-        return delimiter.join(_cell(fields.get(name), delimiter) for name in self._columns) + "\n"
+        return self._delimiter.join(self._cell(fields.get(name)) for name in self._columns) + "\n"
+
+    def _cell(self, value: object) -> str:
+        if value is None:
+            return ""
+        text = value if isinstance(value, str) else as_json(value)
+        if text is value and self._needs_base64(text):
+            text = as_json({"base64": b64encode(text.encode()).decode()})
+        if self._layout.spreadsheet:
+            text = escaped(text)
+        self.formulas += is_formula(text)
+        is_plain = self._delimiter not in text and not _QUOTED.search(text)
+        return text if is_plain else '"' + text.replace('"', '""') + '"'
+
+    def _needs_base64(self, text: str) -> bool:
+        """Few programs read a NUL in a cell, and `row_reader` would decode text that looks packed.
+        In TSV without a header, it would refuse a cell whose lines look like rows."""
+        if "\0" in text or text.startswith(PACKED):
+            return True
+        is_bare_tsv = self._delimiter == "\t" and not self._layout.header and not self._is_late
+        return is_bare_tsv and "\t" in text and ("\n" in text or "\r" in text)
 
     def _put(self, text: str) -> None:
+        encoding = self._layout.encoding or "utf-8"
         try:
             self._file.write(self._encoder.encode(text))
         except UnicodeEncodeError as problem:
             wrong = problem.object[problem.start]
-            raise ConfigurationError(
-                f"{self._layout.encoding} has no {wrong!r}: choose utf-8"
-            ) from None
-
-
-def _cell(value: object, delimiter: str) -> str:
-    if value is None:
-        return ""
-    text = value if isinstance(value, str) else as_json(value)
-    if text is value and ("\0" in text or text.startswith(PACKED)):
-        # Few programs read a NUL in a cell, and `row_reader` would decode this text.
-        text = as_json({"base64": b64encode(text.encode()).decode()})
-    is_plain = delimiter not in text and not _QUOTED.search(text)
-    return text if is_plain else '"' + text.replace('"', '""') + '"'
+            hint = "" if "\ud800" <= wrong <= "\udfff" else ": choose utf-8"
+            raise ConfigurationError(f"{encoding} has no {wrong!r}{hint}") from None
+        except UnicodeError as problem:
+            raise ConfigurationError(f"{encoding} cannot hold the text: {problem}") from None
 
 
 def _packed(file: BinaryIO, path: Path) -> AbstractContextManager[BinaryIO]:

@@ -76,7 +76,7 @@ _SHARED: Final[dict[str, dict[str, Any]]] = {
     "--tls-key": {"metavar": "FILE", "help": "The key of that certificate. [KVSTORE_TLS_KEY]"},
     "--token-file": {
         "metavar": "FILE",
-        "help": "File with the token that says who you are. "
+        "help": "File with the login token that says who you are. "
         "[KVSTORE_TOKEN_FILE; or KVSTORE_TOKEN with the token itself]",
     },
 }

@@ -21,12 +21,14 @@ if TYPE_CHECKING:
     from kvstore.client import AsyncClient
     from kvstore.codec.record import Record
 
+_FORMATS = ("jsonl", "json", "csv", "tsv")
+
 
 def add_import(parser: Parser) -> None:
     """Put all rows of a file.
 
     FILE holds JSON Lines, a JSON array, CSV or TSV, and may be compressed by gzip or xz. - is
-    standard input.
+    standard input. --format etcd and --format consul decode the dumps of those stores.
 
     Rows have the fields key and value, and may have ttl_ms, after which the key expires. For other
     fields, --key names the one that holds the key, or builds a key from several. --value names the
@@ -41,8 +43,17 @@ def add_import(parser: Parser) -> None:
       kvstore import cities.csv --key 'city/{country}/{name}' --dry-run | head
       kvstore import prices.csv --key article --value price --encoding windows-1252
       mongoexport -c people | kvstore import - --key '_id.$oid'
+      kvstore import title.basics.tsv.gz --key tconst --no-quotes
+      etcdctl get --prefix '' -w json | kvstore import - --format etcd
+      consul kv export | kvstore import - --format consul --key 'consul/{key}'
     """
-    _add_layout(parser)
+    _add_layout(parser, (*_FORMATS, "etcd", "consul"))
+    for flag, quotes, text in (
+        ("--no-quotes", False, "Double quotes are ordinary characters, as in much TSV."),
+        ("--quotes", True, "Double quotes enclose cells, even lines of TSV that look like rows."),
+    ):
+        parser.add_argument(flag, dest="quotes", action="store_const", const=quotes, help=text)
+    parser.switch("--spreadsheet", "Remove the apostrophes that export --spreadsheet added.")
     parser.switch("--dry-run", "Print the rows as JSON Lines, and put nothing.")
     parser.surplus = "--key {}"
     parser.set_defaults(run=_import)
@@ -58,27 +69,30 @@ def add_export(parser: Parser) -> None:
     Rows are sorted by the bytes of their keys. A file appears, or replaces the old one, when it is
     complete. Like a scan, an export is no snapshot.
 
+    A spreadsheet evaluates cells such as =1+1 as formulas. --spreadsheet keeps them text. Without
+    it, cells stay as they are, and the command warns of formulas.
+
     examples:
       kvstore export everything.jsonl.xz
       kvstore export cities.csv --prefix city/ --key 'city/{country}/{name}'
-      kvstore export prices.csv --delimiter ';' --encoding utf-8-sig
+      kvstore export prices.csv --delimiter ';' --encoding utf-8-sig --spreadsheet
       kvstore export - | kvstore import - --endpoints 10.0.0.9:7001
     """
-    _add_layout(parser)
+    _add_layout(parser, _FORMATS)
+    parser.switch("--spreadsheet", "Put an apostrophe before cells that look like formulas.")
     parser.option("--prefix P", "Only keys that begin with P.", from_argument)
     parser.surplus = "--prefix {}"
-    parser.set_defaults(run=_export)
+    parser.set_defaults(run=_export, quotes=None)
 
 
-def _add_layout(parser: Parser) -> None:
+def _add_layout(parser: Parser, formats: tuple[str, ...]) -> None:
     parser.add_argument("file", metavar="FILE", type=Path)
     add = parser.option
     add("--key FIELD", "The field of the key, or text with fields in braces: 'user/{id}'.")
     add("--value FIELD", "The field of the value. [default: with --key, the whole row]")
     add("--encoding NAME", "Such as windows-1252, or utf-8-sig for Excel. [default: utf-8]")
     add("--delimiter C", "The character between cells, such as ';'.")
-    formats = ("jsonl", "json", "csv", "tsv")
-    add("--format jsonl|json|csv|tsv", "If FILE has another name.", choices=formats)
+    add(f"--format {'|'.join(formats)}", "If FILE has another name.", choices=formats)
     parser.add_argument(
         "--no-header",
         dest="header",
@@ -88,10 +102,19 @@ def _add_layout(parser: Parser) -> None:
 
 
 def _layout(typed: Namespace) -> Layout:
-    from kvstore.cli.row_layout import Format, Layout  # noqa: PLC0415 - not for --help
+    from kvstore.cli.row_layout import Dump, Format, Layout  # noqa: PLC0415 - not for --help
 
-    kind = typed.format and Format(typed.format)
-    return Layout(kind, typed.key, typed.value, typed.encoding, typed.delimiter, typed.header)
+    return Layout(
+        format=Format(typed.format) if typed.format in _FORMATS else None,
+        dump=Dump(typed.format) if typed.format in tuple(Dump) else None,
+        key=typed.key,
+        value=typed.value,
+        encoding=typed.encoding,
+        delimiter=typed.delimiter,
+        header=typed.header,
+        quotes=typed.quotes,
+        spreadsheet=typed.spreadsheet,
+    )
 
 
 def _import(options: Options, typed: Namespace) -> None:

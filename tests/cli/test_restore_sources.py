@@ -48,3 +48,16 @@ def test_standard_input_is_read(
     standard_input(whole)
     assert command("restore", "--check", "-").out.startswith(b"- is whole: 50 records")
     assert os.listdir(tmp_path / "copies") == []
+
+
+@pytest.mark.parametrize("valid_bytes", [0, 16, 500, None])
+def test_wrong_data_are_refused_before_they_are_unpacked(
+    command: Command, tmp_path: Path, whole: bytes, valid_bytes: int | None
+) -> None:
+    """The archive is cut short after 64 MiB of zeros, and the command does not get that far."""
+    path = tmp_path / "endless.gz"
+    zeros = gzip.compress(bytes(1 << 20))
+    path.write_bytes(gzip.compress(whole[:valid_bytes]) + zeros * 64 + zeros[:-9])
+    sentence = one_sentence(command("restore", "--check", str(path)))
+    assert sentence.startswith(str(path))
+    assert "compressed" not in sentence

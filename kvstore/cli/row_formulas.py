@@ -1,0 +1,26 @@
+"""Keeps spreadsheets from evaluating cells as formulas, by an apostrophe in front of the cell."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_FORMULA: Final = r"(?!-[0-9]++(?:\.[0-9]++)?\Z)(?:[\t\r]|\s*+[-=+@－＝＋＠])"
+"""The start of a cell that some spreadsheet evaluates. A negative number stays a number."""
+_BARE: Final = re.compile(_FORMULA)
+_AFTER_APOSTROPHES: Final = re.compile(f"'*+{_FORMULA}")
+
+
+def is_formula(cell: str) -> bool:
+    """Whether a spreadsheet may evaluate `cell`."""
+    return _BARE.match(cell) is not None
+
+
+def escaped(cell: str) -> str:
+    """Returns `cell` as text. One that looks escaped is escaped again, so that nothing is lost."""
+    return f"'{cell}" if _AFTER_APOSTROPHES.match(cell) else cell
+
+
+def unescaped(cell: str) -> str:
+    """The inverse of `escaped`."""
+    return cell[1:] if cell.startswith("'") and _AFTER_APOSTROPHES.match(cell) else cell

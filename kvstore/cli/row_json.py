@@ -1,0 +1,225 @@
+"""Reads JSON of any size value by value, and writes it again without losing digits of numbers."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Final
+
+ROW_CHARACTERS_MAX: Final = 100 << 20
+"""A largest value (16 MiB) all of whose bytes are written as \\u00xx, its key and the framing."""
+ROW_ITEMS_MAX: Final = 2_000_000
+"""The most arrays, objects and entries in one row. Each takes memory, however short it is."""
+_SCALAR_CHARACTERS: Final = 32
+_EXACT_CHARACTERS: Final = 15
+"""A float holds every decimal number of this length."""
+_VALUE: Final = re.compile(r"[^\s\ufeff]")
+"""Finds the next value. Joined files may have byte-order marks between values."""
+_TOKEN: Final = re.compile(r'"(?:[^"\\]++|\\.)*+(?:"|(?P<cut>\\?)\Z)|[][{},]', re.DOTALL)
+_DEPTH: Final = {"[": 1, "{": 1, "]": -1, "}": -1}
+_ENDS_EARLY: Final = "not JSON: the file ends in the middle"
+
+Record = tuple[int, object]
+"""The line in which a row begins, and its fields."""
+
+
+class LineError(ValueError):
+    """An error in a line. The message says what is wrong and what to do."""
+
+    def __init__(self, line: int, message: str) -> None:
+        super().__init__(message)
+        self.line = line
+
+
+# --- numbers
+
+
+@dataclass(frozen=True, slots=True)
+class Digits:
+    """A number that a float would round, as it was written."""
+
+    text: str
+
+
+def _number(text: str) -> float | Digits:
+    number = float(text)
+    if len(text) <= _EXACT_CHARACTERS and "e" not in text and "E" not in text:
+        return number
+    with suppress(ArithmeticError):  # an exponent beyond the range of Decimal
+        if Decimal(repr(number)) == Decimal(text):
+            return number
+    return Digits(text)
+
+
+_encode: Final = json.JSONEncoder(ensure_ascii=False).encode
+_DECODER: Final = json.JSONDecoder(parse_float=_number, parse_constant=lambda _name: None)
+"""Reads NaN and Infinity, which JSON does not have, as null. JavaScript writes null for them."""
+
+
+def from_text(text: str | bytes) -> object:
+    """Parses one JSON value, with Digits for long numbers. Raises ValueError."""
+    try:
+        return json.loads(text, parse_float=_number)
+    except RecursionError:
+        raise ValueError("the JSON is nested too deeply") from None
+
+
+def as_json(value: object) -> str:
+    """Encodes a value that may contain Digits. Raises ValueError."""
+    try:
+        try:
+            return _encode(value)
+        except TypeError:  # the json module cannot write a number verbatim
+            return _with_digits(value)
+    except RecursionError:
+        raise ValueError("the JSON is nested too deeply") from None
+
+
+def _with_digits(value: object) -> str:
+    if isinstance(value, dict):
+        members = (f"{_encode(name)}: {_with_digits(each)}" for name, each in value.items())
+        return f"{{{', '.join(members)}}}"
+    if isinstance(value, list):
+        return f"[{', '.join(map(_with_digits, value))}]"
+    return value.text if isinstance(value, Digits) else _encode(value)
+
+
+# --- streams
+
+
+def json_rows(pieces: Iterator[str]) -> Iterator[Record]:
+    """Yields the JSON values in `pieces`. If the first value is an array, yields its items."""
+    stream = JsonStream(pieces)
+    if stream.peek() == "[":
+        yield from stream.items()
+    while stream.peek():
+        if not stream.skip(","):
+            yield stream.line, stream.value()
+
+
+class JsonStream:
+    """JSON text that arrives in pieces. Holds one piece, or one value. Methods raise LineError."""
+
+    def __init__(self, pieces: Iterator[str]) -> None:
+        self.line = 1
+        """The line of the next character."""
+        self._pieces = pieces
+        self._text = ""
+        self._at = 0
+
+    def peek(self) -> str:
+        """Skips white space, and returns the next character; empty at the end of the text."""
+        while (found := _VALUE.search(self._text, self._at)) is None:
+            self._advance(len(self._text))
+            self._text, self._at = next(self._pieces, ""), 0
+            if not self._text:
+                return ""
+        self._advance(found.start())
+        return found[0]
+
+    def skip(self, character: str) -> bool:
+        """Skips `character` if it comes next, and returns whether it did."""
+        is_next = self.peek() == character
+        self._at += is_next
+        return is_next
+
+    def items(self) -> Iterator[Record]:
+        """Yields the items of the array that comes next."""
+        for _ in self._entries("[", "]"):
+            yield self.line, self.value()
+
+    def names(self) -> Iterator[str]:
+        """Yields the names in the object that comes next. The caller reads the value of each."""
+        for _ in self._entries("{", "}"):
+            name = self.value()
+            if not isinstance(name, str) or not self.skip(":"):
+                raise LineError(self.line, "not JSON: a name and a colon are expected")
+            yield name
+
+    def _entries(self, opening: str, closing: str) -> Iterator[None]:
+        if not self.skip(opening):
+            raise LineError(self.line, f"{opening} is expected")
+        while not self.skip(closing):
+            if not self.peek():
+                raise LineError(self.line, _ENDS_EARLY)
+            if not self.skip(","):
+                yield
+
+    def value(self) -> object:
+        """Reads the value that comes next."""
+        if self.peek() not in '{["':
+            self._complete_scalar()
+        try:
+            value, end = _DECODER.raw_decode(self._text, self._at)
+        except (RecursionError, ValueError):
+            value, end = self._value_of_several_pieces()
+        self._advance(end)
+        return value
+
+    def _advance(self, end: int) -> None:
+        self.line += self._text.count("\n", self._at, end)
+        self._at = end
+
+    def _complete_scalar(self) -> None:
+        """Reads on if the piece may end within a number or a word."""
+        while len(self._text) - self._at < _SCALAR_CHARACTERS and not self._text.endswith("\n"):
+            if not (piece := next(self._pieces, "")):
+                return
+            self._text, self._at = self._text[self._at :] + piece, 0
+
+    def _value_of_several_pieces(self) -> tuple[object, int]:
+        """Finds the end of the value before it parses it, so that no text is parsed many times."""
+        extent, pieces = _Extent(), [self._text[self._at :]]
+        while pieces[-1] and not extent.ends_in(pieces[-1]) and not extent.excess:
+            pieces.append(next(self._pieces, ""))
+        self._text, self._at, is_last = "".join(pieces), 0, not pieces[-1]
+        pieces.clear()
+        try:
+            return _DECODER.raw_decode(self._text)
+        except json.JSONDecodeError as problem:
+            # A piece may end inside a word such as -Infinity.
+            end = len(self._text.rstrip()) if is_last else len(self._text) - _SCALAR_CHARACTERS
+            is_cut = problem.pos >= end or problem.msg.startswith("Unterminated")
+            message = f"not JSON: {problem.msg}, column {problem.colno}"
+            if is_cut and extent.excess:
+                message = (
+                    f"a row has more than {extent.excess}. If it holds the rows, take them out with"
+                    " jq; --format etcd reads the output of etcdctl"
+                )
+            raise LineError(self.line, _ENDS_EARLY if is_cut and is_last else message) from None
+        except (RecursionError, ValueError) as problem:  # too deep, or a number too long
+            raise LineError(self.line, f"not JSON: {problem}") from problem
+
+
+class _Extent:
+    """Follows the brackets and strings of one JSON value through the pieces of a text."""
+
+    def __init__(self) -> None:
+        self._depth = self._items = self._characters = 0
+        self._open_string = ""
+        """What reopens the string in which the last piece ended."""
+
+    def ends_in(self, piece: str) -> bool:
+        """Takes the next piece, and returns whether the value ends there."""
+        self._characters += len(piece)
+        for token in _TOKEN.finditer(self._open_string + piece):
+            if token["cut"] is not None:
+                self._open_string = '"' + token["cut"]
+                return False
+            self._depth += _DEPTH.get(token[0], 0)
+            self._items += token[0] in "[{,"
+            if self._depth <= 0:
+                return True
+        self._open_string = ""
+        return self._depth <= 0
+
+    @property
+    def excess(self) -> str:
+        """The limit that the value exceeds; empty if there is none."""
+        if self._characters > ROW_CHARACTERS_MAX:
+            return f"{ROW_CHARACTERS_MAX} characters"
+        return f"{ROW_ITEMS_MAX} items" if self._items > ROW_ITEMS_MAX else ""
