@@ -8,13 +8,24 @@ from typing import Final
 from kvstore.errors import InvalidArgument
 
 KEY_BYTES_MAX: Final = 4096
+RANGE_BOUND_BYTES_MAX: Final = 2 * KEY_BYTES_MAX
+"""The size limit of the start, end or prefix of a scan."""
 VALUE_BYTES_MAX_DEFAULT: Final = 1 << 20
 VALUE_BYTES_MAX_CEILING: Final = 16 << 20
 _BATCH_BYTES_MIN: Final = 4 << 20
+_CALL_BYTES: Final = 12 << 20
 MESSAGE_BYTES_MAX: Final = 64 << 20
 """The largest message that gRPC takes; leaves room for the largest batch and its framing."""
 SECTION_OPERATIONS_MAX: Final = 16_384
 """The most keys that one section reads, and the greatest weight of a command (codec/weight.py)."""
+
+
+def check_scan_bound(name: str, bound: bytes) -> None:
+    """Raises InvalidArgument if the start, end or prefix of a scan is too long."""
+    if len(bound) > RANGE_BOUND_BYTES_MAX:
+        raise InvalidArgument(
+            f"{name} has {len(bound)} bytes; the limit is {RANGE_BOUND_BYTES_MAX}"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +40,12 @@ class Limits:
         """The most for one partition's section of a batch, so for one log entry. A value of the
         largest size fits."""
         return max(_BATCH_BYTES_MIN, self.value_bytes_max + self.key_bytes_max + 1024)
+
+    @property
+    def request_bytes_max(self) -> int:
+        """The size limit of a request for keys. The client library fills a call to 8 MiB, and may
+        exceed that by one section."""
+        return self.batch_bytes_max + _CALL_BYTES
 
     def check_key(self, key: bytes) -> None:
         """Raises InvalidArgument unless `key` has 1 to key_bytes_max bytes."""

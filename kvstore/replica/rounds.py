@@ -13,7 +13,7 @@ work there is, not with the number of groups.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from random import Random
 from typing import Final
 
@@ -39,6 +39,8 @@ from kvstore.replica.state_receiver import StateReceiver
 from kvstore.replica.state_sender import StateSender
 from kvstore.replica.write_pauses import WritePauses
 from kvstore.system.histogram import Histogram
+
+_SERVING_S_MAX: Final = 0.02
 
 
 class Rounds:
@@ -143,9 +145,7 @@ class Rounds:
         self.checks.send()
         self._outbox.send()
         self.applies.run(self.pipeline.write_under_way)
-        for replica in dirty.values():
-            if replica.confirmed_reads:
-                self._serve(replica)
+        self._serve_all(dirty.values())
         took_s = self._shared.monotonic_s() - began_s
         self._longest_s = max(self._longest_s, took_s)
         self.times.observe(took_s)
@@ -186,6 +186,24 @@ class Rounds:
             else:
                 self._outbox.add(replica.group, message)
 
+    def _serve_all(self, replicas: Iterable[Replica]) -> None:
+        """Serves reads for _SERVING_S_MAX. The remaining replicas come first in the next round."""
+        until_s = 0.0
+        unfinished: list[Replica] = []
+        for replica in replicas:
+            if not replica.confirmed_reads:
+                continue
+            now_s = self._shared.monotonic_s()
+            until_s = until_s or now_s + _SERVING_S_MAX
+            if now_s >= until_s:
+                self._agenda.touch(replica)
+                continue
+            self._serve(replica)
+            if replica.has_readable:  # a long scan, which lets others have their turn
+                unfinished.append(replica)
+        for replica in unfinished:
+            self._agenda.touch(replica)
+
     def _serve(self, replica: Replica) -> None:
         if not replica.has_readable:
             self.applies.catch_up(replica.group)
@@ -193,8 +211,6 @@ class Rounds:
             self._reads.serve(replica)
             if replica.is_paused:
                 self._pauses.end_finished()
-            if replica.has_readable:  # a long scan, which lets others have their turn
-                self._agenda.touch(replica)
 
     # Persisted, applied, switched
 

@@ -9,7 +9,7 @@ from typing import Final
 from kvstore.client.traced import SPAN_BYTES, TRACED_MAX
 from kvstore.cluster.ids import Index, PartitionId, group_of
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.limits import MESSAGE_BYTES_MAX, Limits
+from kvstore.codec.limits import MESSAGE_BYTES_MAX, Limits, check_scan_bound
 from kvstore.codec.read_level import decode_level_read, split_bound
 from kvstore.codec.scan import Scan, ViewAction, decode_scan
 from kvstore.errors import InvalidArgument
@@ -33,7 +33,7 @@ from kvstore.service import audit
 from kvstore.service.checks import check_command, keys_in, names_in, question_of
 from kvstore.service.key_checks import Denied, require_reads, require_writes
 from kvstore.service.node_view import NodeView
-from kvstore.service.visit import NEWS_S
+from kvstore.service.visit import NEWS_S, VISIT
 
 SECTIONS_MAX: Final = 4096
 """The most sections of one call: several for every partition that a cluster may have."""
@@ -46,7 +46,6 @@ _SCANS: Final = frozenset((pb.SECTION_KIND_SCAN_SESSION, pb.SECTION_KIND_SCAN_ST
 _SESSIONS: Final = frozenset((pb.SECTION_KIND_READ_SESSION, pb.SECTION_KIND_SCAN_SESSION))
 _LEVELS: Final = frozenset((*_SCANS, pb.SECTION_KIND_READ_SESSION, pb.SECTION_KIND_READ_STALE))
 """Sections that any replica may answer."""
-_TRANSACTIONS: Final = frozenset((pb.SECTION_KIND_FATES, pb.SECTION_KIND_HOLDERS))
 
 _SMALL_BYTES: Final = 16 << 10
 """Each call may have so many bytes of results uncounted. The number of calls bounds them."""
@@ -112,17 +111,15 @@ def enter(
     expires_in_ticks: int,
     rights: Rights | None = None,
 ) -> list[Request]:
-    """Checks the sections of a call and hands them to the host; what breaks a rule, or is beyond
-    `rights`, is answered at once. None: the caller may do everything."""
+    """Checks the sections of a small call and hands them to the host; what breaks a rule, or is
+    beyond `rights`, is answered at once. None: the caller may do everything."""
     host, partitions, limits = view.host, view.partitions, view.limits
     requests: list[Request] = []
     kinds, bodies = request.kinds[:], request.bodies[:]
     for slot, number in enumerate(request.partition_ids[:]):
         kind, body = kinds[slot], bodies[slot]
-        partition = PartitionId(number)
         try:
-            if partition >= partitions:
-                raise InvalidArgument(f"partition is {partition}; there are {partitions}")
+            partition = checked_partition(number, partitions)
             if kind == pb.SECTION_KIND_WRITE:
                 command = check_command(body, partition, partitions, limits)
                 if rights is not None:
@@ -130,35 +127,70 @@ def enter(
                 write = WriteRequest(reply, slot, body)
                 requests.append(write)
                 host.write(group_of(partition), write, expires_in_ticks)
-            elif kind in _LEVELS:
-                anywhere = _level_read(reply, slot, kind, body, limits)
-                if rights is not None:
-                    require_reads(anywhere.scan or anywhere.keys, rights)
-                requests.append(anywhere)
-                host.read_anywhere(group_of(partition), anywhere, expires_in_ticks)
-            elif kind in _TRANSACTIONS:
-                holders = kind == pb.SECTION_KIND_HOLDERS
-                names = keys_in(body, limits) if holders else names_in(body)
-                if rights is not None and holders:
-                    require_reads(names, rights)
-                about = TransactionsRead(
-                    reply, slot, names, partitions=partitions if holders else 0
-                )
-                requests.append(about)
-                host.read(group_of(partition), about, expires_in_ticks)
             else:
-                question = question_of(kind, body, limits)
-                if rights is not None:
-                    require_reads(question, rights)
-                read = ReadRequest(reply, slot, question)
-                read.wants_lifetimes = kind == pb.SECTION_KIND_LIFETIMES
+                read = checked_read(reply, slot, kind, body, partitions, limits, rights)
                 requests.append(read)
-                host.read(group_of(partition), read, expires_in_ticks)
-        except (InvalidArgument, CodecError) as problem:
-            reply.settle(slot, Answer(Status.INVALID, detail=str(problem)))
-        except Denied as denial:
-            reply.settle(slot, _denied(host, denial))
+                enter_read(host, partition, read, expires_in_ticks)
+        except (InvalidArgument, CodecError, Denied) as problem:
+            reply.settle(slot, refusal_of(host, problem))
     return requests
+
+
+def checked_partition(number: int, partitions: int) -> PartitionId:
+    """Returns the partition of a section. Raises InvalidArgument if the cluster has no such one."""
+    if number >= partitions:
+        raise InvalidArgument(f"partition is {number}; there are {partitions}")
+    return PartitionId(number)
+
+
+def checked_read(
+    reply: Reply,
+    slot: int,
+    kind: int,
+    body: bytes,
+    partitions: int,
+    limits: Limits,
+    rights: Rights | None,
+) -> ReadRequest:
+    """Returns the request for a section that reads. Raises InvalidArgument, CodecError, Denied."""
+    read: ReadRequest
+    if kind == pb.SECTION_KIND_FATES:
+        return TransactionsRead(reply, slot, names_in(body))
+    if kind == pb.SECTION_KIND_HOLDERS:
+        keys = keys_in(body, limits)
+        read = TransactionsRead(reply, slot, keys, partitions=partitions)
+    elif kind in _LEVELS:
+        read = _level_read(reply, slot, kind, body, limits)
+        keys = read.keys
+    else:
+        read = ReadRequest(reply, slot, question_of(kind, body, limits))
+        read.wants_lifetimes = kind == pb.SECTION_KIND_LIFETIMES
+        keys = read.keys
+    if read.scan is not None:
+        check_scan_bound("start", read.scan.start)
+        check_scan_bound("end", read.scan.end or b"")
+        visit = VISIT.get()
+        read.user = "" if visit is None else visit.caller.user or ""
+    if rights is not None:
+        require_reads(read.scan or keys, rights)
+    return read
+
+
+def enter_read(
+    host: Host, partition: PartitionId, read: ReadRequest, expires_in_ticks: int
+) -> None:
+    """Hands a checked read to the host."""
+    if isinstance(read, (SessionRead, StaleRead)):
+        host.read_anywhere(group_of(partition), read, expires_in_ticks)
+    else:
+        host.read(group_of(partition), read, expires_in_ticks)
+
+
+def refusal_of(host: Host, problem: Exception) -> Answer:
+    """Returns the answer to a section whose check raised `problem`."""
+    if isinstance(problem, Denied):
+        return _denied(host, problem)
+    return Answer(Status.INVALID, detail=str(problem))
 
 
 def _denied(host: Host, denial: Denied) -> Answer:
@@ -174,7 +206,7 @@ def follow(
     """Follows the operations that the caller traces, in sections that were handed to the host."""
     by_slot = {each.slot: each for each in requests}
     followed: list[Traced] = []
-    for each in list(request.traced)[:TRACED_MAX]:
+    for each in request.traced[:TRACED_MAX]:
         entered = by_slot.get(each.section)
         if entered is None or len(each.span) != SPAN_BYTES:
             continue

@@ -34,17 +34,25 @@ class Denied(Exception):
 
 def require_writes(command: Command, rights: Rights) -> None:
     """Raises Denied unless all of `command` is allowed."""
+    deny_writes(command, denied_places(command, rights))
+
+
+def denied_places(command: Command, rights: Rights) -> Sequence[int]:
+    """Returns the positions of the operations in `command` that are not allowed."""
     keys = command.keys
     if not command.kinds.translate(None, SIMPLE_KINDS):
-        places = rights.writes.missing(keys)
-    else:
-        places = [
-            place
-            for place, kind in enumerate(command.kinds)
-            if not _MAY.get(kind, _never)(keys[place], command.arguments[place], rights)
-        ]
+        return rights.writes.missing(keys)
+    return [
+        place
+        for place, kind in enumerate(command.kinds)
+        if not _MAY.get(kind, _never)(keys[place], command.arguments[place], rights)
+    ]
+
+
+def deny_writes(command: Command, places: Sequence[int]) -> None:
+    """Raises Denied for the operations of `command` at `places`, if there are any."""
     if places:
-        raise Denied(places, "this user may not do that with this key", keys[places[0]])
+        raise Denied(places, "this user may not do that with this key", command.keys[places[0]])
 
 
 def require_reads(question: Sequence[bytes] | Scan, rights: Rights) -> None:

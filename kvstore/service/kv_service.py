@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from functools import partial
 
 from kvstore.client import AsyncClient
@@ -12,6 +13,7 @@ from kvstore.net.status import PUSHBACK_KEY, Code
 from kvstore.replica.requests import Request
 from kvstore.replica.traces import Traced
 from kvstore.service.batch import SECTIONS_MAX, BatchReply, enter, follow, response_of
+from kvstore.service.batch_waves import Waves, is_small
 from kvstore.service.events import EventCalls
 from kvstore.service.handlers import (
     KV,
@@ -43,7 +45,14 @@ class KVService:
 
     def handler(self) -> Methods:
         """The methods for a server."""
-        return service(KV, self, self._events, self._plain, self._watches)
+        methods = service(KV, self, self._events, self._plain, self._watches)
+        return {
+            path: replace(handler, request_bytes_max=self._request_bytes_max)
+            for path, handler in methods.items()
+        }
+
+    def _request_bytes_max(self) -> int:
+        return self._view.limits.request_bytes_max
 
     async def stop_watching(self) -> None:
         """The node stops: those who wait for changes are to ask others."""
@@ -82,13 +91,22 @@ class KVService:
             raise Refusal(Code.RESOURCE_EXHAUSTED, full, hint)
         done = asyncio.get_running_loop().create_future()
         reply = BatchReply(done, count, partial(self._room.take, context))
-        timeout_ticks = int(time_left_s(context) / self._tick_s)
+        left_s = time_left_s(context)
         requests: list[Request] = []
         followed: list[Traced] = []
-        try:
-            requests = enter(self._view, request, reply, timeout_ticks, current_limits())
+
+        def entered(some: list[Request]) -> None:
+            requests.extend(some)
             if traces is not None and request.traced:
-                followed = follow(traces, request, requests, began_s)
+                followed.extend(follow(traces, request, some, began_s))
+
+        try:
+            if is_small(request, size):
+                ticks = int(left_s / self._tick_s)
+                entered(enter(self._view, request, reply, ticks, current_limits()))
+            else:
+                ticks_left = partial(self._ticks_until, began_s + left_s)
+                await Waves(self._view, reply, ticks_left, current_limits()).enter(request, entered)
             await reply.done
         finally:
             if traces is not None:
@@ -100,3 +118,6 @@ class KVService:
                     unanswered.abandon()
         self._view.load.note(request, reply.answers, began_s, host.monotonic_s())
         return response_of(reply)
+
+    def _ticks_until(self, deadline_s: float) -> int:
+        return int((deadline_s - self._view.host.monotonic_s()) / self._tick_s)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from kvstore.client import AsyncClient
 from kvstore.client.levels import Receipt
-from kvstore.codec.limits import MESSAGE_BYTES_MAX
+from kvstore.codec.limits import MESSAGE_BYTES_MAX, check_scan_bound
 from kvstore.errors import DeadlineExceeded, InvalidArgument, ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.handlers import Context, time_left_s
@@ -32,6 +32,9 @@ _KEYS_AT_ONCE: Final = 256
 _RESPONSE_BYTES_MAX: Final = MESSAGE_BYTES_MAX // 2
 _PAGE_KEYS_MAX: Final = 10_000
 _PAGE_BYTES_MAX: Final = 1 << 20
+_PARTS_AT_ONCE: Final = 128
+
+T = TypeVar("T")
 
 
 class PlainCalls:
@@ -137,11 +140,12 @@ class PlainCalls:
     async def _transaction(
         self, request: pb.TransactionRequest, timeout_s: float
     ) -> pb.TransactionResponse:
-        then = operations_of("then", request.then)
-        otherwise = operations_of("otherwise", request.otherwise)
+        then = await _in_turn(operations_of("then", request.then))
+        otherwise = await _in_turn(operations_of("otherwise", request.otherwise))
+        compares = await _in_turn(compares_of(request.compare))
         receipts: list[Receipt] = []
         result = await self._client.transaction(
-            compares_of(request.compare),
+            compares,
             then,
             otherwise,
             fence=fence_of(request),
@@ -173,9 +177,7 @@ class PlainCalls:
         receipts: list[Receipt] = []
         ask: Any = self._client.scan_keys if request.keys_only else self._client.scan_records
         found = ask(
-            prefix=request.prefix or None,
-            start=request.start or None,
-            end=request.end or None,
+            **_range_of(request),
             limit=limit,
             reverse=request.reverse,
             consistent=request.consistent,
@@ -205,9 +207,7 @@ class PlainCalls:
         try:
             async with asyncio.timeout(left_s):
                 count = await self._client.count(
-                    prefix=request.prefix or None,
-                    start=request.start or None,
-                    end=request.end or None,
+                    **_range_of(request),
                     receipts=receipts,
                     timeout_s=left_s,
                 )
@@ -216,3 +216,18 @@ class PlainCalls:
                 f"the keys were not counted within {left_s:.1f} s: give the call more time"
             ) from None
         return pb.CountResponse(count=count, receipts=map(receipt_message, receipts))
+
+
+def _range_of(request: pb.ScanRequest | pb.CountRequest) -> dict[str, Any]:
+    """Returns the arguments that select the keys. Raises InvalidArgument."""
+    bounds = {"prefix": request.prefix, "start": request.start, "end": request.end}
+    for name, bound in bounds.items():
+        check_scan_bound(name, bound)
+    return {name: bound or None for name, bound in bounds.items()}
+
+
+async def _in_turn(parts: list[T]) -> list[T]:
+    """Returns the converted `parts` of a transaction. If they were many, other tasks run first."""
+    if len(parts) > _PARTS_AT_ONCE:
+        await asyncio.sleep(0)
+    return parts

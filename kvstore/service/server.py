@@ -31,6 +31,7 @@ from kvstore.service.listener import (
     has_room_for_peer,
     raise_limit,
 )
+from kvstore.service.request_limits import limited
 from kvstore.service.shares import Shares
 
 REQUESTS_BYTES_MAX: Final = 4 * MESSAGE_BYTES_MAX
@@ -45,6 +46,7 @@ _FULL: Final = (
 )
 _HEALTH: Final = health_pb2.DESCRIPTOR.services_by_name["Health"]
 _REFLECTION: Final = reflection_pb2.DESCRIPTOR.services_by_name["ServerReflection"]
+_REFLECT: Final = "/grpc.reflection.{}.ServerReflection/ServerReflectionInfo"
 _SERVICES: Final = tuple(each.full_name for each in (KV, ADMIN, PEER, _HEALTH, _REFLECTION))
 
 
@@ -76,6 +78,9 @@ class NodeServer:
         """Serves `handlers`, health and reflection."""
         common = service(_HEALTH, self._health), service(_REFLECTION, ReflectionService())
         methods = {path: handler for each in (*handlers, *common) for path, handler in each.items()}
+        methods |= limited(methods, KV, ADMIN, _HEALTH, _REFLECTION)
+        # Both versions of the reflection protocol have the same messages.
+        methods[_REFLECT.format("v1")] = methods[_REFLECT.format("v1alpha")]
         if self._tls is not None and not self._tls.files.is_optional:
             peers = f"/{PEER.full_name}/"
             methods |= {path: _of_nodes(methods[path]) for path in methods if peers in path}
@@ -224,6 +229,7 @@ class ReflectionService:
         async def questions() -> AsyncIterator[Any]:
             while (question := await context.read()) is not None:
                 yield question
+                await asyncio.sleep(0)  # one frame can bring thousands of questions
 
         # It loads all of gRPC. Few nodes are ever asked, and others need not wait meanwhile.
         name = "grpc_reflection.v1alpha.reflection"

@@ -38,7 +38,11 @@ def test_indented_json_takes_linear_time(tmp_path: Path) -> None:
     [
         ("key,value\nk,", '"' + "a" * 99 + '\n",', "line 2: the row has more than 300000 char"),
         ("key,value\nk,", "a", "line 2: the row has more than 300000 characters"),
-        ("key,value\nk", ",a" * COLUMNS_MAX + "\n", f"line 2: the row has more than {COLUMNS_MAX} cells"),
+        (
+            "key,value\nk",
+            ",a" * COLUMNS_MAX + "\n",
+            f"line 2: the row has more than {COLUMNS_MAX} cells",
+        ),
         ("key,value\nk", ',"\n"', f"line 2: the row has more than {COLUMNS_MAX} cells"),
         ('{"key": "', "a", "line 1: a row has more than 300000 characters"),
         ('{"key": [', "[],", "line 1: a row has more than 1000 items"),

@@ -332,3 +332,11 @@ def test_small_messages_do_not_wait_for_others() -> None:
         accepted, _ = listening.accept()
         with accepted:
             assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+
+
+async def test_reflection_v1_is_served(door: Door) -> None:
+    ask = reflection_pb2.ServerReflectionRequest(list_services="").SerializeToString()
+    async with door.channel() as channel:
+        call = channel.stream_stream("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo")
+        (answer,) = [each async for each in call(iter([ask]), timeout=60)]
+    assert b"kvstore.v1.KV" in answer

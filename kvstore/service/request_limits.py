@@ -1,0 +1,160 @@
+"""Limits on the shape of a request, checked on its bytes before protobuf parses it.
+
+Parsing costs time and memory for every field, and a few megabytes can hold millions of fields. So a
+request is first skimmed: its fields are counted and measured, and skimming stops at the first limit
+that it exceeds. docs/limits.md lists all limits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import cache, partial
+from typing import Any, Final
+
+from google.protobuf.descriptor import Descriptor, FieldDescriptor, ServiceDescriptor
+
+from kvstore.cluster.partition.ranges import PARTITIONS_MAX
+from kvstore.codec.transaction import OPERATIONS_MAX
+from kvstore.errors import InvalidArgument
+from kvstore.security.access import PREFIXES_MAX
+from kvstore.service.batch import SECTIONS_MAX
+from kvstore.service.events import RANGES_MAX
+from kvstore.service.handlers import Methods, as_status
+from kvstore.service.plain_calls import KEYS_MAX
+
+REQUEST_BYTES_MAX: Final = 2 << 20
+"""The size limit of a request whose method sets none."""
+FIELDS_MAX: Final = 24_576
+"""The most fields of a request, counting nested ones and each entry of a repeated one."""
+TEXT_BYTES_MAX: Final = 4096
+"""The size limit of every string or bytes field that is not in DATA_FIELDS."""
+_UNSKIMMED_BYTES_MAX: Final = 4096
+"""Requests up to this size are parsed at once. Handlers check the limits that they can exceed."""
+
+DATA_FIELDS: Final = frozenset(
+    {"key", "keys", "lock", "start", "end", "prefix", "cursor"}
+    | {"value", "if_value", "suffix", "bodies"}
+)
+"""Handlers check the size of these fields, before they use them."""
+ENTRIES_MAX: Final = {
+    **dict.fromkeys(("compare", "then", "otherwise"), OPERATIONS_MAX),
+    **dict.fromkeys(("partition_ids", "kinds", "bodies"), SECTIONS_MAX),
+    **dict.fromkeys(("min_indexes", "after_revisions"), PARTITIONS_MAX),
+    **dict.fromkeys(("read_prefixes", "write_prefixes"), PREFIXES_MAX),
+    "group_ids": PARTITIONS_MAX + 1,
+    "keys": KEYS_MAX,
+    "ranges": RANGES_MAX,
+}
+"""By field name. Other repeated fields are bounded by FIELDS_MAX."""
+
+_VARINT: Final = 0
+_DELIMITED: Final = 2
+_FIXED_BYTES: Final = {1: 8, 5: 4}
+"""By wire type. The remaining types mark groups, and have no payload."""
+_VARINT_BYTES_MAX: Final = 10
+_CONTINUED: Final = bytes(range(0x80, 0x100))
+"""The bytes of a varint that are not its last."""
+
+
+def limited(methods: Methods, *services: ServiceDescriptor) -> Methods:
+    """Returns the methods that belong to `services`, with limits on their requests."""
+    result = {}
+    for service in services:
+        for method in service.methods:
+            path = f"/{service.full_name}/{method.name}"
+            if (handler := methods.get(path)) is not None:
+                result[path] = replace(
+                    handler,
+                    decode=partial(_decode, _rules_of(method.input_type), handler.decode),
+                    request_bytes_max=handler.request_bytes_max or (lambda: REQUEST_BYTES_MAX),
+                )
+    return result
+
+
+@dataclass(frozen=True, slots=True)
+class _Rule:
+    """The limits of one field."""
+
+    name: str = ""
+    entries_max: int | None = None
+    is_text: bool = False
+    nested: dict[int, _Rule] | None = None
+    """If the field is a message: the rules of its fields, by number."""
+    is_number: bool = False
+
+
+_UNKNOWN: Final = _Rule()
+
+
+@cache
+def _rules_of(message: Descriptor) -> dict[int, _Rule]:
+    return {field.number: _rule_of(field) for field in message.fields}
+
+
+def _rule_of(field: FieldDescriptor) -> _Rule:
+    rule = _Rule(field.name, ENTRIES_MAX.get(field.name))
+    if field.type == field.TYPE_MESSAGE:
+        return replace(rule, nested=_rules_of(field.message_type))
+    if field.type in (field.TYPE_BYTES, field.TYPE_STRING):
+        return replace(rule, is_text=field.name not in DATA_FIELDS)
+    return replace(rule, is_number=True)
+
+
+def _decode(rules: dict[int, _Rule], parse: Callable[[bytes], Any], data: bytes) -> Any:
+    if len(data) > _UNSKIMMED_BYTES_MAX:
+        try:
+            _skim(data, 0, len(data), rules, FIELDS_MAX)
+        except InvalidArgument as problem:
+            raise as_status(problem) from None
+    return parse(data)
+
+
+def _skim(data: bytes, at: int, end: int, rules: dict[int, _Rule], room: int) -> int:
+    """Walks over the message between the offsets `at` and `end`, which may have `room` fields, and
+    returns the room that is left. Raises InvalidArgument at the first exceeded limit, and
+    ValueError or IndexError if the bytes are not protobuf."""
+    counts: dict[str, int] = {}
+    while at < end:
+        tag, at = _varint(data, at)
+        rule, wire_type, entries = rules.get(tag >> 3, _UNKNOWN), tag & 7, 1
+        if wire_type == _DELIMITED:
+            size, start = _varint(data, at)
+            at = start + size
+            if rule.nested is not None:
+                room = _skim(data, start, at, rule.nested, room)
+            elif rule.is_number:
+                packed = data[start : min(at, start + _VARINT_BYTES_MAX * (room + 1))]
+                entries = len(packed.translate(None, _CONTINUED)) or 1
+            elif rule.is_text and size > TEXT_BYTES_MAX:
+                raise InvalidArgument(
+                    f"{rule.name} has {size} bytes; the limit is {TEXT_BYTES_MAX}"
+                )
+        elif wire_type == _VARINT:
+            at = _varint(data, at)[1]
+        else:
+            at += _FIXED_BYTES.get(wire_type, 0)
+        if rule.entries_max is not None:
+            counts[rule.name] = counts.get(rule.name, 0) + entries
+            if counts[rule.name] > rule.entries_max:
+                raise InvalidArgument(
+                    f"{rule.name} has too many entries; the limit is {rule.entries_max}"
+                )
+        room -= entries
+        if room < 0:
+            raise InvalidArgument(f"the request has too many fields; the limit is {FIELDS_MAX}")
+    return room
+
+
+def _varint(data: bytes, at: int) -> tuple[int, int]:
+    """Returns the number at the offset `at`, and the offset after it."""
+    number = data[at]
+    if number < 0x80:
+        return number, at + 1
+    number &= 0x7F
+    for place in range(1, _VARINT_BYTES_MAX):
+        byte = data[at + place]
+        number |= (byte & 0x7F) << 7 * place
+        if byte < 0x80:
+            return number, at + place + 1
+    raise ValueError(f"the number at byte {at} does not end")
