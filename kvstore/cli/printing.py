@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 
 from kvstore.codec.text import LAYOUT_CONTROLS, to_cell
+from kvstore.security.redaction import redacted
 
 TYPE_CHECKING = False  # see kvstore/cli/at_once.py
 if TYPE_CHECKING:
@@ -104,8 +105,9 @@ def reporting_change() -> Iterator[None]:
 
 
 def say(text: str) -> None:
-    """Prints a message on standard error, in one line: it may quote keys and file names."""
-    sys.stderr.write(f"kvstore: {to_cell(text.encode(errors='backslashreplace'))}\n")
+    """Prints a message on standard error, in one line: it may quote keys and file names.
+    A login token that was typed in the wrong place is left out."""
+    sys.stderr.write(f"kvstore: {to_cell(redacted(text).encode(errors='backslashreplace'))}\n")
     sys.stderr.flush()
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from kvstore.cli.printing import say, write, write_json, write_table
 from kvstore.cli.ranges import write_patiently
+from kvstore.security.login import new_token
 
 Capture = pytest.CaptureFixture[str]
 CONTROLS = {
@@ -60,3 +61,9 @@ async def test_a_long_line_is_not_cut_within_a_character(terminal: Capture) -> N
     line = "漢" * 5000 + "\n"
     await write_patiently(bytearray(line.encode()))
     assert terminal.readouterr().out == line
+
+
+def test_a_message_never_shows_a_login_token(capsys: Capture) -> None:
+    token = new_token()
+    say(f"there is no file {token}")
+    assert token[-20:] not in capsys.readouterr().err
