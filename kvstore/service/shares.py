@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeVar
 
@@ -53,20 +52,6 @@ class Shares:
         """Counts what is there already, whether there is room for it or not."""
         self._of_callers[caller] = self._of_callers.get(caller, 0) + size
         self.bytes += size
-
-    @contextmanager
-    def one(self, caller: str, what: str) -> Iterator[None]:
-        """Counts one more for `caller` inside of the block, where calls share a number and not
-        bytes. Raises ResourceExhausted, which says `what` there is too much of."""
-        if not self.take(caller, 1):
-            raise ResourceExhausted(
-                f"{self.bytes} {what} on this node; the limit is {self.bytes_max}, and no"
-                " connection may have more than it leaves to others"
-            )
-        try:
-            yield
-        finally:
-            self.leave(caller, 1)
 
     def leave(self, caller: str, size: int) -> None:
         """Counts out what was counted in."""

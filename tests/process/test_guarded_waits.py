@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from kvstore import Fenced
+from kvstore import Fenced, Unauthenticated
+from kvstore.client.access import Users
+from kvstore.security import slowdown
 from kvstore.security.access import Role
 from tests.support.guarded import Guarded, guarded
 
@@ -38,3 +40,28 @@ async def test_the_rights_for_a_lock_are_enough_to_wait_for_it_and_to_fence(
         with pytest.raises(Fenced):
             await kv.put(LOCK + b"/report", "late", fence=fence)
         await second.release()
+
+
+async def test_a_revoked_caller_is_told_why_however_long_wrong_tokens_are_delayed(
+    cluster: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(slowdown, "DELAY_S_MIN", slowdown.DELAY_S_MAX)
+    await cluster.make("root", Role("admin", is_admin=True))
+    async with (
+        cluster.client("root") as root,
+        cluster.client("alice") as kv,
+        kv.watch(LOCK + b"/watched") as changes,
+    ):
+        await kv.put(LOCK, "another holder", ttl=3600)
+        waits = [
+            asyncio.ensure_future(changes.take()),
+            asyncio.ensure_future(kv.wait_for(LOCK, "gone", timeout_s=60)),
+            asyncio.ensure_future(kv.lock(LOCK, timeout_s=60).acquire()),
+        ]
+        while not await kv.count(prefix=LOCK + b"/queue/"):
+            await asyncio.sleep(0.01)
+        await Users(root).revoke_token("alice")
+        ends = await asyncio.wait_for(asyncio.gather(*waits, return_exceptions=True), 90)
+        assert [type(end) for end in ends] == [Unauthenticated] * 3
+        with pytest.raises(Unauthenticated):
+            await kv.get(LOCK)

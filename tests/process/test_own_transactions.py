@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
 
-from kvstore import AsyncClient, LocalCluster, Put, Receipt
+from kvstore import AsyncClient, Client, LocalCluster, Put, Receipt
 from kvstore.client.two_phase import TwoPhase
 from tests.client.test_near_cache import cached
 
@@ -21,28 +22,20 @@ async def two_keys(kv: AsyncClient, prefix: str) -> tuple[str, str]:
     return min(keys, key=partitions.__getitem__), max(keys, key=partitions.__getitem__)
 
 
-async def commit(
-    writer: AsyncClient,
-    reader: AsyncClient,
-    keys: tuple[str, str],
-    patch: pytest.MonkeyPatch,
-    receipts: list[Receipt] | None = None,
-) -> None:
-    """`writer` puts "new" under both keys, and `reader` reads the first between prepare and commit.
-    The transaction's resolve is a little late."""
+def slow_down(patch: pytest.MonkeyPatch, between: Callable[[], Awaitable[object]]) -> None:
+    """Transactions await `between` after their prepare, and their resolve is a little late."""
     decide, do_parts = TwoPhase._decide, TwoPhase._do_parts
 
-    async def read_first(*arguments: Any) -> None:
-        await reader.read(keys[0])
+    async def decide_later(*arguments: Any) -> None:
+        await between()
         await decide(*arguments)
 
     async def late(*arguments: Any) -> None:
         await asyncio.sleep(0.05)
         await do_parts(*arguments)
 
-    patch.setattr(TwoPhase, "_decide", read_first)
+    patch.setattr(TwoPhase, "_decide", decide_later)
     patch.setattr(TwoPhase, "_do_parts", late)
-    await writer.transaction(then=[Put(key, "new") for key in keys], receipts=receipts)
 
 
 @pytest.mark.parametrize("near_cache_bytes", [0, 1 << 20])
@@ -58,7 +51,8 @@ async def test_a_session_read_sees_the_sessions_transaction(
         await reader.put(keys[0], "old")
         if near_cache_bytes:
             await cached(reader, keys[0])
-        await commit(other if by_token else reader, reader, keys, monkeypatch)
+        slow_down(monkeypatch, lambda: reader.read(keys[0]))
+        await (other if by_token else reader).transaction(then=[Put(key, "new") for key in keys])
         if by_token:
             await reader.merge_token(other.token())
         assert await reader.get(keys[0], consistency="session") == b"new"
@@ -71,9 +65,24 @@ async def test_a_watch_that_has_reached_the_receipts_has_given_all_writes(
         keys = await two_keys(kv, "own-transaction/progress")
         async with kv.watch(prefix="own-transaction/progress") as changes:
             receipts: list[Receipt] = []
-            await commit(kv, kv, keys, monkeypatch, receipts)
+            slow_down(monkeypatch, lambda: asyncio.sleep(0))
+            await kv.transaction(then=[Put(key, "new") for key in keys], receipts=receipts)
             given: set[bytes] = set()
             while any(changes.progress[each.partition] < each.revision for each in receipts):
                 given |= {change.key for change in await changes.take(1, wait_s=0.01)}
     assert len(receipts) == 2
     assert given == {key.encode() for key in keys}
+
+
+def test_the_near_cache_of_the_client_for_threads_sees_its_transaction(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Client(cluster.endpoints, timeout_s=30, near_cache_bytes=1 << 20) as kv:
+        keys = [f"own-transaction/threads/{number}" for number in range(20)]
+        keys.sort(key=lambda key: kv.locate(key).partition)
+        kv.put(keys[0], "old")
+        while (status := kv.near_cache_status()) and not status.hits:
+            kv.get(keys[0], consistency="session")
+        slow_down(monkeypatch, lambda: asyncio.to_thread(kv.read, keys[0]))
+        kv.transaction(then=[Put(keys[0], "new"), Put(keys[-1], "new")])
+        assert kv.get(keys[0], consistency="session") == b"new"
