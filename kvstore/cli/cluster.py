@@ -94,7 +94,8 @@ def _status(options: Options, _typed: Namespace) -> None:
         if node.unfit_reason:
             write_line(f"note: node {node.node_id} should not lead: {node.unfit_reason}")
         for sentence in node.warnings or ():
-            write_line(f"note: node {node.node_id}: {sentence}")
+            if sentence not in security.warnings:
+                write_line(f"note: node {node.node_id}: {sentence}")
         if node.open_transactions:
             count = node.open_transactions
             write_line(

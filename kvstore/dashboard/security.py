@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from kvstore.security.requirements import NODES_DIFFER
+
 if TYPE_CHECKING:
     from kvstore.client.status import ClusterStatus
 
@@ -47,6 +49,8 @@ def security_of(status: ClusterStatus) -> Security:
             weakest[setting] = next(iter(in_use))
         if len(in_use) > 1:
             warnings.append(_difference(setting, in_use))
+    of_nodes = (sentence for node in status.nodes for sentence in node.warnings or ())
+    warnings += dict.fromkeys(each for each in of_nodes if each.startswith(NODES_DIFFER))
     parts = [", ".join(_MEANINGS[setting][value] for setting, value in weakest.items())]
     if older := [node.node_id for node in status.nodes if node.is_reachable and not node.tls]:
         parts.append(f"not reported by the older release of {', '.join(older)}")
@@ -56,4 +60,4 @@ def security_of(status: ClusterStatus) -> Security:
 
 def _difference(setting: str, nodes: Mapping[str, str]) -> str:
     where = "; ".join(f"{names}: {value}" for value, names in nodes.items())
-    return f"nodes differ in --{setting} ({where}): restart them with the same value"
+    return f"{NODES_DIFFER} --{setting} ({where}): restart them with the same value"

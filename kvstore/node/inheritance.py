@@ -17,8 +17,9 @@ from kvstore.client.channel import STATUS, call_once
 from kvstore.cluster.ids import META_GROUP, Index, NodeId, ReplicaId
 from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
-from kvstore.net.status import CallFailed, Code
+from kvstore.net.status import CallFailed
 from kvstore.node.identity import Identity, read_identity
+from kvstore.node.older_peers import requires_users
 from kvstore.node.seams import Seams
 from kvstore.node.settings import NodeSettings
 from kvstore.replica.host import Host
@@ -28,8 +29,7 @@ from kvstore.security.requirements import Requirements, inherited
 _TIMEOUT_S: Final = 1.0
 _RETRY_S: Final = 0.25
 _TLS_ONLY: Final = "takes encrypted connections only"
-_USERS_UNKNOWN: Final = "may not know the cluster's newest users"
-"""Parts of two refusals by which nodes of 0.2.0 show what they require."""
+"""Part of the refusal of a plain connection, in 0.2.0 too."""
 
 _log: Final = structlog.get_logger("kvstore.node")
 
@@ -135,19 +135,8 @@ class Inheritance:
             return None
         if status.auth or self._settings.tls_files is None:
             return Requirements(status.tls, status.auth)
-        return await self._probe(address)
-
-    async def _probe(self, address: str) -> Requirements | None:
-        """Finds out whether a node of 0.2.0 requires users, by a call in nobody's name."""
-        open_for = self._seams.open_channel_for
-        if open_for is None:
-            return None
-        try:
-            await call_once(open_for("")(address), STATUS, pb.StatusRequest(), _TIMEOUT_S)
-        except CallFailed as error:
-            is_refused = error.code is Code.UNAUTHENTICATED or _USERS_UNKNOWN in error.details
-            return Requirements("required", "on") if is_refused else None
-        return Requirements(auth="off")
+        answer = await requires_users(self._seams, address)
+        return None if answer is None else Requirements(auth="on" if answer else "off")
 
 
 def _has_users(host: Host) -> bool:

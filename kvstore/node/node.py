@@ -22,6 +22,7 @@ from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.metrics.sources import Sources
 from kvstore.node.holdings import Holdings
 from kvstore.node.inheritance import Inheritance
+from kvstore.node.older_peers import OlderPeers
 from kvstore.node.peers import KeptLives, Peers
 from kvstore.node.policies import first_map, raft_config, scrub_policy
 from kvstore.node.rebuilds import RebuildWatch
@@ -210,6 +211,9 @@ class Node:
         self._directory.record_requirements(self._requirements)
         watch = inheritance.watch(self._peers.addresses, self.me, self.host.fail)
         self._cleanup.callback(self._loop.create_task(watch).cancel)
+        self._older_peers = OlderPeers(self._seams, self._peers)
+        if self._seams.has_real_peers and self._requirements.auth == "on":
+            self._cleanup.callback(self._loop.create_task(self._older_peers.run()).cancel)
 
     async def _serve(self) -> None:
         """Services, and time: from here on the node answers."""
@@ -229,7 +233,7 @@ class Node:
             unfit_reason=lambda: self._disk_guard.unfit_reason,
             rebuilds=lambda: self._directory.rebuilds,
             addresses=self._peers.addresses,
-            warnings=self._seams.warnings,
+            warnings=lambda: [*self._seams.warnings(), *self._older_peers.warnings()],
             zone=named.get("zone"),
             weight=named.get("weight"),
             requirements=self._requirements,

@@ -7,8 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Final
 
 from kvstore.errors import ConfigurationError
+
+NODES_DIFFER: Final = "nodes differ in"
+"""Begins each warning that nodes have different requirements, also where a node reports it."""
 
 
 @dataclass(frozen=True, slots=True)

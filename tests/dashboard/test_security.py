@@ -42,3 +42,11 @@ def test_an_older_node_is_not_taken_for_secure_or_for_open() -> None:
     found = security_of(three({"tls": "", "auth": ""}))
     assert found.summary == "encrypted, users required; not reported by the older release of n3"
     assert not found.warnings
+
+
+def test_an_open_older_node_that_its_peers_have_found_is_a_warning() -> None:
+    found = "nodes differ in --auth: the node at 10.0.0.3:7001 serves its keys to anybody"
+    peer = {**SECURE, "warnings": (found,)}
+    status = cluster_of(about={"n1": peer, "n2": peer})
+    assert security_of(status).warnings == (found,)
+    assert verdict_on(status).mood is Mood.WARNING

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 from kvstore import AsyncClient, Tls
 from kvstore.client.access import Users
 from kvstore.cluster.ids import META_GROUP, PartitionId, group_of
+from kvstore.cluster.levels import LEVEL
 from kvstore.local.plan import free_ports
 from kvstore.node.node import Node
 from kvstore.node.process import real_seams
@@ -50,7 +52,7 @@ class Guarded:
         peers, self.addresses[name] = self.endpoints, f"{HOST}:{port}"
         await self.start(name, join=peers, **settings)
 
-    async def start(self, name: str, *, join: str = "", **flags: Any) -> None:
+    async def start(self, name: str, *, join: str = "", level: int = LEVEL, **flags: Any) -> None:
         """Starts a node with TLS and users, unless `flags` say otherwise. None leaves one out."""
         files = self.tls(name)
         secure = {"auth": "on", "tls_ca": files.ca, "tls_cert": files.cert, "tls_key": files.key}
@@ -68,7 +70,8 @@ class Guarded:
         )
         loop = asyncio.get_running_loop()
         tls = None if settings.tls_files is None else Credentials(settings.tls_files)
-        self.nodes[name] = await Node.start(settings, real_seams(loop, SystemClock(), {}, tls))
+        seams = replace(real_seams(loop, SystemClock(), {}, tls), level=level)
+        self.nodes[name] = await Node.start(settings, seams)
 
     async def stop(self, name: str) -> None:
         await self.nodes.pop(name).stop()

@@ -1,0 +1,70 @@
+"""Finds out whether nodes of release 0.2.0 require users: their status does not say."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from kvstore.client.channel import STATUS, call_once
+from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.status import CallFailed, Code
+from kvstore.node.peers import Peers
+from kvstore.node.seams import Seams
+from kvstore.security.requirements import NODES_DIFFER
+
+_TIMEOUT_S: Final = 1.0
+_LOOK_S: Final = 1.0
+_USERS_UNKNOWN: Final = "may not know the cluster's newest users"
+"""Part of what a node says in place of a refusal while it has lost the others."""
+
+
+async def requires_users(seams: Seams, address: str) -> bool | None:
+    """Whether the node at `address` refuses a call in nobody's name; None: it does not answer."""
+    if seams.open_channel_for is None:
+        return None
+    try:
+        await call_once(seams.open_channel_for("")(address), STATUS, pb.StatusRequest(), _TIMEOUT_S)
+    except CallFailed as error:
+        is_refused = error.code is Code.UNAUTHENTICATED or _USERS_UNKNOWN in error.details
+        return True if is_refused else None
+    return False
+
+
+class OlderPeers:
+    """Lets a node that requires users warn of peers of 0.2.0 that do not: these inherit nothing."""
+
+    def __init__(self, seams: Seams, peers: Peers) -> None:
+        self._seams = seams
+        self._peers = peers
+        self._found: dict[ReplicaId, tuple[int, bool]] = {}
+        """The process of each peer that has answered, and whether it requires users."""
+
+    async def run(self) -> None:
+        """Asks each process of an older peer once."""
+        while True:
+            await asyncio.sleep(_LOOK_S)
+            for replica, (process, address) in self._older().items():
+                if replica not in self._found or self._found[replica][0] != process:
+                    answer = await requires_users(self._seams, address)
+                    if answer is not None:
+                        self._found[replica] = process, answer
+
+    def warnings(self) -> list[str]:
+        """One for each older peer that serves anybody."""
+        return [
+            f"{NODES_DIFFER} --auth: the node at {address} runs an older release, and serves its"
+            " keys to anybody. Restart it with --auth on"
+            for replica, (process, address) in self._older().items()
+            if self._found.get(replica) == (process, False)
+        ]
+
+    def _older(self) -> dict[ReplicaId, tuple[int, str]]:
+        """The process and the address of each older peer."""
+        met = self._peers.met
+        return {
+            replica: (met[replica].process, address)
+            for replica, address in self._peers.addresses().items()
+            if replica in met and met[replica].level < VERSIONED_RULES
+        }
