@@ -37,7 +37,7 @@ RELEASED_PYTHON := $(CURDIR)/$(RELEASED)/venv/bin/python
 MUTANTS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help environment demo test test-processes test-units test-tools chaos chaos-docker chaos-storage simulate mutants bench-etcd bench-overload bench-scaling bench-large bench-costs bench-fairness bench-security bench-watching soak wheel test-compiled test-upgrade check format proto docs clean
+.PHONY: help environment demo test test-processes test-units test-tools chaos chaos-docker chaos-storage simulate mutants bench-etcd bench-overload bench-scaling bench-large bench-costs bench-fairness bench-security bench-watching bench-aging soak wheel test-compiled test-upgrade check format proto docs clean
 
 help: ## Say what there is to make
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -139,7 +139,7 @@ $(RELEASED)/.ready:
 	$(RELEASED_PYTHON) -m pip install --quiet $(RELEASED)/source
 	@touch $@
 
-test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Replace the nodes of a released cluster one by one under load (3 minutes; RELEASE=)
+test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Replace the nodes of a released cluster one by one under load (4 minutes; RELEASE=)
 	RELEASED_COMMIT=$(RELEASE) KVSTORE_RELEASED_PYTHON=$(RELEASED_PYTHON) $(BIN)/python -m pytest \
 		tests/compat/test_rolling_upgrade.py -m chaos
 
@@ -166,6 +166,9 @@ bench-security: $(COMPILED_READY) ## What encryption and permissions cost (5 min
 
 bench-fairness: $(COMPILED_READY) ## What a modest client notices of greedy ones (2 minutes)
 	$(RUN_COMPILED) benchmarks.fairness $(BENCH)
+
+bench-aging: $(COMPILED_READY) ## What a queue's job and a key with a TTL cost after 200,000 others (3 minutes)
+	$(RUN_COMPILED) benchmarks.aging $(BENCH)
 
 soak: $(COMPILED_READY) ## Is anything still growing after half an hour of load? (SECONDS=)
 	$(RUN_COMPILED) benchmarks.soak --seconds $(SECONDS) $(BENCH)
