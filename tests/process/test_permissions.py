@@ -35,6 +35,7 @@ from kvstore.security.access import Role
 from kvstore.security.login import new_token, passed_on_for, with_token
 from kvstore.security.tls import Credentials
 from tests.support.guarded import Guarded, guarded
+from tests.support.solo_time import unstalled_s
 
 pytestmark = [
     pytest.mark.process,
@@ -241,10 +242,10 @@ async def ends_soon(
         waiting = asyncio.create_task(changes.take(1, wait_s=30))
         await asyncio.sleep(0.1)  # its question is with the nodes by then
         await change(Users(root))
-        began_s = time.monotonic()
+        began_s = unstalled_s()
         with pytest.raises(kind):
             await waiting
-        assert time.monotonic() - began_s < LATE_S
+        assert unstalled_s() - began_s < LATE_S
         with pytest.raises(kind):
             await alice.get("app/1")
 
@@ -383,7 +384,9 @@ async def test_wrong_tokens_are_slowed_down_and_others_are_not(own_cluster: Guar
         assert took_s[2] >= 1.0
         guesses = [asyncio.create_task(try_token(new_token())) for _ in range(50)]
         await asyncio.sleep(0.1)
-        assert await try_token(own_cluster.tokens["alice"]) < 1.0
+        began_s = unstalled_s()
+        await try_token(own_cluster.tokens["alice"])
+        assert unstalled_s() - began_s < 1.0
         assert not any(guess.done() for guess in guesses)
         for guess in guesses:
             guess.cancel()

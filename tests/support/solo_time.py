@@ -68,6 +68,15 @@ def boot_time() -> float:
     return real_boot_time()
 
 
+def unstalled_s() -> float:
+    """A real clock without the time that this thread has waited for a core. For upper bounds on
+    durations in tests that need the real event loop."""
+    stalled_ns = 0
+    with suppress(OSError):  # this is not Linux
+        stalled_ns = int(Path("/proc/thread-self/schedstat").read_text().split()[1])
+    return time.monotonic() - stalled_ns / 1e9
+
+
 def _another_thread_is_runnable() -> bool:
     own = str(threading.get_native_id())
     with suppress(OSError):  # a thread has just exited, or this is not Linux
