@@ -147,6 +147,9 @@ class BlockingCalls:
                 return group.read(key)
         except (NotDone, InDoubt, CodecError):
             pass
+        except BaseException:  # whatever a signal handler raises
+            self._sockets.drop_turn()
+            raise
         record: bytes | None = self._ask_loop(partial(self._dispatcher.read, key, deadline_s))
         return record
 
@@ -171,13 +174,17 @@ class BlockingCalls:
     ) -> Any:
         """See Dispatcher."""
         now_s = time.monotonic()
-        if receipts is None and self._is_alone(now_s):
-            try:
-                return self._write(code, key, argument, deadline_s)
-            except NotDone:
-                pass
-            finally:
-                self._sockets.end_turn()
+        try:
+            if receipts is None and self._is_alone(now_s):
+                try:
+                    return self._write(code, key, argument, deadline_s)
+                finally:
+                    self._sockets.end_turn()
+        except NotDone:
+            pass
+        except BaseException:  # as in `_record`
+            self._sockets.drop_turn()
+            raise
         self._writing_until_s = now_s + WRITING_S
         return self._ask_loop(
             partial(self._dispatcher.write, code, key, argument, deadline_s, receipts)

@@ -76,6 +76,14 @@ def kv(background: Background) -> Iterator[Client]:
         yield kv
 
 
+def has_turn(kv: Client) -> bool:
+    """Whether this thread could use the client's own sockets."""
+    assert kv._calls is not None
+    is_free = kv._calls._sockets.turn.acquire(blocking=False)
+    kv._calls._sockets.drop_turn()
+    return is_free
+
+
 @pytest.mark.parametrize(
     "call",
     [
@@ -91,6 +99,7 @@ def test_the_next_call_is_answered(kv: Client, call: Any, monkeypatch: pytest.Mo
     monkeypatch.setattr(handover, "RECHECK_S", 60.0)
     for _ in after_each_interruption(partial(call, kv)):
         assert len(within_a_while(partial(kv.get_many, KEYS))) == len(KEYS)
+        assert within_a_while(partial(has_turn, kv))
 
 
 def test_so_it_is_if_the_first_call_is_interrupted(background: Background) -> None:
