@@ -93,25 +93,28 @@ def test_what_is_behind_callers_comes_after_their_next_calls(loop: Loop) -> None
 
 
 def test_nobody_waits_long_for_threads_that_have_other_things_to_do(loop: Loop) -> None:
-    behind: SimpleQueue[float] = SimpleQueue()
+    events: SimpleQueue[str] = SimpleQueue()
+
+    def come_behind() -> None:
+        loop.handover.behind_callers(lambda: events.put("called"))
+        loop.loop.call_soon(events.put, "turn of the loop")
+
     with ThreadPoolExecutor(1) as thread:
         for _ in range(3):  # it calls again at once
             asked = thread.submit(loop.ask)
             loop.answer([loop.asked.get(timeout=9)])
             asked.result(9)
-        waited = []
+        firsts = []
         for _ in range(5):
             asked = thread.submit(loop.ask)
             loop.answer([loop.asked.get(timeout=9)])
             asked.result(9)
-            began_s = time.perf_counter()
-            loop.loop.call_soon_threadsafe(
-                loop.handover.behind_callers, lambda: behind.put(time.perf_counter())
-            )
-            waited.append(behind.get(timeout=9) - began_s)
+            loop.loop.call_soon_threadsafe(come_behind)
+            first, _second = events.get(timeout=9), events.get(timeout=9)
+            firsts.append(first)
             time.sleep(2 * LOOK_S)
-    # Only the first time: from then on it is known.
-    assert sum(waited) < 2 * LOOK_S
+    # Only the first call may be postponed: from then on the thread is known to be slow.
+    assert firsts[1:] == ["called"] * 4
 
 
 @pytest.mark.parametrize(
