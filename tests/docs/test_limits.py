@@ -1,0 +1,100 @@
+"""The table in docs/limits.md has the limits that the code has."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from kvstore.client.levels import STALENESS_S_MAX
+from kvstore.client.parts import TRANSACTION_BYTES_MAX
+from kvstore.client.traced import TRACED_MAX
+from kvstore.cluster.partition.map import NAME_LENGTH_MAX, NODES_MAX, WEIGHT_MAX
+from kvstore.codec import change, limits, steps, tokens, transaction
+from kvstore.net.http2 import headers, serving
+from kvstore.node.settings import NodeSettings
+from kvstore.operations.arguments import TIMEOUT_S_MAX
+from kvstore.replica import read_server
+from kvstore.replica.admission import AdmissionLimits
+from kvstore.security import access
+from kvstore.service import batch, events, handlers, plain_calls, plain_watch, request_limits
+from kvstore.service.backup_service import BACKUPS_MAX
+from kvstore.service.server import REQUESTS_BYTES_MAX
+from kvstore.storage import partition_view
+from kvstore.storage.changes import WORK_BYTES_MAX
+
+PAGE = Path(__file__).parents[2] / "docs" / "limits.md"
+UNITS = {"KiB": 1 << 10, "MiB": 1 << 20, "days": 86_400_000}
+TICK_S = NodeSettings.model_fields["tick_ms"].default / 1000
+DEFAULTS = limits.Limits()
+LIMITS = {
+    "key, or name of a lock": limits.KEY_BYTES_MAX,
+    "value, `if_value`": DEFAULTS.value_bytes_max,
+    "value with the largest": limits.VALUE_BYTES_MAX_CEILING,
+    "TTL": change.LIFETIME_MS_MAX,
+    "counter or fencing token": change.INTEGER_MAX,
+    "request to the service": DEFAULTS.request_bytes_max,
+    "any other request": request_limits.REQUEST_BYTES_MAX,
+    "fields of a request": request_limits.FIELDS_MAX,
+    "text or bytes": request_limits.TEXT_BYTES_MAX,
+    "headers of a call": headers.BLOCK_BYTES_MAX,
+    "open calls": serving._STREAMS_MAX,
+    "unanswered requests": REQUESTS_BYTES_MAX,
+    "time for which a node works": handlers._TIMEOUT_S_MAX,
+    "`timeout_s`": TIMEOUT_S_MAX,
+    "keys of `GetMany`": plain_calls.KEYS_MAX,
+    "records in the answer to `GetMany`": plain_calls._RESPONSE_BYTES_MAX,
+    "`min_indexes`": request_limits.ENTRIES_MAX["min_indexes"],
+    "`max_staleness`": STALENESS_S_MAX,
+    "`start`, `end` or `prefix` of a scan": limits.RANGE_BOUND_BYTES_MAX,
+    "keys in a page": partition_view.PAGE_KEYS_MAX,
+    "page of `Scan`": plain_calls._PAGE_BYTES_MAX,
+    "cursor": tokens.CURSOR_CHARACTERS_MAX,
+    "session token": tokens.TOKEN_CHARS_MAX,
+    "views": read_server.VIEWS_MAX,
+    "time for which an unused view": read_server.IDLE_TICKS_MAX * TICK_S,
+    "comparisons": transaction.OPERATIONS_MAX,
+    "transaction of the client": TRANSACTION_BYTES_MAX,
+    "stored values": WORK_BYTES_MAX,
+    "time for which a prepared": steps.HOLD_MS_MAX,
+    "`key` or `prefix` of a watch": limits.KEY_BYTES_MAX,
+    "`start` or `end` of a watch": events._BOUND_BYTES_MAX,
+    "`Watch` streams": plain_watch.WATCHES_MAX,
+    "waiting `Events`": events.CALLS_MAX,
+    "ranges of `Events`": events.RANGES_MAX,
+    "`cluster_id`": events._CLUSTER_ID_CHARACTERS_MAX,
+    "`wait_ms`": events.WAIT_MS_MAX,
+    "sections of a call": batch.SECTIONS_MAX,
+    "section that writes": DEFAULTS.batch_bytes_max,
+    "keys or operations of a section": limits.SECTION_OPERATIONS_MAX,
+    "records in the answer to a section": read_server.ANSWER_BYTES_MAX,
+    "page in the answer": partition_view.PAGE_BYTES_MAX,
+    "answers to all sections": batch.ANSWERS_BYTES_MAX,
+    "unanswered sections": AdmissionLimits().requests_max,
+    "traced sections": TRACED_MAX,
+    "name of a user": max(size for size in range(999) if access._NAME.fullmatch("a" * size)),
+    "users": access.USERS_MAX,
+    "roles": access.ROLES_MAX,
+    "roles of a user": access.ROLES_OF_USER_MAX,
+    "login tokens": access.TOKENS_OF_USER_MAX,
+    "prefixes that a role": access.PREFIXES_MAX,
+    "prefix of a role": access.PREFIX_BYTES_MAX,
+    "prefixes of all roles": access.ALL_PREFIXES_BYTES_MAX,
+    "nodes": NODES_MAX,
+    "name or zone": NAME_LENGTH_MAX,
+    "weight": WEIGHT_MAX,
+    "`group_ids`": request_limits.ENTRIES_MAX["group_ids"],
+    "backups": BACKUPS_MAX,
+}
+"""By the beginning of each row."""
+
+
+def test_each_row_has_the_number_of_its_constant() -> None:
+    rows = re.findall(r"^\| (.+?) \| (\d[\d,]*) ?(\w*)", PAGE.read_text(), re.MULTILINE)
+    documented = {
+        max(filter(what.startswith, LIMITS), key=len, default=what): (
+            int(number.replace(",", "")) * UNITS.get(unit, 1)
+        )
+        for what, number, unit in rows
+    }
+    assert documented == LIMITS
+    assert len(rows) == len(LIMITS)
