@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping
+from functools import partial
 
 from kvstore.client.short_call import Door, Node, NotDone
 from kvstore.errors import ConfigurationError
@@ -114,7 +115,7 @@ def _encryption(shared: Mapping[str, str]) -> Encrypt:
         context = tls_contexts.calling_context(_regular_file(shared["tls-ca"]), cert, key)
     except ConfigurationError as problem:
         raise NotDone(str(problem)) from problem
-    return lambda plain, _: tls_contexts.encrypted_to_node(context, plain)
+    return partial(tls_contexts.encrypted_to_node, context)
 
 
 def _token(shared: Mapping[str, str]) -> str:

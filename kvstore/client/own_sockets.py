@@ -186,7 +186,7 @@ class OwnSockets:
     def _connect(self, endpoint: str, place: tuple[str, int]) -> BlockingConnection:
         """Connects to `place` under the name in `endpoint`, as the event loop has done."""
         tls = self._core.tls
-        secure = None if tls is None else lambda plain, _: encrypted_to_node(tls.calling(), plain)
+        secure = None if tls is None else partial(encrypted_to_node, tls.calling())
         host = endpoint.rpartition(":")[0].strip("[]")
         return BlockingConnection((host, place[1]), _CONNECT_S, secure, place[0])
 
