@@ -12,6 +12,7 @@ import pytest
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.net.http2 import serving
+from kvstore.net.http2.connecting import connect
 from kvstore.net.http2.served_call import Handler, ServedCall
 from kvstore.net.http2.serving import ServerLink
 from tests.http2.support import (
@@ -284,6 +285,19 @@ async def test_a_request_that_cannot_be_decoded_is_refused() -> None:
     ):
         code, details = await status_of(unary(channel, "Echo", b""))
     assert (code, details) == (grpc.StatusCode.INTERNAL, "unreadable: nonsense")
+
+
+async def test_a_port_that_serves_nobody_tells_every_kind_of_caller_why() -> None:
+    loop = asyncio.get_running_loop()
+    links: dict[ServerLink, None] = {}
+    server = await loop.create_server(lambda: ServerLink({}, links, refusal="no"), "127.0.0.1", 0)
+    address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    async with server, grpc.aio.insecure_channel(address, options=OPTIONS) as channel:
+        code, _details = await status_of(unary(channel, "Echo", b""))
+        assert code is grpc.StatusCode.UNAVAILABLE
+        with pytest.raises(ConnectionError, match=r"^no$"):
+            await connect(address, 30)
+        await until(lambda: not links)
 
 
 async def test_stopping_lets_calls_finish_within_the_grace(

@@ -59,6 +59,10 @@ class Link(asyncio.Protocol):
         self.is_closed = False
         self.peer_streams_max: int | None = None
         """The most streams that the peer takes at once; None: it has not said."""
+        self.is_peer_direct = False
+        """Whether the peer has said that it is kvstore's client or a node."""
+        self.waits_for_peer = False
+        """Whether this end sends its settings only when it has those of the peer."""
         self.outflow: Final = Outflow()
         self._streams_max = streams_max
         self._is_direct = is_direct
@@ -92,6 +96,11 @@ class Link(asyncio.Protocol):
         """See asyncio.Protocol."""
         self.transport = self.outflow.transport = cast("asyncio.Transport", transport)
         self.transport.set_write_buffer_limits(high=_WRITE_BUFFER_BYTES)
+        if not self.waits_for_peer:
+            self._send_settings()
+
+    def _send_settings(self) -> None:
+        self.waits_for_peer = False
         values = list(_SETTINGS)
         if self._is_direct:
             values.append((Setting.DIRECT, 1))
@@ -262,6 +271,10 @@ class Link(asyncio.Protocol):
                 self.outflow.frame_bytes = min(value, frames.FRAME_BYTES_MAX)
             elif name == Setting.MAX_CONCURRENT_STREAMS:
                 self.peer_streams_max = value
+            elif name == Setting.DIRECT:
+                self.is_peer_direct = True
+        if self.waits_for_peer:
+            self._send_settings()
         self.transport.write(_SETTINGS_ACK)
         self.on_settings()
         self.outflow.pump()

@@ -33,7 +33,10 @@ class ServerLink(Link):
     """See the module. It is among `links` while it is open.
 
     With a `refusal` only streams of messages are taken, which other nodes open; any other call is
-    told that sentence, and the connection ends. Without `methods`, the caller is told at once.
+    told that sentence, and the connection ends. Without `methods`, kvstore's own clients are told
+    at once, by a GOAWAY behind the settings. Others are told when they call: gRPC's library takes
+    such a GOAWAY for a reason to connect again, until the deadline.
+
     `admit` counts what a large request will take, or says that there is no room for it; `release`
     is told when that call is over.
     """
@@ -50,6 +53,7 @@ class ServerLink(Link):
         super().__init__(streams_max=_STREAMS_MAX)
         self.expected = PREFACE
         self._refusal = refusal
+        self.waits_for_peer = bool(refusal) and not methods
         self.admit = admit
         self.release = release
         self.tasks: dict[asyncio.Task[None], None] = {}
@@ -81,8 +85,6 @@ class ServerLink(Link):
             if name := transport.get_extra_info("peername"):
                 self.peer = f"[{name[0]}]:{name[1]}"
         self.caller = Caller(self.peer)
-        if self._refusal and not self._methods:
-            self.go_away(self._refusal)
 
     @property
     def has_methods(self) -> bool:
@@ -147,7 +149,10 @@ class ServerLink(Link):
 
     def on_settings(self) -> None:
         """See Link."""
-        if self._patience is not None and not self._refusal:
+        if self._refusal:
+            if self.is_peer_direct and not self._methods:
+                self.go_away(self._refusal)
+        elif self._patience is not None:
             self._patience.cancel()
 
     def is_new(self, number: int) -> bool:
@@ -190,6 +195,8 @@ class ServerLink(Link):
         if isinstance(headers, HeadersTooLarge):
             status = HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE
             raise Refused(Code.RESOURCE_EXHAUSTED, str(headers), status=status)
+        if self._refusal and not self._methods:
+            raise Refused(Code.UNAVAILABLE, self._refusal)
         handler = handler_for(headers, self._methods)
         if self._refusal and not handler.reads_many:
             raise Refused(Code.UNAVAILABLE, self._refusal)
