@@ -21,7 +21,7 @@ from kvstore.metrics.endpoint import Endpoint
 from kvstore.node.inheritance import StricterPeer
 from kvstore.node.logs import configure_logging
 from kvstore.node.node import Node
-from kvstore.node.own_address import with_own_address
+from kvstore.node.own_address import find_own_address
 from kvstore.node.privacy import keep_private
 from kvstore.node.seams import Seams
 from kvstore.node.settings import NodeSettings
@@ -123,6 +123,7 @@ async def serve(
 
 
 async def _start(settings: NodeSettings, seams: Seams) -> Node:
+    settings = await find_own_address(settings)
     if not settings.rejoin and not has_cluster(settings, seams.files):
         await check_newcomer(settings, seams.open_channel)
     node = await Node.start(settings, seams)
@@ -191,7 +192,6 @@ def run(
 
     Raises ConfigurationError; says other operating errors on the log.
     """
-    settings = with_own_address(settings)
     os.umask(0o077)  # RocksDB makes its files for everybody to read, at any time
     configure_logging(settings.log_level, as_json=settings.log_json)
     for reason in unknown_variables(os.environ, NodeSettings.model_fields):

@@ -104,6 +104,12 @@ def passed_on_for(user: str) -> Login:
     return Login(((USER_HEADER, user),))
 
 
+def token_in(authorization: str) -> str:
+    """The token in the value of the header. The scheme is case-insensitive (RFC 9110, 11.1)."""
+    has_scheme = authorization[: len(BEARER)].lower() == BEARER.lower()
+    return authorization[len(BEARER) :] if has_scheme else authorization
+
+
 def new_token() -> str:
     """A token with 256 bits of chance."""
     return f"{TOKEN_START}_{secrets.token_hex(8)}_{secrets.token_urlsafe(32)}"

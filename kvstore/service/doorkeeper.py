@@ -28,7 +28,7 @@ from kvstore.net.http2.served_call import Handler
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import NO_RIGHTS, NODE_RIGHTS, Access, Rights
 from kvstore.security.caller import Caller
-from kvstore.security.login import BEARER, TOKEN_HEADER, USER_HEADER
+from kvstore.security.login import TOKEN_HEADER, USER_HEADER, token_in
 from kvstore.security.slowdown import Slowdown, delay_s
 from kvstore.service import audit
 from kvstore.service.handlers import Context, Methods, as_status
@@ -165,7 +165,7 @@ class Doorkeeper:
                 problem = "a node has passed on a call without a token or certificate"
             caller = replace(caller, user=None if problem else passed_on, node=None)
         elif authorization is not None:
-            user = access.user_of(authorization.removeprefix(BEARER))
+            user = access.user_of(token_in(authorization))
             caller, is_guess = replace(caller, user=user, node=None), user is None
             problem = "this token is nobody's: it is wrong, or was revoked" if is_guess else ""
         elif caller.user is None and caller.node is None:

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from urllib.parse import unquote
+
+from kvstore.client.hot_keys import HotKey
 from kvstore.client.status import ClusterStatus
+from kvstore.cluster.ids import PartitionId
+from kvstore.dashboard.picture import hot_keys_in
 from kvstore.dashboard.security import Security, security_of
 from kvstore.dashboard.verdict import Mood, verdict_on
 from tests.dashboard.clusters import cluster_of
@@ -50,3 +55,10 @@ def test_an_open_older_node_that_its_peers_have_found_is_a_warning() -> None:
     status = cluster_of(about={"n1": peer, "n2": peer})
     assert security_of(status).warnings == (found,)
     assert verdict_on(status).mood is Mood.WARNING
+
+
+def test_a_key_cannot_reorder_the_text_of_the_page() -> None:
+    key = HotKey("a\u202eb\u2028c".encode(), PartitionId(0), 1.0, 1.0)
+    (shown,) = hot_keys_in([key])
+    assert shown["text"].isprintable()
+    assert unquote(shown["query"]).encode() == key.key

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import subprocess
@@ -15,9 +16,12 @@ import pytest
 
 from kvstore import Client, LocalCluster, Unavailable
 from kvstore.cli import words as cli_words
+from kvstore.client.channel import DirectChannel, call_once
+from kvstore.client.node_metrics import METRICS
 from kvstore.errors import ConfigurationError
+from kvstore.generated.kvstore.v1.admin_pb2 import MetricsRequest
 from kvstore.local.plan import free_ports
-from kvstore.security.tls import Tls
+from kvstore.security.tls import Credentials, Tls
 from tests.conftest import Command
 from tests.support.certs import Certs
 from tests.support.open_files import open_files
@@ -83,6 +87,12 @@ def set_variables(monkeypatch: pytest.MonkeyPatch, cluster: LocalCluster) -> Non
     monkeypatch.setenv("KVSTORE_ENDPOINTS", cluster.endpoints)
     for name, file in files_of(cluster).items():
         monkeypatch.setenv(f"KVSTORE_TLS_{name}", file)
+
+
+async def metrics_of(cluster: LocalCluster, node: str) -> str:
+    assert cluster.tls is not None
+    channel = DirectChannel(cluster.addresses[node], Credentials(cluster.tls))
+    return (await call_once(channel, METRICS, MetricsRequest(), 20)).text
 
 
 def test_a_cluster_goes_over_to_tls_node_by_node_while_it_serves(tmp_path: Path) -> None:
@@ -161,6 +171,9 @@ def test_a_certificate_that_expires_is_announced(
         time.sleep(0.5)
     assert "n2.pem expires in 19 days" in found
     assert 'event="a certificate expires"' in secure.logs("n2")
+    metrics = asyncio.run(metrics_of(secure, "n2"))
+    (at_s,) = re.findall(r'expiry_timestamp_seconds\{certificate="node"\} (\S+)', metrics)
+    assert round((float(at_s) - time.time()) / 86_400) == 20
 
 
 def test_the_port_is_the_only_way_in(secure: LocalCluster) -> None:

@@ -311,3 +311,9 @@ async def test_a_node_that_finds_no_others_goes_on_with_the_users_that_it_knows(
     door.now_s += 2.0
     door.keeper.tick()
     assert await door(GET, with_her_token())
+
+
+async def test_the_scheme_of_a_token_may_be_in_lower_case(door: Door) -> None:
+    visit = await door(GET, Call(Caller("host:1"), (("authorization", f"bearer {TOKEN}"),)))
+    assert visit is not None
+    assert visit.caller.user == "alice"
