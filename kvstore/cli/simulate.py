@@ -40,10 +40,14 @@ def add_simulate(parser: Parser) -> None:
       everything  all of these            busy        all of these, under a real load
       moves       all of these, while partitions move from node to node
       elastic     all of these, while nodes join, leave and are replaced
+      mixed       all faults, while all features are used on the same twenty keys
+      upgrade     the same, while nodes of older releases are replaced
+      progress    no faults; a crowd keeps a key busy, and other calls must get a turn
 
     examples:
       kvstore simulate --seeds 300 --jobs 2
       kvstore simulate --profile network --from 1000 --seeds 50
+      kvstore simulate --profile mixed --seeds 1000 --jobs 2
       kvstore simulate --seed 17 --trace events.jsonl
     """
     add = parser.add_argument
@@ -100,6 +104,7 @@ def _report(options: Options, totals: Totals, profile: str, asked: int) -> None:
                 "events": totals.events,
                 "operations": totals.operations,
                 "faults": totals.faults,
+                "meetings": totals.meetings,
                 "undecided": totals.undecided,
                 "hashes": totals.hashes,
                 "failures": [_failure(report) for report in totals.failures],
@@ -112,8 +117,12 @@ def _report(options: Options, totals: Totals, profile: str, asked: int) -> None:
     )
     write_line(f"operations checked: {_counts(totals.operations)}")
     write_line(f"faults injected: {_counts(totals.faults)}")
+    if totals.meetings:
+        from kvstore.proof.judge.mixed.meetings import PAIRS  # noqa: PLC0415 - not for --help
+
+        write_line(f"pairs of features that met on a key: {len(totals.meetings)} of {len(PAIRS)}")
     if totals.undecided:
-        write_line(f"keys whose history took too long to judge: {totals.undecided}")
+        write_line(f"keys whose history could not be judged to its end: {totals.undecided}")
     if len(totals.hashes) == 1:
         write_line(f"trace hash: {totals.hashes[0]}")
 

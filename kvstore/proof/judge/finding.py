@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.codec.text import to_cell
+from kvstore.proof.judge.call import Access, Action, Call
 from kvstore.proof.judge.operation import Ending, Kind, Operation, Step
 from kvstore.proof.judge.stream import Stream
 
@@ -34,6 +35,8 @@ def operation_rows(operations: Sequence[Operation]) -> list[tuple[str, ...]]:
 def question(operation: Operation) -> str:
     """What was asked for, such as `cas "k": "1" → "2"`; of reads of less than linearizability, the
     level too: `session get "k"`."""
+    if operation.call is not None:
+        return _call(operation.call)
     if operation.steps is not None:
         return short_question(operation)
     level = "" if operation.is_linearizable else f"{operation.level} "
@@ -44,6 +47,8 @@ def question(operation: Operation) -> str:
 
 def short_question(operation: Operation) -> str:
     """The same without the key, such as `cas "1" → "2"`."""
+    if operation.call is not None:
+        return _call(operation.call)
     return f"{operation.op.value} {_arguments(operation)}".rstrip()
 
 
@@ -61,6 +66,29 @@ def _step(step: Step) -> str:
     return f"{step.op.value} {_shown(step.key)} {equals}{_shown(step.value)}"
 
 
+def _call(call: Call) -> str:
+    """Such as `transaction put, token 7: get "k" = "1", put "j" "2" ttl 0.1`."""
+    token = "" if call.fence is None else f", token {call.fence.token}"
+    accesses = ", ".join([_access(each) for each in call.accesses])
+    return f"{' '.join(call.features) or 'reference'}{token}: {accesses}".removesuffix(": ")
+
+
+def _access(access: Access) -> str:
+    words = [access.action.value, _shown(access.key)]
+    if access.action is Action.GET:
+        words.append(f"= {_shown(access.value)}")
+    elif access.value is not None:
+        words.append(_shown(access.value))
+    details = {
+        "ttl": access.ttl_s,
+        "if revision": access.if_revision,
+        "if value": access.if_value and _shown(access.if_value),
+        "revision": access.revision or None,
+        "→": access.result,
+    }
+    return " ".join([*words, *(f"{name} {x!s}" for name, x in details.items() if x is not None)])
+
+
 def answer(operation: Operation) -> str:
     """The answer, as far as the client knows it."""
     if operation.outcome is not Ending.OK:
@@ -73,6 +101,8 @@ def answer(operation: Operation) -> str:
             told = _many(operation.outputs or ())
         case Kind.WATCH if operation.stream is not None:
             told = _stream(operation.stream)
+        case Kind.MIXED if operation.call is not None and operation.call.refusal is not None:
+            told = f"refused: {operation.call.refusal.value}"
         case Kind.CAS:
             told = "written" if operation.applied else "not written"
         case Kind.DELETE if operation.applied is not None:

@@ -15,6 +15,7 @@ from typing import Final
 from kvstore.codec.text import from_json, to_json
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge import fields
+from kvstore.proof.judge.call import call_from_record, call_to_record
 from kvstore.proof.judge.fields import Record
 from kvstore.proof.judge.operation import (
     READS,
@@ -31,7 +32,7 @@ _REQUIRED: Final = (
     *("client", "op", "key", "input", "expected", "output", "applied"),
     *("invoked_ns", "returned_ns", "outcome"),
 )
-_OPTIONAL: Final = ("node", "partition", "receipt", "stream", "steps")
+_OPTIONAL: Final = ("node", "partition", "receipt", "stream", "steps", "call")
 _FIELDS: Final = frozenset((*_REQUIRED, *_OPTIONAL))
 
 
@@ -132,6 +133,8 @@ def to_record(operation: Operation) -> dict[str, object]:
             {"op": step.op.value, "key": to_json(step.key), "value": _optional_json(step.value)}
             for step in operation.steps
         ]
+    if operation.call is not None:
+        record["call"] = call_to_record(operation.call)
     return record
 
 
@@ -170,6 +173,7 @@ def _decode(line: str | bytes) -> Operation:
         receipt=fields.optional(_receipt, record, "receipt"),
         stream=fields.optional(stream_from_record, record, "stream"),
         steps=fields.optional(_steps, record, "steps"),
+        call=fields.optional(call_from_record, record, "call"),
     )
 
 

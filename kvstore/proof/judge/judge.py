@@ -21,6 +21,9 @@ from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.history import History, before, horizon_ns
 from kvstore.proof.judge.judgement import Judgement, Promise, PromiseJudgement, Undecided
 from kvstore.proof.judge.lists import judge_list
+from kvstore.proof.judge.mixed.judge import at_any_time, judge_mixed
+from kvstore.proof.judge.mixed.progress import judge_progress
+from kvstore.proof.judge.mixed.writes import EarliestExpiry
 from kvstore.proof.judge.operation import REGISTER_KINDS, Kind, Operation
 from kvstore.proof.judge.receipts import judge_revisions, judge_sessions
 from kvstore.proof.judge.scans import gets_of_scans, judge_scans
@@ -55,7 +58,7 @@ _BY_KINDS: Final = (
     (Promise.SETS, frozenset({Kind.ADD, Kind.REMOVE, Kind.MEMBERS})),
     (Promise.BANKS, frozenset({Kind.TRANSFER, Kind.BALANCES})),
 )
-_OF_MANY_KEYS: Final = frozenset({Kind.SCAN, Kind.WATCH, Kind.TXN})
+_OF_MANY_KEYS: Final = frozenset({Kind.SCAN, Kind.WATCH, Kind.TXN, Kind.MIXED})
 _SCANNED: Final = frozenset({Promise.REGISTERS, Promise.COUNTERS, Promise.LISTS, None})
 
 
@@ -66,18 +69,21 @@ def judge(
     bank_total: int | None = None,
     clients: int = 0,
     progress: Progress | None = None,
+    earliest_expiry: EarliestExpiry = at_any_time,
 ) -> Judgement:
     """Judges all of `history`, with `limits` for each key.
 
     `bank_total` is what the accounts of each bank held at the start; None: what most reads of that
     bank say. Where the end of the history is missing, what could be explained by what is missing
-    is undecided; `clients` is how many there were then, if that is known. Raises
-    ConfigurationError for histories that cannot be judged by anybody: elements of a list that are
-    not unique, increments by what is no number.
+    is undecided; `clients` is how many there were then, if that is known. `earliest_expiry` is for
+    the mixed workload, where the clocks of the nodes are known. Raises ConfigurationError for
+    histories that cannot be judged by anybody: elements of a list that are not unique, increments
+    by what is no number.
     """
     horizon = None if history.missing_end is None else horizon_ns(history.operations, clients)
     judge_all = _Judge(limits, bank_total, horizon, progress)
     judge_all.judge(history)
+    judge_all.judge_calls(history, earliest_expiry)
     return judge_all.judgement(len(history.operations))
 
 
@@ -122,6 +128,28 @@ class _Judge:
         self._judge_sessions(history, objects)
         self._judge_streams(history)
         self._explain_registers()
+
+    def judge_calls(self, history: History, earliest_expiry: EarliestExpiry) -> None:
+        """Judges the mixed workload."""
+        calls = [each for each in history.operations if each.call is not None]
+        limited = [each for each in calls if each.call and each.call.limit_s is not None]
+        if limited:
+            self._take(Promise.PROGRESS, 1, len(limited))
+            self._found(Promise.PROGRESS, None, judge_progress(calls))
+        for prefix, of_prefix in History(calls).by_key().items():
+            self._take(Promise.MIXED, 1, len(of_prefix))
+            try:
+                found = judge_mixed(of_prefix, earliest_expiry, self._limits.should_stop)
+            except OutOfTime:
+                self._cannot_say(Promise.MIXED, prefix, _NO_TIME)
+                continue
+            if found.finding is not None and self._horizon_ns is not None:
+                self._cannot_say(Promise.MIXED, prefix, _PERHAPS_MISSING)
+            elif found.finding is not None:
+                self._found(Promise.MIXED, prefix, [found.finding])
+            elif found.uncovered:
+                why = f"the recorded change stream ends before {found.uncovered} of the calls"
+                self._cannot_say(Promise.MIXED, prefix, why)
 
     def _judge_scans(self, scans: list[Operation], objects: dict[bytes, list[Operation]]) -> None:
         """Adds what they read to the objects that they read."""

@@ -39,6 +39,8 @@ class Promise(Enum):
     SESSIONS = "sessions"
     STREAMS = "streams"
     TRANSACTIONS = "transactions"
+    MIXED = "mixed"
+    PROGRESS = "progress"
 
     @property
     def sentence(self) -> str:
@@ -56,6 +58,8 @@ _SENTENCES = {
     Promise.SESSIONS: "what one client sees never goes back, and fits the revision in its receipt",
     Promise.STREAMS: "a stream gives each change of its keys once, in order, and misses none",
     Promise.TRANSACTIONS: "transactions take effect one after another, in an order that fits time",
+    Promise.MIXED: "the change stream explains every result of all features on shared keys",
+    Promise.PROGRESS: "on a healthy cluster every caller gets a turn",
 }
 
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, unique
 
+from kvstore.proof.judge.call import Call
 from kvstore.proof.judge.stream import Stream
 
 SEPARATOR = b";"
@@ -42,6 +43,8 @@ class Kind(Enum):
     """Follows the changes of the keys that begin with `key`, for a while."""
     TXN = "txn"
     """Does several `steps` at one moment. These have the keys; `key` is a name for people."""
+    MIXED = "mixed"
+    """A `call` of the mixed workload, on keys that begin with `key`."""
 
 
 REGISTER_KINDS = frozenset({Kind.GET, Kind.PUT, Kind.DELETE, Kind.CAS})
@@ -120,6 +123,8 @@ class Operation:
     """Of a `watch`: what it gave."""
     steps: Sequence[Step] | None = None
     """Of a `txn`: what it did, in order. Of one that is under way: so far."""
+    call: Call | None = None
+    """Of a `mixed`: what it did."""
 
     def __post_init__(self) -> None:
         self.check()
@@ -167,6 +172,7 @@ def _misfit(operation: Operation) -> str | None:
         "outputs": (operation.outputs is not None) == (ok and op in READS_OF_MANY),
         "stream": (operation.stream is not None) == (ok and op is Kind.WATCH),
         "steps": (operation.steps is not None) == (op is Kind.TXN),
+        "call": (operation.call is not None) == (op is Kind.MIXED),
         "applied": (ok and op in _MAY_BE_CONDITIONAL)
         if operation.applied is not None
         else not (ok and op is Kind.CAS),

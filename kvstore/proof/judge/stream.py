@@ -13,7 +13,7 @@ from kvstore.proof.judge.fields import Record
 
 _FIELDS: Final = frozenset({"after", "through", "changes"})
 _CHANGE_FIELDS: Final = frozenset(
-    {"partition", "revision", "kind", "key", "value", "previous", "snapshot"}
+    {"partition", "revision", "kind", "key", "value", "previous", "snapshot", "transaction"}
 )
 _SHOWN_EACH_SIDE: Final = 2
 
@@ -43,6 +43,8 @@ class Change:
     """Revision and value of the record that was replaced, where the watcher was told."""
     is_snapshot: bool = False
     """The key was there when the stream began: a put of that revision."""
+    transaction: str | None = None
+    """The id of the transaction that made the change."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +96,8 @@ def _change_to_record(change: Change) -> dict[str, object]:
         record["previous"] = {"revision": revision, "value": to_json(value)}
     if change.is_snapshot:
         record["snapshot"] = True
+    if change.transaction is not None:
+        record["transaction"] = change.transaction
     return record
 
 
@@ -106,13 +110,14 @@ def stream_from_record(record: Record, name: str) -> Stream:
     if not isinstance(changes, list):
         raise fields.wrong(value, "changes", "a list")
     return Stream(
-        _position(value, "after"),
-        _position(value, "through"),
+        position_of(value, "after"),
+        position_of(value, "through"),
         tuple([_change(each) for each in changes]),
     )
 
 
-def _position(record: Record, name: str) -> dict[int, int]:
+def position_of(record: Record, name: str) -> dict[int, int]:
+    """The revisions by partition in the field `name`."""
     try:
         return {int(partition): at for partition, at in fields.counts(record, name).items()}
     except ValueError:
@@ -130,6 +135,7 @@ def _change(value: object) -> Change:
         value=fields.optional(_data, value, "value"),
         previous=fields.optional(_previous, value, "previous"),
         is_snapshot="snapshot" in value and fields.boolean(value, "snapshot"),
+        transaction=fields.optional(fields.text, value, "transaction"),
     )
 
 

@@ -25,6 +25,7 @@ class Totals:
     events: int = 0
     operations: dict[str, int] = field(default_factory=dict)
     faults: dict[str, int] = field(default_factory=dict)
+    meetings: dict[str, int] = field(default_factory=dict)
     undecided: int = 0
     """Keys whose histories the judge could not decide within its bounds."""
     hashes: list[str] = field(default_factory=list)
@@ -42,6 +43,7 @@ class Totals:
         for counts, more in (
             (self.operations, report.operations),
             (self.faults, report.faults),
+            (self.meetings, report.meetings),
         ):
             for name, count in more.items():
                 counts[name] = counts.get(name, 0) + count

@@ -181,7 +181,11 @@ class SimulatedChannel:
 
     async def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
         """See Channel."""
-        data = request.SerializeToString()
+        answer = await self.call_path(method.path, request.SerializeToString(), timeout_s)
+        return method.response.FromString(answer)
+
+    async def call_path(self, path: str, data: bytes, timeout_s: float) -> bytes:
+        """Makes a call with an encoded request. A stream of responses comes as one encoded list."""
         begun_s = self._loop.time()
         if not await self.connected(timeout_s):
             if self._loop.time() - begun_s >= timeout_s:
@@ -195,7 +199,7 @@ class SimulatedChannel:
         future: asyncio.Future[Answered] = self._loop.create_future()
         connection.calls[call] = future
         left_s = timeout_s - (self._loop.time() - begun_s)
-        self._send(connection, partial(self._arrive, connection, call, method.path, data, left_s))
+        self._send(connection, partial(self._arrive, connection, call, path, data, left_s))
         deadline = self._loop.call_later(left_s, _expire, future)
         try:
             answered = await future
@@ -207,7 +211,7 @@ class SimulatedChannel:
             connection.calls.pop(call, None)
         if isinstance(answered, CallFailed):
             raise answered
-        return method.response.FromString(answered)
+        return answered
 
     def _send(self, connection: Connection, deliver: Callback) -> None:
         """To the server of the connection, on its loop."""

@@ -181,9 +181,7 @@ class SimulatedClient(Machine):
                         raise OutcomeUnknown(str(problem)) from problem
                     raise Unavailable(str(problem)) from problem
         finally:
-            if channel in self.channels:  # not after this life of the client
-                self.channels.remove(channel)
-            channel.end()
+            self.close_channel(channel)
 
     async def _call(
         self, channel: SimulatedChannel, op: Kind, key: bytes, value: bytes | None, answer: Answer

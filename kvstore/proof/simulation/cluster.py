@@ -41,6 +41,8 @@ class Cluster:
         self.kernel: Final = kernel
         self.shape: Final = shape
         self.network: Final = Network(kernel, shape.conditions)
+        for link, distance_s in shape.distances_s.items():
+            self.network.link(*link).distance_s = distance_s
         self.observers: Final = Observers(kernel, checkers)
         self.leadership: Final = Leadership(self)
         self._random = kernel.random("cluster")

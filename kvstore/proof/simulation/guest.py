@@ -17,7 +17,10 @@ from kvstore.errors import KVStoreError
 from kvstore.proof.simulation.journal import RunJournal
 from kvstore.proof.simulation.machine import Machine
 from kvstore.proof.simulation.process_loop import ProcessLoop
+from kvstore.proof.simulation.shape import Guests
 from kvstore.proof.workloads import WORKLOADS, Workload
+from kvstore.proof.workloads.mixed import Mixed
+from kvstore.proof.workloads.mixed.crowds import Crowds
 from kvstore.proof.workloads.session import Session
 from kvstore.proof.workloads.watch import Watches
 
@@ -52,6 +55,8 @@ class Visits:
     """Between two lives."""
     numbers: count[int]
     """Of clients in the history."""
+    is_steady: bool = False
+    """Guests neither vanish nor cancel their steps."""
 
 
 class Guest(Machine):
@@ -74,7 +79,7 @@ class Guest(Machine):
             return
         loop = self.new_process()
         loop.spawn(self._live(loop))
-        if self._random.random() < _VANISHES:
+        if self._random.random() < _VANISHES and not self._visits.is_steady:
             self.kernel.after(self._random.uniform(0.0, 5.0), partial(self._leave, loop))
 
     async def _live(self, loop: ProcessLoop) -> None:
@@ -113,7 +118,8 @@ class Guest(Machine):
             if self.is_stopping:
                 return
             workload = random.choice(visits.workloads)
-            patience_s = random.expovariate(1 / 0.005) if random.random() < _GIVE_UP else None
+            gives_up = random.random() < _GIVE_UP and not visits.is_steady
+            patience_s = random.expovariate(1 / 0.005) if gives_up else None
             self.doing[session.number] = workload.name
             with contextlib.suppress(KVStoreError, TimeoutError):
                 async with asyncio.timeout(patience_s):
@@ -121,20 +127,34 @@ class Guest(Machine):
             del self.doing[session.number]
 
 
-def draw_guests(cluster: Cluster, journal: RunJournal) -> tuple[list[Guest], list[Workload]]:
-    """Those of a seed, and what they do: some workloads often rather than all of them once."""
+def draw_guests(
+    cluster: Cluster, journal: RunJournal, kind: Guests
+) -> tuple[list[Guest], list[Workload]]:
+    """The guests of a seed, and their workloads."""
     random = cluster.kernel.random("guests")
+    if kind is Guests.MIXED:
+        guests, sessions = random.choice(((2, 2), (3, 1), (4, 1)))
+        visits = Visits([Mixed(b"")], sessions, 0.2, 0.1, count(_FIRST_CLIENT))
+    elif kind is Guests.CROWDS:
+        guests = 1
+        visits = Visits([Crowds(b"")], 1, 1.5, 0.1, count(_FIRST_CLIENT), is_steady=True)
+    else:
+        guests, visits = _draw_visits(cluster, random)
+    every = [Guest(cluster, number, journal, visits) for number in range(1, guests + 1)]
+    return every, visits.workloads
+
+
+def _draw_visits(cluster: Cluster, random: Random) -> tuple[int, Visits]:
+    """How many guests come, and what they do: some workloads often rather than all of them once."""
     guests, sessions = random.randint(1, 4), random.randint(1, 3)
-    others = [name for name in WORKLOADS if name != Watches.name]
+    others = [name for name in WORKLOADS if name not in (Watches.name, Mixed.name)]
     names = random.sample(others, random.randint(1, _WORKLOADS_MAX))
     if cluster.shape.is_elastic or cluster.kernel.random("watches").random() < _WATCHED:
         names.append(Watches.name)
-    visits = Visits(
+    return guests, Visits(
         workloads=[WORKLOADS[name](b"") for name in names],
         sessions=sessions,
         think_s_mean=guests * sessions / random.choice((2, 4, 8)),
         away_s_mean=random.choice((0.1, 1.0, 4.0)),
         numbers=count(_FIRST_CLIENT),
     )
-    every = [Guest(cluster, number, journal, visits) for number in range(1, guests + 1)]
-    return every, visits.workloads

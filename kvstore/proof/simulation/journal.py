@@ -139,7 +139,9 @@ def ends_of(lifetimes: Sequence[Lifetime], fastest: float, jumps: Jumps) -> list
             client=0,
             op=Kind.DELETE,
             key=key,
-            invoked_ns=min(_earliest_ns(*each, fastest, jumps) for each in _may_be_last(of_value)),
+            invoked_ns=min(
+                earliest_expiry_ns(*each, fastest, jumps) for each in _may_be_last(of_value)
+            ),
             outcome=Ending.UNKNOWN,
         )
         for (key, _value), of_value in writes.items()
@@ -161,7 +163,7 @@ def _may_be_last(lifetimes: Sequence[Lifetime]) -> list[Lifetime]:
     ]
 
 
-def _earliest_ns(operation: Operation, ttl_s: float, fastest: float, jumps: Jumps) -> int:
+def earliest_expiry_ns(operation: Operation, ttl_s: float, fastest: float, jumps: Jumps) -> int:
     """When the lifetime that `operation` gave can be over, if the fastest clock counts, and each
     that went ahead counted then."""
     at_ns, left_s = operation.invoked_ns, ttl_s

@@ -30,6 +30,8 @@ _SMALLER: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
     (steps, "HOLDS_MAX", (1, 4)),
     (steps, "FATES_MAX", (2, 8)),
 )
+_LATE_RESOLVES: Final = {"_MANY": 0, "_PARTS_EVERY_S": 0.2}
+"""Clients with many open transactions resolve them later and together."""
 _BUSY_MIN: Final = {"READ_BYTES": 4000, "SIFTED_BYTES": 4000, "RECORDS_MAX": 40}
 """Busy clients write thousands of times: who reads one change at a time never catches up."""
 _SHARE: Final = 0.3
@@ -49,3 +51,15 @@ def smaller_limits(random: Random, *, is_busy: bool) -> Iterator[None]:
     finally:
         for module, name, value in before:
             setattr(module, name, value)
+
+
+@contextmanager
+def late_resolves(random: Random) -> Iterator[None]:
+    """In half of all runs, the parts of committed transactions stay unresolved for a while."""
+    before = {name: getattr(two_phase, name) for name in _LATE_RESOLVES}
+    if random.random() < 0.5:
+        vars(two_phase).update(_LATE_RESOLVES)
+    try:
+        yield
+    finally:
+        vars(two_phase).update(before)

@@ -140,3 +140,9 @@ class Machine:
         )
         self.channels.append(channel)
         return channel
+
+    def close_channel(self, channel: SimulatedChannel) -> None:
+        """Ends a channel that `open_channel` gave, perhaps to an earlier process."""
+        if channel in self.channels:
+            self.channels.remove(channel)
+        channel.end()

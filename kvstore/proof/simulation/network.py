@@ -49,8 +49,10 @@ class Conditions:
 
 @dataclass(slots=True)
 class LinkState:
-    """The faults of one link."""
+    """One link and its faults."""
 
+    distance_s: float = 0.0
+    """Added to each delay. This is no fault: routes differ, also between the two directions."""
     cuts: int = 0
     """How many faults cut it; 0: none."""
     slowness: float = 1.0
@@ -206,5 +208,5 @@ class Network:
         conditions = self.conditions
         # As expovariate(1.0) draws it.
         extra_s = -log(1.0 - self._random.random()) * conditions.delay_s_mean
-        delay_s = (conditions.delay_s_min + extra_s) * state.slowness
+        delay_s = (conditions.delay_s_min + extra_s) * state.slowness + state.distance_s
         return delay_s if delay_s < DELAY_S_MAX else DELAY_S_MAX

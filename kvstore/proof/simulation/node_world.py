@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.client.channel import OpenChannel
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
+from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.raft.ready import Role
 from kvstore.net.wire.peer import Introduction
@@ -83,9 +84,10 @@ class World:
 
     def _bind(self, loop: ProcessLoop, _listen: str) -> SimulatedServer:
         machine = self._machine
-        machine.server = (OlderServer if machine.level == 0 else SimulatedServer)(
-            loop, machine.name
-        )
+        if machine.level < LEVEL:
+            machine.server = OlderServer(loop, machine.name, machine.level)
+        else:
+            machine.server = SimulatedServer(loop, machine.name)
         return machine.server
 
     def _open_engine(self, loop: ProcessLoop, folder: str) -> SimulatedEngine:

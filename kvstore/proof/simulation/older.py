@@ -1,5 +1,5 @@
-"""Nodes of an older release, played by today's code: they announce level 0, and nothing may reach
-them that f8b6424 does not know. The release itself takes part in `make test-upgrade`."""
+"""Nodes of an older release, played by today's code: they announce its level, and nothing may reach
+them that the release does not know. The releases themselves take part in `make test-upgrade`."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from kvstore.cluster.ids import META_GROUP, REPLICA_MAX
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.raft.configuration_format import decode_configuration
 from kvstore.cluster.raft.messages import AppendRequest, Entry, EntryKind
+from kvstore.codec.command import decode_command
 from kvstore.codec.meta import decode_meta_command, encode_meta_command
 from kvstore.codec.scrub import is_mark
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
@@ -28,17 +29,19 @@ _FIELDS: Final = {pb.Round: 6, pb.CommonMessages: 4, pb.Message: 19}
 
 
 class OlderServer(SimulatedServer):
-    """The port of a node of level 0."""
+    """The port of a node of an older feature level."""
 
-    def __init__(self, loop: ProcessLoop, machine: str) -> None:
+    def __init__(self, loop: ProcessLoop, machine: str, level: int) -> None:
         super().__init__(loop, machine)
+        self._level = level
         self._understood: set[bytes] = set()
 
     def receive_round(self, key: StreamKey, method: str, data: bytes) -> CallFailed | None:
         """See SimulatedServer."""
         if data not in self._understood:
             self._understood.add(data)
-            for news in _news(pb.Round.FromString(data)):
+            message = pb.Round.FromString(data)
+            for news in [*_news_of_rules(message), *(() if self._level else _news(message))]:
                 self.loop.kernel.fail(
                     Violation("old nodes understand", f"{self.machine} is sent {news}")
                 )
@@ -46,8 +49,18 @@ class OlderServer(SimulatedServer):
 
     def look_at(self, cluster_map: ClusterMap | None) -> None:
         """Looks at a map that the node has applied."""
-        if cluster_map is not None and cluster_map.level:
+        if cluster_map is not None and cluster_map.level > self._level:
             raise Violation("old nodes understand", f"{self.machine} has a map of a later level")
+
+
+def _news_of_rules(message: pb.Round) -> Iterator[str]:
+    """The commands of a round that releases before feature level 2 cannot read."""
+    for group, decoded in decode_round(message):
+        if group != META_GROUP and isinstance(decoded, AppendRequest):
+            for entry in decoded.entries:
+                is_command = entry.kind is EntryKind.NORMAL and entry.data and not is_mark(entry)
+                if is_command and decode_command(entry.data).rules:
+                    yield "a command with versioned rules"
 
 
 def _news(message: pb.Round) -> Iterator[str]:

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from types import coroutine
 from typing import Any, Final
 
+from kvstore.codec.byteslist import encode_list
 from kvstore.net.http2.served_call import Handler
 from kvstore.net.status import CallFailed, Code
 from kvstore.proof.simulation.process_loop import ProcessLoop
@@ -41,7 +42,7 @@ class Shown:
 class Context:
     """The part of ServedCall that handlers use."""
 
-    __slots__ = ("_deadline_s", "_loop", "_peer", "_shown", "end", "visits")
+    __slots__ = ("_deadline_s", "_loop", "_peer", "_shown", "end", "visits", "written")
 
     def __init__(
         self,
@@ -59,6 +60,12 @@ class Context:
         """See ServedCall."""
         self.end: Callable[[CallFailed], None] = _go_on
         """See ServedCall."""
+        self.written: list[Any] = []
+        """The responses of a stream. They travel together when the handler ends."""
+
+    async def write(self, response: Any) -> None:
+        """See ServedCall."""
+        self.written.append(response)
 
     def peer(self) -> str:
         """Whose connection it is."""
@@ -247,7 +254,10 @@ class SimulatedServer:
         except CallFailed as end:
             answer(end)
         else:
-            answer(handler.encode(response))
+            if handler.writes_many:
+                answer(encode_list([handler.encode(each) for each in context.written]))
+            else:
+                answer(handler.encode(response))
 
     def receive_round(self, key: StreamKey, method: str, data: bytes) -> CallFailed | None:
         """A round on a stream, which is new here or not; how the stream was refused, if it was. To

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
-from functools import cache
+from contextlib import ExitStack, contextmanager
+from functools import cache, partial
 from typing import Any, Final, TextIO
 
 import structlog
@@ -15,18 +15,21 @@ from kvstore.cluster.raft.quorum import is_majority
 from kvstore.proof.judge.decide import Limits
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.judge import judge
+from kvstore.proof.judge.mixed.meetings import meetings
+from kvstore.proof.simulation.backups import simulated_backups
 from kvstore.proof.simulation.client import SimulatedClient
 from kvstore.proof.simulation.cluster import Cluster
 from kvstore.proof.simulation.faults.injector import Injector
 from kvstore.proof.simulation.guest import draw_guests
-from kvstore.proof.simulation.journal import Levels, RunJournal
+from kvstore.proof.simulation.journal import Levels, RunJournal, earliest_expiry_ns
 from kvstore.proof.simulation.keeper import Keeper
 from kvstore.proof.simulation.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.limits import smaller_limits
+from kvstore.proof.simulation.limits import late_resolves, smaller_limits
 from kvstore.proof.simulation.prober import Prober
 from kvstore.proof.simulation.process_loop import endings_unheard
 from kvstore.proof.simulation.rest import Rest
 from kvstore.proof.simulation.shape import (
+    Guests,
     Profile,
     Shape,
     draw_shape,
@@ -67,9 +70,10 @@ class Run:
         ]
         for client in self.clients:
             client.witnesses = [other for other in self.clients if other is not client]
-        self.guests, self._workloads = draw_guests(self.cluster, self.journal)
+        self.guests, self._workloads = draw_guests(self.cluster, self.journal, profile.guests)
+        self._guests_share_keys = profile.guests is not Guests.SOME
         self.injector: Final = Injector(self.cluster, self.clients, profile)
-        self.upgrade: Final = Upgrade(self.cluster)
+        self.upgrade: Final = Upgrade(self.cluster, profile)
         self.keeper: Final = Keeper(self.cluster)
         self._undecided = 0
 
@@ -111,8 +115,10 @@ class Run:
         self.cluster.operator.help_the_lost(healthy)
         number = len(self.clients) + 1
         prober = Prober(self.cluster, number, self.journal, healthy, self._workloads)
-        prober.start()
         deadline_ns = kernel.now_ns + self._timeouts_ns(LIVENESS_TIMEOUTS)
+        if self._guests_share_keys:  # the judge covers the calls that end before the read-back
+            kernel.run_until(deadline_ns, lambda: not any(each.doing for each in self.guests))
+        prober.start()
 
         def left_to_do() -> Iterator[str]:
             yield from prober.missing
@@ -211,7 +217,14 @@ class Run:
 
     def _judge(self) -> None:
         history = self.journal.history(self._fastest, self.cluster.jumps)
-        judgement = judge(history, Limits(positions_max=_JUDGE_POSITIONS_MAX), bank_total=0)
+        judgement = judge(
+            history,
+            Limits(positions_max=_JUDGE_POSITIONS_MAX),
+            bank_total=0,
+            earliest_expiry=partial(
+                earliest_expiry_ns, fastest=self._fastest, jumps=self.cluster.jumps
+            ),
+        )
         if judgement.violations:
             raise Violation("what clients saw", judgement.findings[0].text())
         self._undecided = judgement.undecided_objects
@@ -233,6 +246,7 @@ class Run:
             faults=dict(self.injector.counts),
             undecided=self._undecided,
             failure=None if violation is None else Failure.of(violation, trace.recent),
+            meetings=dict(meetings(self.journal.operations)),
         )
 
 
@@ -253,8 +267,7 @@ def _run_seed(
     trace = Trace(trace_file)
     run = Run(seed, profile, trace, make_checkers())
     violation: Exception | None = None
-    limits = smaller_limits(run.kernel.random("limits"), is_busy=run.shape.load.is_open)
-    with _logs_into(run.kernel), limits:
+    with _logs_into(run.kernel), _limits(run, profile), simulated_backups(run.cluster, run.guests):
         try:
             run.run()
         except Exception as problem:  # a checker or a part of the simulation may fail, too
@@ -263,6 +276,17 @@ def _run_seed(
             run.kernel.end()
     violation = violation or run.kernel.violation
     return run.report(seed, profile, violation)
+
+
+def _limits(run: Run, profile: Profile) -> ExitStack:
+    """Changes limits of the product until the stack ends. Progress is judged by the real ones."""
+    stack, random = ExitStack(), run.kernel.random("limits")
+    if profile.guests is Guests.SOME:
+        stack.enter_context(smaller_limits(random, is_busy=run.shape.load.is_open))
+    elif profile.guests is Guests.MIXED:
+        stack.enter_context(smaller_limits(random, is_busy=True))
+        stack.enter_context(late_resolves(random))
+    return stack
 
 
 @contextmanager

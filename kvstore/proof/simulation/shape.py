@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto, unique
+from itertools import permutations
 from pathlib import Path
 from random import Random
 from typing import Final
 
 from kvstore.cluster.partition.outlook import SILENT_AFTER_S
 from kvstore.node.settings import NodeSettings
-from kvstore.proof.simulation.network import Conditions
+from kvstore.proof.simulation.network import Conditions, Link
 
 PORT: Final = 7001
 DRIFT_PPM: Final = 250_000
@@ -21,11 +23,25 @@ _OPERATIONS_PER_S: Final = (1, 2, 4, 8)
 _BUSY_SAFETY_S: Final = (6.0, 10.0)
 _BUSY_OPERATIONS_PER_S: Final = (60.0, 250.0)
 _ELASTIC_SAFETY_S: Final = (30.0, 60.0)
+_SHARED_SAFETY_S: Final = (5.0, 6.0)
+_CROWD_DEFAULTS: Final = ("pending_requests_max", "inflight_messages_max")
 _USERS_S: Final = 15.0
 _ZONES: Final = (("",), ("",), ("a", "b"), ("a", "b", "c"), ("", "a"))
 _WEIGHTS: Final = (1, 1, 1, 2)
 _ONLY_WRITES: Final = 0.5
 """Share of busy seeds."""
+
+
+@unique
+class Guests(Enum):
+    """What the guests of a seed do."""
+
+    SOME = auto()
+    """Some of the workloads that have keys of their own."""
+    MIXED = auto()
+    """The mixed workload."""
+    CROWDS = auto()
+    """The load for the judge of progress."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +64,9 @@ class Profile:
     """Share of seeds whose nodes ask who calls, while users and their rights change."""
     elastic_kinds: tuple[str, ...] = ()
     """Kinds of faults that those seeds have beside the others."""
+    guests: Guests = Guests.SOME
+    upgrades: float = 0.3
+    """Share of seeds that begin with nodes of older releases."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +108,8 @@ class Shape:
     """How long the phase with faults lasts."""
     clock_rates: dict[str, float] = field(default_factory=dict)
     """By node, where it is not 1."""
+    distances_s: dict[Link, float] = field(default_factory=dict)
+    """The links between nodes that always take so much longer than others."""
     is_elastic: bool = False
     """Nodes come and go, and dead ones are replaced."""
 
@@ -123,7 +144,8 @@ class Shape:
 
 def draw_shape(random: Random, busy_random: Random, profile: Profile) -> Shape:
     """The shape of a seed. `busy_random` draws what is else where the seed is a busy one."""
-    nodes = random.choice((1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7))
+    is_shared = profile.guests is not Guests.SOME
+    nodes = random.choice((1, 3, 3, 3, 4) if is_shared else (1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7))
     shape = Shape(
         nodes=nodes,
         settings=_draw_settings(random, nodes),
@@ -140,6 +162,11 @@ def draw_shape(random: Random, busy_random: Random, profile: Profile) -> Shape:
         "history_bytes": random.choice((1 << 10, 1 << 14, 1 << 28)),
     }
     shape = _with_settings(shape, in_background)
+    if is_shared:
+        shape = _for_shared_keys(random, shape)
+        if profile.upgrades == 1:
+            shape = replace(shape, safety_s=2 * shape.safety_s)
+        return _for_crowds(shape) if profile.guests is Guests.CROWDS else shape
     if busy_random.random() < profile.busy:
         return _make_busy(busy_random, shape)
     return _make_elastic(busy_random, shape) if busy_random.random() < profile.elastic else shape
@@ -158,6 +185,56 @@ def with_leases(shape: Shape, random: Random) -> Shape:
         for name, each in shape.settings.items()
     }
     return replace(shape, settings=own)
+
+
+def _for_shared_keys(random: Random, shape: Shape) -> Shape:
+    """A short run in which the guests do most of the work. The judge needs the whole change stream:
+    so the cluster keeps it, and any majority of the nodes serves all partitions."""
+    settings = {
+        "partitions": random.choice((1, 2, 3, 3, 4, 4)),
+        "replicas": min(3, shape.nodes),
+        "pending_requests_max": random.choice((16, 4096, 4096)),
+        "commit_log_segment_bytes": random.choice((1 << 13, 1 << 16)),
+        "tick_ms": 50,
+        "heartbeat_ms": 150,
+        "election_timeout_ms_min": 500,
+        "election_timeout_ms_max": 1000,
+        "history_s": 86_400,
+        "history_bytes": 1 << 28,
+    }
+    load = replace(
+        shape.load,
+        clients=1,
+        workers=1,
+        think_s_mean=1.0,
+        timeout_s=random.choice((0.5, 2.0)),
+        burst_max=0,
+    )
+    # On a lopsided network, a client's calls can overtake what one node tells another.
+    links = list(permutations(shape.settings, 2))
+    far = random.sample(links, min(len(links), random.choice((0, 1, 2, 2))))
+    short = replace(
+        shape,
+        load=load,
+        safety_s=random.uniform(*_SHARED_SAFETY_S),
+        conditions=replace(shape.conditions, loss=min(shape.conditions.loss, 0.01)),
+        distances_s={link: random.uniform(0.02, 0.08) for link in far},
+    )
+    return _with_settings(short, settings)
+
+
+def _for_crowds(shape: Shape) -> Shape:
+    """Nodes have their usual limits. The network is slow, so that a crowd needs few calls to keep
+    a key busy."""
+    defaults = {name: NodeSettings.model_fields[name].default for name in _CROWD_DEFAULTS}
+    slow = replace(
+        shape,
+        conditions=Conditions(delay_s_min=0.002, delay_s_mean=0.004),
+        distances_s={},
+        disk_latency_s_mean=0.002,
+        load=replace(shape.load, timeout_s=2.0),
+    )
+    return _with_settings(slow, {**defaults, "partitions": 4})
 
 
 def _make_elastic(random: Random, shape: Shape) -> Shape:

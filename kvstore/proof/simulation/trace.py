@@ -9,7 +9,7 @@ import json
 import traceback
 from collections import deque
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TextIO
 
 from xxhash import xxh3_64
@@ -145,3 +145,5 @@ class Report:
     undecided: int
     """Keys that the judge could not decide within its bounds."""
     failure: Failure | None = None
+    meetings: dict[str, int] = field(default_factory=dict)
+    """How often each pair of features met on one key, in the mixed workload."""

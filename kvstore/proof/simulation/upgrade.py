@@ -5,42 +5,54 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from kvstore.cluster.levels import LEVEL
+from kvstore.cluster.levels import ELASTIC, LEVEL
 from kvstore.proof.simulation.cluster import Cluster
 from kvstore.proof.simulation.machine import State
 from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.shape import Guests, Profile
 
-_SHARE: Final = 0.3
-"""The share of seeds that begin with older nodes."""
 _ALL: Final = 0.7
 """Share of those in which no node is new in the beginning."""
 _DOWN_S: Final = (0.1, 2.0)
 _POLITE: Final = 0.5
 
+_Route = tuple[int, list[tuple[int, float, float]]]
+"""The level with which a node begins, and those that follow. Each comes between two shares of the
+time with faults."""
+_DIRECT: Final[_Route] = (0, [(LEVEL, 0.0, 1.0)])
+_ROUTES_OF_MIXED: Final[list[_Route]] = [
+    (0, [(ELASTIC, 0.0, 0.2), (LEVEL, 0.5, 0.7)]),
+    (ELASTIC, [(LEVEL, 0.2, 0.7)]),
+]
+
 
 class Upgrade:
     """See the module."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, profile: Profile) -> None:
         self._cluster = cluster
         self._random = cluster.kernel.random("upgrade")
         nodes = list(cluster.machines.values())
         self._older: list[SimulatedNode] = []
         # Users can be made when all nodes know of them.
-        if self._random.random() < _SHARE and not cluster.shape.is_guarded:
+        if self._random.random() < profile.upgrades and not cluster.shape.is_guarded:
             fewest = len(nodes) if self._random.random() < _ALL else 1
             self._older = self._random.sample(nodes, self._random.randint(fewest, len(nodes)))
+        # The mixed workload needs the change stream of level 1.
+        is_mixed = profile.guests is Guests.MIXED
+        first, self._steps = self._random.choice(_ROUTES_OF_MIXED) if is_mixed else _DIRECT
         for node in self._older:
-            node.level = 0
+            node.level = first
 
     def start(self) -> None:
         """Plans when each is replaced: at the latest when the faults end."""
         for node in self._older:
-            delay_s = self._random.uniform(0.0, self._cluster.shape.safety_s)
-            self._cluster.kernel.after(delay_s, partial(self._replace, node))
+            for level, start, end in self._steps:
+                delay_s = self._random.uniform(start, end) * self._cluster.shape.safety_s
+                self._cluster.kernel.after(delay_s, partial(self._replace, node, level))
 
-    def _replace(self, node: SimulatedNode) -> None:
-        node.level = LEVEL  # of the next process
+    def _replace(self, node: SimulatedNode, level: int) -> None:
+        node.level = level  # of the next process
         node.note("upgrade")
         is_polite = node.state is State.RUNNING and self._random.random() < _POLITE
         if is_polite and node.is_up:  # one that still waits for its place would not hear it

@@ -18,6 +18,7 @@ from kvstore.client import AsyncClient, Consistency, Receipt, Stale
 from kvstore.client.levels import Level
 from kvstore.codec.record import Record
 from kvstore.errors import ConditionFailed, InvalidArgument, KVStoreError, Outcome
+from kvstore.proof.judge.call import Call
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.operation import READS, Ending, Kind, Operation, Step
 from kvstore.proof.judge.operation import Receipt as Told
@@ -99,10 +100,11 @@ class Session:
         return b"%d.%d" % (self.number, next(self._values))
 
     @asynccontextmanager
-    async def elsewhere(self) -> AsyncIterator[Session]:
-        """The same client of the history with another AsyncClient, which knows nothing yet."""
+    async def elsewhere(self, number: int | None = None) -> AsyncIterator[Session]:
+        """A session with another AsyncClient, which knows nothing yet. It is the same client of the
+        history, unless it gets a `number` of its own."""
         async with self._open_client() as client:
-            other = Session(self.number, client, self.journal, self._open_client)
+            other = Session(number or self.number, client, self.journal, self._open_client)
             other._values = self._values
             yield other
 
@@ -123,12 +125,13 @@ class Session:
         expected: bytes | None = None,
         ttl_s: float | None = None,
         steps: Sequence[Step] | None = None,
+        call: Call | None = None,
     ) -> Iterator[Answer]:
         """Takes down the operation in the block, which fills in the answer.
 
         A condition that fails is the answer to a `cas`. Other errors of the store go on to the
         caller: the operation was not done, or may not have been. The steps of a `txn` are added
-        while it is under way.
+        while it is under way, and the block fills in the `call` of a `mixed`.
         """
         answer, began_ns = Answer(), self.journal.now_ns()
         operation = Operation(
@@ -136,6 +139,7 @@ class Session:
             input=value,
             expected=expected,
             steps=steps,
+            call=call,
         )
         self.journal.begin(operation, ttl_s)
         try:

@@ -158,11 +158,12 @@ async def _at_leisure(watch: AsyncWatch[bytes], random: Random) -> Batches:
 
 async def _up_to(watch: AsyncWatch[bytes], partition: int, revision: int) -> Batches:
     """What it gives until it has given every change up to there."""
-    while _is_in_snapshot(watch) or watch.progress[partition] < revision:
+    while is_in_snapshot(watch) or watch.progress[partition] < revision:
         yield await watch.take(wait_s=_LOOKS_EVERY_S)
 
 
-def _is_in_snapshot(watch: AsyncWatch[bytes]) -> bool:
+def is_in_snapshot(watch: AsyncWatch[bytes]) -> bool:
+    """Whether `watch` has yet to give a part of its snapshot."""
     return decode_watch_cursor(watch.cursor).covered is not None
 
 
@@ -177,7 +178,7 @@ async def _taken_down(
 
     A snapshot that is read in several parts is taken down with the last one.
     """
-    began_so = _is_in_snapshot(watch)
+    began_so = is_in_snapshot(watch)
     after = watch.progress if begin is None else begin.position
     given = list(begin.snapshot) if begin is not None and began_so else []
     is_gone = False
@@ -187,21 +188,25 @@ async def _taken_down(
                 given += [_told(each) for each in batch]
         except HistoryGone:
             is_gone = True
-        position, is_in_snapshot = watch.progress, _is_in_snapshot(watch)
-        if is_in_snapshot:
+        position, ended_so = watch.progress, is_in_snapshot(watch)
+        if ended_so:
             answer.stream = stream.Stream()
         else:
             answer.stream = stream.Stream({} if began_so else after, position, tuple(given))
     if is_gone:
         return None
-    return Bookmark(watch.cursor, position, tuple(given) if is_in_snapshot else ())
+    return Bookmark(watch.cursor, position, tuple(given) if ended_so else ())
 
 
 def _told(change: Change[bytes]) -> stream.Change:
-    """As histories have it."""
     if change.kind is ChangeKind.DELETE and change.key.rpartition(b"/")[2] in _MORTALS:
         detail = f"{change.key!r} was not deleted at revision {change.revision}: it expired"
         raise Violation("kinds of changes", detail)
+    return recorded_change(change)
+
+
+def recorded_change(change: Change[bytes]) -> stream.Change:
+    """`change` as histories have it."""
     previous = change.previous
     return stream.Change(
         change.partition,
@@ -211,6 +216,7 @@ def _told(change: Change[bytes]) -> stream.Change:
         change.value,
         None if previous is None else (previous.mod_revision, previous.value),
         is_snapshot=change.is_snapshot,
+        transaction=change.transaction,
     )
 
 

@@ -15,7 +15,7 @@ from kvstore.proof.simulation.faults import (  # noqa: F401 - for KINDS
     reshaping,
 )
 from kvstore.proof.simulation.faults.scene import KINDS
-from kvstore.proof.simulation.shape import Profile
+from kvstore.proof.simulation.shape import Guests, Profile
 
 
 def _kinds_of(*profiles: str) -> tuple[str, ...]:
@@ -50,6 +50,16 @@ PROFILES: Final = {
         ),
         Profile("users", _ALL, noisy_network=True, guarded=1.0, always=("isolate", "one way")),
         Profile("busy", _ALL, noisy_network=True, drifting_clocks=True, busy=1.0),
+        Profile(
+            "mixed",
+            (*_ALL, *_kinds_of("moves")),
+            noisy_network=True,
+            drifting_clocks=True,
+            guests=Guests.MIXED,
+            upgrades=0.0,
+        ),
+        Profile("upgrade", _ALL, noisy_network=True, guests=Guests.MIXED, upgrades=1.0),
+        Profile("progress", (), guests=Guests.CROWDS, upgrades=0.0),
         Profile(
             "everything",
             _ALL,

@@ -12,7 +12,7 @@ from kvstore.proof.simulation.kernel import Timer
 from kvstore.proof.simulation.machine import State
 from kvstore.proof.simulation.network import Conditions
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.shape import Profile
+from kvstore.proof.simulation.shape import Guests, Profile
 
 _QUIET_S: Final = 1.0
 """On average, before the first."""
@@ -39,6 +39,11 @@ class Injector:
         if cluster.shape.is_elastic:
             self._names += profile.elastic_kinds
         self._interval_s = random.choice((0.5, 1.0, 2.0, 4.0))
+        self._start_s = 0.0
+        if profile.guests is Guests.MIXED:
+            # The runs are short, and features meet only while calls get answers.
+            self._start_s = 2 * cluster.shape.election_timeout_s * random.random()
+            self._interval_s = max(self._interval_s, 1.0)
         self._going: dict[int, Undo] = {}
         self._number = 0
         self._has_ended = False
@@ -47,7 +52,7 @@ class Injector:
     def start(self) -> None:
         """Begins to draw."""
         if self._names:
-            delay_s = self._random.expovariate(1 / _QUIET_S)
+            delay_s = self._start_s + self._random.expovariate(1 / _QUIET_S)
             self._next = self._cluster.kernel.after(delay_s, self._draw)
 
     def _draw(self) -> None:

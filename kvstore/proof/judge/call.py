@@ -1,0 +1,236 @@
+"""Calls of the mixed workload as they stand in histories: what each did with each of its keys."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum, unique
+from functools import partial
+from typing import Any, Final
+
+from kvstore.codec.change import Fence
+from kvstore.codec.text import from_json, to_json
+from kvstore.proof.judge import fields
+from kvstore.proof.judge.fields import Record
+from kvstore.proof.judge.stream import Stream, position_of, stream_from_record, stream_to_record
+
+
+@unique
+class Feature(StrEnum):
+    """The features that calls use; the values stand in history files."""
+
+    PUT = "put"
+    DELETE = "delete"
+    CONDITION = "condition"
+    COUNTER = "counter"
+    APPEND = "append"
+    TTL = "ttl"
+    FENCE = "fence"
+    LOCK = "lock"
+    TRANSACTION = "transaction"
+    CROSS_PARTITION = "cross-partition"
+    FENCED_TRANSACTION = "fenced-transaction"
+    READ_ONLY_TRANSACTION = "read-only-transaction"
+    EXPLICIT_COMMIT = "explicit-commit"
+    GET = "get"
+    SESSION_READ = "session-read"
+    STALE_READ = "stale-read"
+    NEAR_CACHE = "near-cache"
+    SCAN = "scan"
+    CONSISTENT_SCAN = "consistent-scan"
+    WATCH = "watch"
+    BACKUP = "backup"
+
+
+@unique
+class Action(StrEnum):
+    """What a call does with one key; the values stand in history files."""
+
+    GET = "get"
+    PUT = "put"
+    DELETE = "delete"
+    INCREMENT = "increment"
+    APPEND = "append"
+    TOUCH = "touch"
+    COMPARE = "compare"
+    """Changes nothing, and requires the conditions to hold."""
+    WATCH = "watch"
+    """Follows the key. The changes are in the call's stream."""
+
+
+WRITES: Final = frozenset(Action) - {Action.GET, Action.COMPARE, Action.WATCH}
+
+
+@unique
+class Scope(StrEnum):
+    """Which accesses of a call happen at one moment."""
+
+    CALL = "call"
+    PARTITION = "partition"
+    KEY = "key"
+
+
+@unique
+class Refusal(StrEnum):
+    """An answer that changes nothing and says something about the data."""
+
+    CONDITION = "condition"
+    NOT_A_NUMBER = "not-a-number"
+    FENCED = "fenced"
+
+
+@dataclass(slots=True)
+class Access:
+    """One action on one key, with its result where the caller learned it."""
+
+    action: Action
+    key: bytes
+    value: bytes | None = None
+    """The value read (None: absent) or put, the suffix appended, or the number added."""
+    ttl_s: float | None = None
+    if_revision: int | None = None
+    """0 requires an absent key."""
+    if_value: bytes | None = None
+    revision: int | None = None
+    """The revision of the record that was read or put."""
+    result: int | None = None
+    """The sum of an increment or the length after an append. For a delete or touch, 1 if the key
+    existed and 0 if not."""
+
+
+@dataclass(slots=True)
+class Call:
+    """One call of the client. The workload fills it in while the call is under way."""
+
+    features: tuple[Feature, ...] = ()
+    accesses: list[Access] = field(default_factory=list)
+    scope: Scope = Scope.CALL
+    is_spread: bool = False
+    """Whether it is a transaction over several partitions."""
+    is_session_read: bool = False
+    staleness_s: float | None = None
+    """The bound of a stale read."""
+    revisions: Mapping[int, int] = field(default_factory=dict)
+    """By partition, the revision at which the call says that it read."""
+    fence: Fence | None = None
+    """The fence of its writes, or the one that it acquired."""
+    lock_partition: int | None = None
+    """Set if the call acquired a lock: the partition of the lock's key."""
+    feature_level: int = 0
+    """The cluster had at least this feature level when a fenced call began."""
+    refusal: Refusal | None = None
+    stream: Stream | None = None
+    """What a watch delivered."""
+    is_reference: bool = False
+    """The stream is a part of the reference: it has all keys, and with the earlier parts every
+    write that took effect before this call began."""
+    limit_s: float | None = None
+    """The call must succeed within this time, because the cluster is healthy."""
+
+    @property
+    def writes(self) -> list[Access]:
+        """The accesses that may change a key."""
+        return [each for each in self.accesses if each.action in WRITES]
+
+    @property
+    def is_linearizable(self) -> bool:
+        """Whether the call takes effect between its start and its end."""
+        return not self.is_session_read and self.staleness_s is None
+
+    def by_key(self) -> dict[bytes, list[Access]]:
+        """The accesses of each key, in order."""
+        keys: dict[bytes, list[Access]] = {}
+        for each in self.accesses:
+            keys.setdefault(each.key, []).append(each)
+        return keys
+
+
+def call_to_record(call: Call) -> dict[str, object]:
+    """The object that stands for `call` in a file. Fields with their default are left out."""
+    return _to_record(call, _CALL_READERS, Call())
+
+
+def call_from_record(record: Record, name: str) -> Call:
+    """The call in the field `name`. Raises ValueError that names the field and its value."""
+    return Call(**_from_record(record[name], _CALL_READERS, "call"))
+
+
+_Readers = Mapping[str, Callable[[Record, str], Any]]
+
+
+def _to_record(value: object, readers: _Readers, default: object = None) -> dict[str, object]:
+    found = {name: getattr(value, name) for name in readers}
+    return {
+        name: _to_json(each) for name, each in found.items() if each != getattr(default, name, None)
+    }
+
+
+def _to_json(value: object) -> object:
+    match value:
+        case bytes():
+            return to_json(value)
+        case Access():
+            return _to_record(value, _ACCESS_READERS)
+        case Fence():
+            return _to_record(value, _FENCE_READERS)
+        case Stream():
+            return stream_to_record(value)
+        case list() | tuple():
+            return [_to_json(each) for each in value]
+    return value
+
+
+def _from_record(value: object, readers: _Readers, what: str, *required: str) -> dict[str, Any]:
+    if not isinstance(value, dict) or not set(required) <= value.keys() <= readers.keys():
+        raise ValueError(f"{fields.shown(value)} is no {what}; its fields are {', '.join(readers)}")
+    return {name: readers[name](value, name) for name in value}
+
+
+def _data(record: Record, name: str) -> bytes:
+    return from_json(record[name], name)
+
+
+def _features(record: Record, name: str) -> tuple[Feature, ...]:
+    return tuple(fields.member({name: each}, name, Feature) for each in fields.texts(record, name))
+
+
+def _accesses(record: Record, name: str) -> list[Access]:
+    value = record[name]
+    if not isinstance(value, list):
+        raise fields.wrong(record, name, "a list")
+    return [
+        Access(**_from_record(each, _ACCESS_READERS, "access", "action", "key")) for each in value
+    ]
+
+
+def _fence(record: Record, name: str) -> Fence:
+    return Fence(**_from_record(record[name], _FENCE_READERS, "fence", *_FENCE_READERS))
+
+
+_FENCE_READERS: Final[_Readers] = {"lock": _data, "token": fields.integer}
+_ACCESS_READERS: Final[_Readers] = {
+    "action": partial(fields.member, kind=Action),
+    "key": _data,
+    "value": _data,
+    "ttl_s": fields.number,
+    "if_revision": fields.integer,
+    "if_value": _data,
+    "revision": fields.integer,
+    "result": fields.integer,
+}
+_CALL_READERS: Final[_Readers] = {
+    "features": _features,
+    "accesses": _accesses,
+    "scope": partial(fields.member, kind=Scope),
+    "is_spread": fields.boolean,
+    "is_session_read": fields.boolean,
+    "staleness_s": fields.number,
+    "revisions": position_of,
+    "fence": _fence,
+    "lock_partition": fields.integer,
+    "feature_level": fields.integer,
+    "refusal": partial(fields.member, kind=Refusal),
+    "stream": stream_from_record,
+    "is_reference": fields.boolean,
+    "limit_s": fields.number,
+}

@@ -1,0 +1,89 @@
+"""Matches single deletes and touches with their changes, which do not name a call.
+
+Each change needs a call of its own, and so does each call that was told that it found its key. If
+both sides can be served separately, one matching serves both (Mendelsohn and Dulmage).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Mapping, Sequence
+from math import inf
+from typing import TypeVar
+
+from kvstore.proof.judge.call import Action, Call
+from kvstore.proof.judge.mixed.model import replay
+from kvstore.proof.judge.mixed.reference import Recorded, Reference
+from kvstore.proof.judge.mixed.schedule import Contradiction
+from kvstore.proof.judge.mixed.timeline import State
+from kvstore.proof.judge.mixed.writes import Writes
+from kvstore.proof.judge.operation import Ending
+
+L = TypeVar("L", bound=Hashable)
+R = TypeVar("R", bound=Hashable)
+
+
+def is_anonymous(call: Call) -> bool:
+    """Whether `call` is a single delete or touch that may have changed its key."""
+    if len(call.accesses) != 1 or call.refusal is not None:
+        return False
+    (access,) = call.accesses
+    return access.action in (Action.DELETE, Action.TOUCH) and access.result != 0
+
+
+def match_anonymous(
+    calls: Sequence[Recorded], writes: Writes, reference: Reference
+) -> dict[int, State]:
+    """By the id of each acknowledged call, the first state that it may have begun. Raises
+    Contradiction."""
+    authors: dict[State, list[int]] = {
+        state: []
+        for state in writes.anonymous
+        # The rest of a recent transaction, which names its call, may follow behind the reference.
+        if not (state.change and state.change.transaction)
+        or state.moment.latest_ns < reference.complete_ns
+    }
+    acknowledged: dict[int, list[State]] = {}
+    for number, (operation, call) in enumerate(calls):
+        if is_anonymous(call) and operation.outcome is not Ending.FAIL:
+            states = [each for each in _candidates(calls[number], writes) if each in authors]
+            for state in states:
+                authors[state].append(number)
+            if reference.covers(operation):
+                acknowledged[number] = states
+    if (made_up := _unmatched(authors)) is not None:
+        operations = [calls[number][0] for number in authors[made_up]]
+        raise Contradiction(f"no call is left to explain {made_up.moment.label}", *operations)
+    if (lost := _unmatched(acknowledged)) is not None:
+        raise Contradiction("an acknowledged write has no change of its own", calls[lost][0])
+    return {id(calls[number][1]): states[0] for number, states in acknowledged.items()}
+
+
+def _candidates(recorded: Recorded, writes: Writes) -> list[State]:
+    """The states that the call may have begun."""
+    operation, call = recorded
+    timeline = writes.timeline(call.accesses[0].key)
+    found = []
+    for position in timeline.between(operation.invoked_ns, operation.returned_ns or inf)[1:]:
+        before, state = timeline.states[position - 1 : position + 1]
+        if state.change is None or state.change.transaction is not None:
+            continue
+        done = replay(call.accesses, before.value, before.mod_revision)
+        if done.fits and done.values == [state.value]:
+            found.append(state)
+    return found
+
+
+def _unmatched(choices: Mapping[L, Sequence[R]]) -> L | None:
+    """An item that is left over when each takes one of its choices for itself; None if all can."""
+    takers: dict[R, L] = {}
+
+    def take(item: L, tried: set[R]) -> bool:
+        for choice in sorted(choices[item], key=takers.__contains__):
+            if choice not in tried:
+                tried.add(choice)
+                if choice not in takers or take(takers[choice], tried):
+                    takers[choice] = item
+                    return True
+        return False
+
+    return next((item for item in choices if not take(item, set())), None)

@@ -1,0 +1,87 @@
+"""Finds the call that made each change.
+
+The workload uses each value of a put, suffix of an append and amount of an increment only once, so
+such a change names its call. Each transaction has one of these, and the stream ties its other
+changes to it. A single delete or touch names nobody: see anonymous.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+
+from kvstore.codec.text import to_cell
+from kvstore.proof.judge.call import Action
+from kvstore.proof.judge.mixed.model import number_in
+from kvstore.proof.judge.mixed.reference import Entry, Recorded, Reference
+from kvstore.proof.judge.mixed.schedule import Contradiction
+from kvstore.proof.judge.operation import Ending
+from kvstore.proof.judge.stream import Change
+
+_Signature = tuple[Action, bytes, bytes | None]
+
+
+@dataclass(slots=True, eq=False)
+class Effect:
+    """The changes that took effect together: one, or all of a transaction."""
+
+    entries: list[Entry] = field(default_factory=list)
+    author: Recorded | None = None
+
+
+def effects_of(reference: Reference, calls: Sequence[Recorded]) -> list[Effect]:
+    """All changes, grouped and with their authors. Raises Contradiction for a call that took effect
+    twice, or in spite of its answer."""
+    writers: dict[_Signature, Recorded] = {
+        (access.action, access.key, access.value): each
+        for each in calls
+        for access in each[1].writes
+    }
+    effects: dict[object, Effect] = {}
+    values: dict[bytes, bytes | None] = {}
+    for entries in reference.partitions.values():
+        for entry in entries:
+            change = entry.change
+            name = change.transaction or (change.partition, change.revision)
+            effect = effects.setdefault(name, Effect())
+            effect.entries.append(entry)
+            for signature in _signatures(change, values.get(change.key)):
+                effect.author = effect.author or writers.get(signature)
+            values[change.key] = change.value
+    _check_authors(list(effects.values()))
+    return list(effects.values())
+
+
+def _signatures(change: Change, before: bytes | None) -> Iterator[_Signature]:
+    """The writes that can turn `before` into the value of `change`."""
+    key, value = change.key, change.value
+    if value is None or value == before:
+        return
+    yield Action.PUT, key, value
+    if value.startswith(before or b""):
+        yield Action.APPEND, key, value[len(before or b"") :]
+    old, new = number_in(before), number_in(value)
+    if old is not None and new is not None:
+        yield Action.INCREMENT, key, b"%d" % (new - old)
+
+
+def _check_authors(effects: Sequence[Effect]) -> None:
+    first: dict[int, Change] = {}
+    for effect in effects:
+        if effect.author is None:
+            continue
+        (operation, call), change = effect.author, effect.entries[0].change
+        earlier = first.setdefault(id(call), change)
+        if earlier is not change:
+            detail = f"a call took effect twice: {described(earlier)}, and {described(change)}"
+            raise Contradiction(detail, operation)
+        if operation.outcome is Ending.FAIL or call.refusal is not None:
+            detail = f"a call was told that it changed nothing, but made {described(change)}"
+            raise Contradiction(detail, operation)
+
+
+def described(change: Change) -> str:
+    """Names a change in a sentence."""
+    value = "" if change.value is None else f' = "{to_cell(change.value)}"'
+    where = f"revision {change.revision} of partition {change.partition}"
+    return f'the {change.kind.value} of "{to_cell(change.key)}"{value} at {where}'

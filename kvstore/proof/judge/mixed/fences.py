@@ -1,0 +1,53 @@
+"""Fences as an order: in each partition, all writes of a former holder precede the first write of
+a later holder. Acquiring a lock counts as a write in the lock's own partition."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import groupby
+from typing import NamedTuple
+
+from kvstore.cluster import levels
+from kvstore.codec.text import to_cell
+from kvstore.proof.judge.mixed.reference import Recorded
+from kvstore.proof.judge.mixed.schedule import Moment, Schedule
+from kvstore.proof.judge.mixed.writes import Writes
+
+
+class _Use(NamedTuple):
+    token: int
+    moment: Moment
+    shuts_out: bool
+    """Whether former holders are refused from this moment on."""
+
+
+def order_by_fences(calls: Sequence[Recorded], writes: Writes, schedule: Schedule) -> None:
+    """Adds the order that fences promise to `schedule`."""
+    uses: dict[tuple[bytes, int], list[_Use]] = {}
+    for operation, call in calls:
+        if call.fence is None:
+            continue
+        lock, token, placed = call.fence.lock, call.fence.token, writes.placed(call)
+        if call.lock_partition is not None and operation.is_ok:
+            use = _Use(token, schedule.add(operation), shuts_out=True)
+            uses.setdefault((lock, call.lock_partition), []).append(use)
+        elif placed is not None:
+            # Under the older rules, a prepared part raises the fence only when it is resolved.
+            shuts_out = not call.is_spread or call.feature_level >= levels.VERSIONED_RULES
+            for partition in dict.fromkeys(each.partition for each in placed.changes):
+                uses.setdefault((lock, partition), []).append(_Use(token, placed.moment, shuts_out))
+    for (lock, partition), of_fence in uses.items():
+        earlier: list[Moment] = []
+        for token, of_token in groupby(sorted(of_fence, key=_token), _token):
+            label = f'token {token} of lock "{to_cell(lock)}" in partition {partition}'
+            raised = schedule.add(label=label)
+            raised.before += earlier
+            earlier = [raised]
+            for use in of_token:
+                if use.shuts_out:
+                    use.moment.follow(raised)
+                earlier.append(use.moment)
+
+
+def _token(use: _Use) -> int:
+    return use.token

@@ -1,0 +1,166 @@
+"""Explains every result of the mixed workload by the change stream.
+
+The recorded stream is the *reference*. It gives each key a timeline of states (writes.py). Each
+call takes effect at a moment between its start and its end. Timelines, reads (reads.py) and fences
+(fences.py) put these moments into an order, which must fit the times (schedule.py). Session reads,
+stale reads and watches are then compared with the timelines.
+
+A call is a list of accesses, and its scope says which of them share a moment. A scan is a get of
+every key in its range. So a range read in a transaction, or a snapshot of the whole cluster, needs
+no new rule: it is such a list with the scope of the whole call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+from kvstore.proof.judge.call import Call, Refusal
+from kvstore.proof.judge.decide import OutOfTime
+from kvstore.proof.judge.finding import Finding
+from kvstore.proof.judge.mixed.anonymous import is_anonymous, match_anonymous
+from kvstore.proof.judge.mixed.authors import described
+from kvstore.proof.judge.mixed.fences import order_by_fences
+from kvstore.proof.judge.mixed.reads import Read, check_any, place, reads_of, with_moments
+from kvstore.proof.judge.mixed.reference import Recorded, Reference
+from kvstore.proof.judge.mixed.schedule import Contradiction, Moment, Schedule
+from kvstore.proof.judge.mixed.sessions import check_sessions
+from kvstore.proof.judge.mixed.writes import EarliestExpiry, Writes
+from kvstore.proof.judge.operation import Operation
+from kvstore.proof.judge.stream import Stream
+
+_ROUNDS_MAX: Final = 3
+"""Each round narrows the times of reads that several states explain."""
+_STALE_NS_PER_S: Final = 2e9
+"""A replica measures its age by its own clock, which a fault may slow to half speed."""
+
+
+@dataclass(frozen=True, slots=True)
+class MixedJudgement:
+    """The result of `judge_mixed`."""
+
+    finding: Finding | None
+    """The first contradiction."""
+    uncovered: int
+    """Answered calls that were not judged, because the reference ends before them."""
+
+
+def at_any_time(operation: Operation, _ttl_s: float) -> int:
+    """An EarliestExpiry for histories whose clocks may have jumped."""
+    return operation.invoked_ns
+
+
+def judge_mixed(
+    operations: Sequence[Operation],
+    earliest_expiry: EarliestExpiry = at_any_time,
+    should_stop: Callable[[], bool] = lambda: False,
+) -> MixedJudgement:
+    """Judges the calls among `operations`. Raises OutOfTime once `should_stop` says so."""
+    ordered = sorted(operations, key=lambda each: each.invoked_ns)
+    calls = [(each, each.call) for each in ordered if each.call is not None]
+    reference = Reference(calls)
+    uncovered = sum(
+        operation.is_ok and not call.is_reference and not reference.covers(operation)
+        for operation, call in calls
+    )
+    try:
+        _Judge(calls, reference, earliest_expiry, should_stop).judge()
+    except Contradiction as contradiction:
+        return MixedJudgement(contradiction.finding, uncovered)
+    return MixedJudgement(None, uncovered)
+
+
+class _Judge:
+    """One judgement. Raises Contradiction and OutOfTime."""
+
+    def __init__(
+        self,
+        calls: Sequence[Recorded],
+        reference: Reference,
+        earliest_expiry: EarliestExpiry,
+        should_stop: Callable[[], bool],
+    ) -> None:
+        self._calls = calls
+        self._reference = reference
+        self._should_stop = should_stop
+        self._covered = [each for each in calls if reference.covers(each[0])]
+        self._schedule = Schedule()
+        self._writes = Writes(reference, calls, self._schedule, earliest_expiry)
+
+    def judge(self) -> None:
+        order_by_fences(self._calls, self._writes, self._schedule)
+        self._settle()
+        self._place_reads()
+        anonymous = match_anonymous(self._calls, self._writes, self._reference)
+        for operation, call in self._covered:
+            if call.stream is not None:
+                self._check_watch(operation, call, call.stream)
+            else:
+                self._check_unplaced(operation, call)
+        plain = [each for each in self._covered if each[1].stream is None]
+        check_sessions(plain, self._writes, anonymous)
+
+    def _settle(self) -> None:
+        if self._should_stop():
+            raise OutOfTime
+        self._schedule.settle()
+
+    def _place_reads(self) -> None:
+        reads: list[tuple[Read, Moment]] = []
+        waiting = self._calls
+        for _ in range(_ROUNDS_MAX):
+            ready = [each for each in waiting if self._is_whole(each[1])]
+            waiting = [each for each in waiting if not self._is_whole(each[1])]
+            reads += [read for each in ready for read in self._linearizable_reads(*each)]
+            if not reads:
+                return
+            reads = place(reads)
+            self._settle()
+
+    def _is_whole(self, call: Call) -> bool:
+        """False for a call that may have more changes behind the end of the reference."""
+        placed = self._writes.placed(call)
+        return placed is None or placed.moment.latest_ns < self._reference.complete_ns
+
+    def _linearizable_reads(self, operation: Operation, call: Call) -> list[tuple[Read, Moment]]:
+        """The reads of a call that took effect. A write without its change is among them, and no
+        state explains it."""
+        placed = self._writes.placed(call)
+        if placed is not None:
+            return [(each, placed.moment) for each in reads_of(operation, call, self._writes)]
+        is_read = call.is_linearizable and call.stream is None and call.refusal is None
+        if not is_read or is_anonymous(call) or not self._reference.covers(operation):
+            return []
+        return list(with_moments(reads_of(operation, call, self._writes), self._schedule))
+
+    def _check_unplaced(self, operation: Operation, call: Call) -> None:
+        """Checks refusals and stale reads, which need only some state that explains them."""
+        start_ns, end_ns = operation.invoked_ns, operation.returned_ns or inf
+        if call.refusal in (Refusal.CONDITION, Refusal.NOT_A_NUMBER):
+            check_any(reads_of(operation, call, self._writes), start_ns, end_ns, "during the call")
+        elif call.staleness_s is not None:
+            oldest_ns = start_ns - call.staleness_s * _STALE_NS_PER_S
+            for read in reads_of(operation, call, self._writes):
+                check_any([read], oldest_ns, end_ns, "within the bound of staleness")
+
+    def _check_watch(self, operation: Operation, call: Call, stream: Stream) -> None:
+        keys = call.by_key()
+        self._reference.check_watch(operation, stream, keys)
+        for timeline in map(self._writes.timeline, keys):
+            if timeline.partition in stream.after:
+                skipped = timeline.states[timeline.at_revision(stream.after[timeline.partition])[0]]
+                if skipped.change and skipped.moment.earliest_ns > operation.invoked_ns:
+                    detail = f"a watch had begun before {described(skipped.change)}, and skipped it"
+                    raise Contradiction(detail, operation, skipped.moment.operation)
+        for change in stream.changes:
+            if change.previous is not None:
+                timeline = self._writes.timeline(change.key)
+                before = timeline.states[timeline.at_revision(change.revision - 1)[0]]
+                if change.transaction is None and change.previous != (
+                    before.revision,
+                    before.value,
+                ):
+                    detail = f"a watch gave a wrong previous record with {described(change)}"
+                    raise Contradiction(detail, operation)

@@ -1,0 +1,35 @@
+"""Counts which features met: two calls used one key while both were under way."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from itertools import combinations_with_replacement, product
+from typing import Final
+
+from kvstore.proof.judge.call import Feature
+from kvstore.proof.judge.operation import Operation
+
+
+def _pair(one: Feature, other: Feature) -> str:
+    return " + ".join(sorted((one.value, other.value)))
+
+
+PAIRS: Final = frozenset(_pair(*each) for each in combinations_with_replacement(Feature, 2))
+"""All pairs of features, also those of a feature with itself."""
+
+
+def meetings(operations: Iterable[Operation]) -> Counter[str]:
+    """How often each of PAIRS met. Only calls that were answered count."""
+    counts: Counter[str] = Counter()
+    under_way: list[tuple[int, set[bytes], tuple[Feature, ...]]] = []
+    for each in sorted(operations, key=lambda each: each.invoked_ns):
+        if each.call is None or not each.is_ok:
+            continue
+        keys = {access.key for access in each.call.accesses}
+        under_way = [other for other in under_way if other[0] > each.invoked_ns]
+        for _end_ns, other_keys, features in under_way:
+            if not keys.isdisjoint(other_keys):
+                counts.update({_pair(*both) for both in product(each.call.features, features)})
+        under_way.append((each.returned_ns or 0, keys, each.call.features))
+    return counts

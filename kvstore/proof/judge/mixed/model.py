@@ -1,0 +1,65 @@
+"""What operations do to one key, stated independently of the state machine."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from kvstore.proof.judge.call import Access, Action, Refusal
+
+
+@dataclass(slots=True)
+class Replay:
+    """The outcome of the accesses of one call to one key."""
+
+    values: list[bytes | None] = field(default_factory=list)
+    """The value after each change; None: deleted."""
+    refusal: Refusal | None = None
+    fits: bool = True
+    """Whether the results that the caller got are the right ones."""
+
+
+def replay(accesses: Sequence[Access], value: bytes | None, revision: int) -> Replay:
+    """Performs `accesses` on a key that has `value` from `revision`, or None and 0 if absent."""
+    done = Replay()
+    for access in accesses:
+        if access.if_revision not in (None, revision) or access.if_value not in (None, value):
+            done.refusal = Refusal.CONDITION
+            break
+        if access.action is Action.GET:
+            # After the call's own write, the revision is not known before the commit.
+            is_same_record = bool(done.values) or access.revision in (None, revision)
+            done.fits &= access.value == value and is_same_record
+        elif access.action is Action.INCREMENT and number_in(value) is None:
+            done.refusal = Refusal.NOT_A_NUMBER
+            break
+        elif access.action is not Action.COMPARE:
+            after, result = _write(access, value)
+            done.fits &= access.result in (None, result)
+            if value is not None or after is not None:
+                done.values.append(after)
+            value = after
+    return done
+
+
+def _write(access: Access, value: bytes | None) -> tuple[bytes | None, int | None]:
+    """The value after a write, and its result."""
+    match access.action:
+        case Action.INCREMENT:
+            total = (number_in(value) or 0) + (number_in(access.value) or 0)
+            return b"%d" % total, total
+        case Action.APPEND:
+            longer = (value or b"") + (access.value or b"")
+            return longer, len(longer)
+        case Action.DELETE:
+            return None, int(value is not None)
+        case Action.TOUCH:
+            return value, int(value is not None)
+    return access.value, None
+
+
+def number_in(value: bytes | None) -> int | None:
+    """The value as a counter: 0 if the key is absent, None if it holds no number."""
+    if value is None:
+        return 0
+    return int(value) if value.isdigit() else None

@@ -1,0 +1,112 @@
+"""Places each read at a state of its key.
+
+Every answer is a read: a value, an absent key, a failed condition, a delete that found nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+from kvstore.codec.text import to_cell
+from kvstore.proof.judge.call import Access, Call, Scope
+from kvstore.proof.judge.mixed.authors import described
+from kvstore.proof.judge.mixed.model import replay
+from kvstore.proof.judge.mixed.schedule import Contradiction, Moment, Schedule
+from kvstore.proof.judge.mixed.timeline import Timeline
+from kvstore.proof.judge.mixed.writes import Writes
+from kvstore.proof.judge.operation import Operation
+
+_SHOWN_MAX: Final = 5
+
+
+@dataclass(frozen=True, slots=True)
+class Read:
+    """What one call found out about a key that it did not change."""
+
+    operation: Operation
+    call: Call
+    timeline: Timeline
+    accesses: Sequence[Access]
+
+    def fitting(self, positions: range, end_ns: float) -> Iterator[int]:
+        """The `positions` whose states explain the answer, if the read happened by `end_ns`."""
+        timeline, call = self.timeline, self.call
+        if timeline.partition in call.revisions:
+            stated = timeline.at_revision(call.revisions[timeline.partition])
+            positions = range(max(positions.start, stated.start), min(positions.stop, stated.stop))
+        for position in positions:
+            state = timeline.states[position]
+            done = replay(self.accesses, state.value, state.mod_revision)
+            is_explained = call.refusal is not None or (done.fits and not done.values)
+            if is_explained and done.refusal is call.refusal and state.hidden_ns <= end_ns:
+                yield position
+
+    def unexplained(self, positions: range, why: str, *also: Operation | None) -> Contradiction:
+        """The finding for an answer that none of the states at `positions` explains."""
+        states = [self.timeline.states[each] for each in islice(positions, _SHOWN_MAX)]
+        key = to_cell(self.accesses[0].key)
+        return Contradiction(
+            f'no state of "{key}" {why} explains the answer',
+            *(each.moment.operation for each in states),
+            *also,
+            self.operation,
+            reasons=[
+                f"possible: {'absent' if each.change is None else described(each.change)}"
+                for each in states
+            ],
+        )
+
+
+def reads_of(operation: Operation, call: Call, writes: Writes) -> list[Read]:
+    """One read for each key of `call` that has no change by it."""
+    placed = writes.placed(call)
+    changed = set() if placed is None else {each.key for each in placed.changes}
+    return [
+        Read(operation, call, writes.timeline(key), accesses)
+        for key, accesses in call.by_key().items()
+        if key not in changed
+    ]
+
+
+def with_moments(reads: Sequence[Read], schedule: Schedule) -> Iterator[tuple[Read, Moment]]:
+    """The reads of one call, each with a moment that it shares as far as the call promises."""
+    moments: dict[object, Moment] = {}
+    for read in reads:
+        shared = {
+            Scope.CALL: None,
+            Scope.PARTITION: read.timeline.partition,
+            Scope.KEY: read.timeline,
+        }[read.call.scope]
+        if shared not in moments:
+            moments[shared] = schedule.add(read.operation)
+        yield read, moments[shared]
+
+
+def place(reads: Iterable[tuple[Read, Moment]]) -> list[tuple[Read, Moment]]:
+    """Orders each moment between the first and the last state that explain its read. Returns the
+    reads with unfitting states in between. Raises Contradiction."""
+    ambiguous = []
+    for read, moment in reads:
+        timeline = read.timeline
+        possible = timeline.between(moment.earliest_ns, moment.latest_ns)
+        fitting = list(read.fitting(possible, moment.latest_ns))
+        if not fitting:
+            raise read.unexplained(possible, "during the call")
+        moment.follow(timeline.states[fitting[0]].moment)
+        end = timeline.end_of(fitting[-1])
+        if end is not None:
+            end.follow(moment)
+        if fitting[-1] - fitting[0] >= len(fitting):
+            ambiguous.append((read, moment))
+    return ambiguous
+
+
+def check_any(reads: Sequence[Read], start_ns: float, end_ns: float, why: str) -> None:
+    """Raises Contradiction unless a state between the two times explains one of `reads`."""
+    for read in reads:
+        if next(read.fitting(read.timeline.between(start_ns, end_ns), end_ns), None) is not None:
+            return
+    raise reads[0].unexplained(reads[0].timeline.between(start_ns, end_ns), why)

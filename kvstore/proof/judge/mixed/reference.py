@@ -1,0 +1,78 @@
+"""The reference: every change of the shared keys, in the order of each partition."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
+
+from kvstore.proof.judge.call import Call
+from kvstore.proof.judge.mixed.schedule import Contradiction
+from kvstore.proof.judge.operation import Operation
+from kvstore.proof.judge.stream import Change, Stream
+
+Recorded = tuple[Operation, Call]
+"""A call with its times and its outcome."""
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A change of the reference."""
+
+    change: Change
+    seen_ns: int
+    """The change had happened by then."""
+
+
+class Reference:
+    """The parts of the change stream that the workload recorded, joined."""
+
+    def __init__(self, calls: Sequence[Recorded]) -> None:
+        self.complete_ns = 0
+        """Every write that took effect before this time is in the reference."""
+        found: dict[tuple[int, int], Entry] = {}
+        for operation, call in calls:
+            if call.is_reference and call.stream is not None and operation.returned_ns is not None:
+                self.complete_ns = max(self.complete_ns, operation.invoked_ns)
+                for change in call.stream.changes:
+                    entry = Entry(change, operation.returned_ns)
+                    found.setdefault((change.partition, change.revision), entry)
+        self.partitions: dict[int, list[Entry]] = {}
+        for (partition, _revision), entry in sorted(found.items()):
+            self.partitions.setdefault(partition, []).append(entry)
+
+    def covers(self, operation: Operation) -> bool:
+        """Whether `operation` succeeded, and the reference has all that it saw and did."""
+        return operation.is_ok and (operation.returned_ns or 0) < self.complete_ns
+
+    def between(self, partition: int, after: int, through: int) -> list[Change]:
+        """The changes of `partition` with after < revision ≤ through."""
+        entries = self.partitions.get(partition, [])
+        first, end = (bisect_right(entries, each, key=_revision) for each in (after, through))
+        return [each.change for each in entries[first:end]]
+
+    def check_watch(self, operation: Operation, stream: Stream, keys: Collection[bytes]) -> None:
+        """Raises Contradiction unless a watch of `keys` delivered exactly their changes, in order.
+        Empty `keys` stand for all."""
+        for partition in sorted({*stream.through, *(each.partition for each in stream.changes)}):
+            bounds = stream.after.get(partition, 0), stream.through.get(partition, 0)
+            due = [x for x in self.between(partition, *bounds) if not keys or x.key in keys]
+            given = [each for each in stream.changes if each.partition == partition]
+            if list(map(_essence, given)) != list(map(_essence, due)):
+                raise Contradiction(
+                    f"a watch did not deliver the changes of partition {partition}",
+                    operation,
+                    reasons=[
+                        f"delivered revisions: {[each.revision for each in given]}",
+                        f"due revisions: {[each.revision for each in due]}",
+                    ],
+                )
+
+
+def _revision(entry: Entry) -> int:
+    return entry.change.revision
+
+
+def _essence(change: Change) -> Change:
+    """Only some watches ask for the previous record."""
+    return replace(change, previous=None)

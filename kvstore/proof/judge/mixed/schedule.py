@@ -1,0 +1,103 @@
+"""Moments at which calls take effect, and what is known about their order.
+
+Each moment lies between two times, and some moments must precede others. All of that can be true
+exactly if the order has no cycle, and no chain leads from a moment to one that ended earlier.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from graphlib import CycleError, TopologicalSorter
+from math import inf
+from typing import Final
+
+from kvstore.proof.judge.finding import Finding
+from kvstore.proof.judge.operation import Operation
+
+PROMISE: Final = "mixed"
+_SHOWN_EACH_END: Final = 4
+
+
+@dataclass(slots=True, eq=False)
+class Moment:
+    """A point in time at which something took effect."""
+
+    operation: Operation | None = None
+    """The call that took effect, if it is known."""
+    label: str = ""
+    """Names a moment without a call in explanations."""
+    start_ns: float = -inf
+    end_ns: float = inf
+    earliest_ns: float = -inf
+    """`start_ns`, raised by the moments before it."""
+    latest_ns: float = inf
+    """`end_ns`, lowered by the moments after it."""
+    before: list[Moment] = field(default_factory=list)
+    """Moments that must precede it."""
+
+    def follow(self, other: Moment) -> None:
+        """Requires `other` to precede this moment."""
+        if other is not self:
+            self.before.append(other)
+
+
+class Contradiction(Exception):
+    """The history cannot be explained, and judging the rest of it would only repeat the cause."""
+
+    def __init__(
+        self, detail: str, *operations: Operation | None, reasons: Iterable[str] = ()
+    ) -> None:
+        super().__init__(detail)
+        shown = {id(each): each for each in operations if each is not None}
+        self.finding = Finding(PROMISE, detail, tuple(shown.values()), reasons=tuple(reasons))
+
+
+class Schedule:
+    """All moments of a history."""
+
+    def __init__(self) -> None:
+        self._moments: list[Moment] = []
+
+    def add(self, operation: Operation | None = None, label: str = "") -> Moment:
+        """A new moment, between the start and the end of `operation` if there is one."""
+        moment = Moment(operation, label)
+        if operation is not None:
+            moment.start_ns = moment.earliest_ns = operation.invoked_ns
+            if operation.returned_ns is not None:
+                moment.end_ns = moment.latest_ns = operation.returned_ns
+        self._moments.append(moment)
+        return moment
+
+    def settle(self) -> None:
+        """Computes the earliest and latest time of each moment. Raises Contradiction."""
+        sorter = TopologicalSorter({each: each.before for each in self._moments})
+        try:
+            ordered = list(sorter.static_order())
+        except CycleError as cycle:
+            detail = "each of these must take effect before the next, in a circle"
+            raise _explained(detail, cycle.args[1]) from None
+        for moment in ordered:
+            moment.earliest_ns = max([moment.start_ns, *(x.earliest_ns for x in moment.before)])
+            moment.latest_ns = moment.end_ns
+            if moment.earliest_ns > moment.end_ns:
+                detail = "these must take effect in this order, but the last one ended too early"
+                raise _explained(detail, _chain_to(moment))
+        for moment in reversed(ordered):
+            for each in moment.before:
+                each.latest_ns = min(each.latest_ns, moment.latest_ns)
+
+
+def _chain_to(last: Moment) -> list[Moment]:
+    """The moments that push `last` to its earliest time, from the one that started then."""
+    chain = [last]
+    while chain[-1].start_ns != last.earliest_ns:
+        chain.append(max(chain[-1].before, key=lambda each: each.earliest_ns))
+    return chain[::-1]
+
+
+def _explained(detail: str, chain: list[Moment]) -> Contradiction:
+    named = [each for each in chain if each.operation is not None or each.label]
+    del named[_SHOWN_EACH_END:-_SHOWN_EACH_END]
+    order = " → ".join(each.label or "call" for each in named)
+    return Contradiction(detail, *(each.operation for each in named), reasons=[f"order: {order}"])

@@ -1,0 +1,74 @@
+"""Session guarantees: a client's session read sees all that the client has written or read."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from heapq import heappop, heappush
+from math import inf
+from typing import Final, NamedTuple
+
+from kvstore.proof.judge.call import Call, Feature
+from kvstore.proof.judge.mixed.reads import Read, reads_of
+from kvstore.proof.judge.mixed.reference import Recorded
+from kvstore.proof.judge.mixed.timeline import State
+from kvstore.proof.judge.mixed.writes import Writes
+from kvstore.proof.judge.operation import Operation
+
+_OUTSIDE_SESSIONS: Final = frozenset({Feature.BACKUP, Feature.WATCH})
+
+_Place = int | bytes
+"""A partition or a single key."""
+
+
+class _Floor(NamedTuple):
+    """The revision up to which a client has seen a place, and the call that saw it."""
+
+    revision: int = 0
+    operation: Operation | None = None
+
+
+def check_sessions(
+    calls: Sequence[Recorded], writes: Writes, anonymous: Mapping[int, State]
+) -> None:
+    """Checks acknowledged `calls`, given in the order of their starts. Raises Contradiction."""
+    floors: dict[int, dict[_Place, _Floor]] = defaultdict(lambda: defaultdict(_Floor))
+    under_way: list[tuple[int, int, list[tuple[_Place, int]]]] = []
+    for number, (operation, call) in enumerate(calls):
+        while under_way and under_way[0][0] < operation.invoked_ns:
+            _, ended, seen = heappop(under_way)
+            witness = calls[ended][0]
+            for place, revision in seen:
+                if revision > floors[witness.client][place].revision:
+                    floors[witness.client][place] = _Floor(revision, witness)
+        if call.staleness_s is not None or _OUTSIDE_SESSIONS.intersection(call.features):
+            continue
+        if call.writes or call.refusal is not None:
+            seen = list(_written(call, writes, anonymous))
+        else:
+            reads = reads_of(operation, call, writes)
+            seen = [_read(each, floors[operation.client]) for each in reads]
+        heappush(under_way, (operation.returned_ns or 0, number, [*seen, *call.revisions.items()]))
+
+
+def _written(
+    call: Call, writes: Writes, anonymous: Mapping[int, State]
+) -> Iterator[tuple[_Place, int]]:
+    placed, state = writes.placed(call), anonymous.get(id(call))
+    if state is not None and state.change is not None:
+        yield state.change.partition, state.revision
+    for change in () if placed is None else placed.changes:
+        # Only reads of its own keys wait until a transaction over partitions is resolved.
+        yield change.key if call.is_spread else change.partition, change.revision
+
+
+def _read(read: Read, floors: Mapping[_Place, _Floor]) -> tuple[_Place, int]:
+    """The partition of `read`, and the oldest revision that explains it within the session."""
+    timeline, end_ns = read.timeline, read.operation.returned_ns or inf
+    floor = max(floors[timeline.partition], floors[read.accesses[0].key], key=lambda x: x.revision)
+    first, end = timeline.at_revision(floor.revision).start, timeline.between(-inf, end_ns).stop
+    position = next(read.fitting(range(first, end), end_ns), None)
+    if position is None:
+        why = f"since revision {floor.revision}, which the session had seen,"
+        raise read.unexplained(range(first, end), why, floor.operation)
+    return timeline.partition, timeline.states[position].revision

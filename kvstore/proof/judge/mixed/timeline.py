@@ -1,0 +1,69 @@
+"""The states through which one key went."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+from kvstore.proof.judge.mixed.schedule import Moment
+from kvstore.proof.judge.stream import Change
+
+NO_PARTITION: Final = -1
+"""Stands for the partition of a key that was never written, which the history does not name."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class State:
+    """A key from one change to the next."""
+
+    value: bytes | None
+    revision: int
+    """The partition's revision since which the key may be in this state."""
+    moment: Moment
+    """When the state began."""
+    change: Change | None = None
+    """None for the initial state, and for a key that is hidden because its TTL ran out. The change
+    stream reports such an expiry later, or never if a put replaces the key first."""
+    expires_ns: float = inf
+    """The earliest time at which the TTL can run out."""
+    hidden_ns: float = -inf
+    """For a hidden key: the earliest time at which a read can find it so."""
+
+    @property
+    def mod_revision(self) -> int:
+        """The revision that conditions and reads see."""
+        return 0 if self.value is None else self.revision
+
+
+class Timeline:
+    """The states of one key in order. Each has a position, and the first is that of no key."""
+
+    def __init__(self, beginning: Moment) -> None:
+        self.states = [State(None, 0, beginning)]
+        self.partition = NO_PARTITION
+
+    def append(self, state: State) -> None:
+        """Adds the next state."""
+        state.moment.follow(self.states[-1].moment)
+        self.states.append(state)
+
+    def end_of(self, position: int) -> Moment | None:
+        """When the state at `position` ended; None if it is the last."""
+        return self.states[position + 1].moment if position + 1 < len(self.states) else None
+
+    def between(self, start_ns: float, end_ns: float) -> range:
+        """The positions of the states that the key may have had between two times."""
+        first = bisect_left(self.states, start_ns, key=lambda each: each.moment.latest_ns)
+        last = bisect_right(self.states, end_ns, key=lambda each: each.moment.earliest_ns)
+        return range(max(first - 1, 0), last)
+
+    def at_revision(self, revision: int) -> range:
+        """The positions of the states that the key may have had at a revision of its partition."""
+        end = bisect_right(self.states, revision, key=_revision)
+        return range(bisect_left(self.states, self.states[end - 1].revision, key=_revision), end)
+
+
+def _revision(state: State) -> int:
+    return state.revision

@@ -1,0 +1,147 @@
+"""Builds the timeline of each key from the reference, and checks that each change is what its
+call asked for."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from math import inf
+
+from kvstore.proof.judge.call import WRITES, Access, Action, Call
+from kvstore.proof.judge.mixed.authors import Effect, described, effects_of
+from kvstore.proof.judge.mixed.model import replay
+from kvstore.proof.judge.mixed.reference import Recorded, Reference
+from kvstore.proof.judge.mixed.schedule import Contradiction, Moment, Schedule
+from kvstore.proof.judge.mixed.timeline import State, Timeline
+from kvstore.proof.judge.operation import Operation
+from kvstore.proof.judge.stream import Change, ChangeKind
+
+EarliestExpiry = Callable[[Operation, float], int]
+"""The earliest time at which a TTL of so many seconds, set by the operation, can run out."""
+
+
+@dataclass(frozen=True, slots=True)
+class Placed:
+    """The effect of a call that the reference names."""
+
+    moment: Moment
+    changes: Sequence[Change]
+
+
+class Writes:
+    """The timelines of all keys, and the place of each call in them. Raises Contradiction."""
+
+    def __init__(
+        self,
+        reference: Reference,
+        calls: Sequence[Recorded],
+        schedule: Schedule,
+        earliest_expiry: EarliestExpiry,
+    ) -> None:
+        self._schedule = schedule
+        self._earliest_expiry = earliest_expiry
+        self._beginning = schedule.add()
+        self._timelines: dict[bytes, Timeline] = {}
+        self._placed: dict[int, Placed] = {}
+        self.anonymous: list[State] = []
+        """The states that a change without a known call began, expiries excepted."""
+        effects = effects_of(reference, calls)
+        moments = {effect: self._moment_of(effect) for effect in effects}
+        by_entry = {id(entry): effect for effect in effects for entry in effect.entries}
+        for entries in reference.partitions.values():
+            earlier: list[Moment] = []
+            for effect, run in groupby(entries, lambda entry: by_entry[id(entry)]):
+                self._apply(effect, moments[effect], [entry.change for entry in run])
+                if not _may_be_late(effect):
+                    while earlier:
+                        moments[effect].follow(earlier.pop())
+                earlier.append(moments[effect])
+        for timeline in self._timelines.values():
+            self._hide(timeline)
+
+    def timeline(self, key: bytes) -> Timeline:
+        """The timeline of `key`."""
+        if key not in self._timelines:
+            self._timelines[key] = Timeline(self._beginning)
+        return self._timelines[key]
+
+    def placed(self, call: Call) -> Placed | None:
+        """The effect of `call`; None if no change names it."""
+        return self._placed.get(id(call))
+
+    def _moment_of(self, effect: Effect) -> Moment:
+        changes = [entry.change for entry in effect.entries]
+        if effect.author is None:
+            moment = self._schedule.add(label=described(changes[0]))
+        else:
+            moment = self._schedule.add(effect.author[0])
+            self._placed[id(effect.author[1])] = Placed(moment, changes)
+        moment.end_ns = min(moment.end_ns, *(entry.seen_ns for entry in effect.entries))
+        return moment
+
+    def _apply(self, effect: Effect, moment: Moment, changes: Sequence[Change]) -> None:
+        """Adds the changes that `effect` made in one partition."""
+        for key in dict.fromkeys(each.key for each in changes):
+            of_key = [each for each in changes if each.key == key]
+            timeline = self.timeline(key)
+            timeline.partition = of_key[0].partition
+            if effect.author is not None:
+                self._apply_named(timeline, effect.author, moment, of_key)
+            elif of_key[0].kind is ChangeKind.EXPIRY:
+                self._apply_expiry(timeline, moment, of_key[0])
+            else:
+                change = of_key[-1]
+                expires_ns = inf if change.value is None else -inf  # a touch may set any TTL
+                timeline.append(State(change.value, change.revision, moment, change, expires_ns))
+                self.anonymous.append(timeline.states[-1])
+
+    def _apply_named(
+        self, timeline: Timeline, author: Recorded, moment: Moment, changes: Sequence[Change]
+    ) -> None:
+        (operation, call), before, last = author, timeline.states[-1], changes[-1]
+        accesses = [each for each in call.accesses if each.key == last.key]
+        values = [each.value for each in changes]
+        done = replay(accesses, before.value, before.mod_revision)
+        revisions = {each.revision for each in accesses if each.action is Action.PUT} - {None}
+        is_told_right = done.fits and revisions <= {each.revision for each in changes}
+        if done.refusal is not None or done.values != values or not is_told_right:
+            found = "no key" if before.change is None else described(before.change)
+            detail = f"a call and its results do not explain {described(last)}, after {found}"
+            raise Contradiction(detail, before.moment.operation, operation)
+        if accesses[0].action is Action.PUT and replay(accesses, None, 0).values == values:
+            self._hide(timeline)
+        expires_ns = inf if last.value is None else self._expiry(operation, accesses, before)
+        timeline.append(State(last.value, last.revision, moment, last, expires_ns))
+
+    def _expiry(self, operation: Operation, accesses: Sequence[Access], before: State) -> float:
+        expires_ns = before.expires_ns
+        for access in accesses:
+            if access.ttl_s is not None:
+                expires_ns = self._earliest_expiry(operation, access.ttl_s)
+            elif access.action in WRITES - {Action.INCREMENT, Action.APPEND}:
+                expires_ns = inf
+        return expires_ns
+
+    def _apply_expiry(self, timeline: Timeline, moment: Moment, change: Change) -> None:
+        before = timeline.states[-1]
+        if before.expires_ns == inf:
+            raise Contradiction(f"{described(change)} ended no TTL", before.moment.operation)
+        self._hide(timeline)
+        moment.start_ns = before.expires_ns
+        timeline.append(State(None, change.revision, moment, change))
+
+    def _hide(self, timeline: Timeline) -> None:
+        """Lets the last value of the key run out, if it has a TTL."""
+        last = timeline.states[-1]
+        if last.expires_ns != inf:
+            moment = self._schedule.add()
+            timeline.append(State(None, last.revision, moment, hidden_ns=last.expires_ns))
+
+
+def _may_be_late(effect: Effect) -> bool:
+    """Whether the stream may give the effect behind later writes to other keys. A transaction over
+    partitions takes effect when its home decides."""
+    if effect.author is None:
+        return effect.entries[0].change.transaction is not None
+    return effect.author[1].is_spread

@@ -1,0 +1,68 @@
+"""The connection of a backup in simulation.
+
+The client opens it by itself, without a channel. During a run this one takes its place, so that
+the client's and the node's real code make the backup. All chunks arrive together.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final
+
+from kvstore.client import backup
+from kvstore.codec.byteslist import decode_list
+from kvstore.proof.simulation.machine import Machine
+
+if TYPE_CHECKING:
+    from kvstore.proof.simulation.cluster import Cluster
+
+_OPENER: Final = "_connected"
+
+
+class _Link:
+    """Both the connection and its one call: the parts of ClientLink and ReadStream in use."""
+
+    def __init__(self, machine: Machine, cluster: Cluster, address: str) -> None:
+        self._machine = machine
+        self._channel = machine.open_channel(cluster, address)
+        self._request = ("", b"")
+        self._decode: Callable[[bytes], Any] = bytes
+        self._chunks: list[bytes] | None = None
+
+    async def __aenter__(self) -> _Link:
+        return self
+
+    async def __aexit__(self, _kind: object, _error: object, _traceback: object) -> None:
+        self._machine.close_channel(self._channel)
+
+    def read_stream(
+        self, path: str, request: bytes, decode: Callable[[bytes], Any], _headers: object
+    ) -> _Link:
+        """See ClientLink."""
+        self._request, self._decode = (path, request), decode
+        return self
+
+    async def read(self) -> Any:
+        """See ReadStream."""
+        if self._chunks is None:
+            answer = await self._channel.call_path(*self._request, backup.SILENCE_S_MIN)
+            self._chunks = decode_list(answer)[0]
+        return self._decode(self._chunks.pop(0)) if self._chunks else None
+
+
+@contextmanager
+def simulated_backups(cluster: Cluster, machines: Sequence[Machine]) -> Iterator[None]:
+    """Lets the clients on `machines` make backups, for the time of a run."""
+
+    def connected(_node: object, address: str, _tls: object, _headers: object) -> _Link:
+        loop: object = asyncio.get_running_loop()
+        return _Link(next(each for each in machines if each.loop is loop), cluster, address)
+
+    real = getattr(backup, _OPENER)
+    setattr(backup, _OPENER, connected)
+    try:
+        yield
+    finally:
+        setattr(backup, _OPENER, real)

@@ -1,0 +1,5 @@
+"""The mixed workload: all features on the same few keys. Start at workload.py."""
+
+from kvstore.proof.workloads.mixed.workload import Mixed
+
+__all__ = ["Mixed"]

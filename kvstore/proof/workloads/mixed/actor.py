@@ -1,0 +1,100 @@
+"""An actor makes calls of the mixed workload one after another, and records each."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from random import Random
+from typing import Final
+
+from kvstore.client import AsyncClient
+from kvstore.codec.change import Fence
+from kvstore.codec.record import Record
+from kvstore.errors import ConditionFailed, Fenced, KVStoreError, NotANumber
+from kvstore.proof.judge.call import Access, Action, Call, Feature, Refusal
+from kvstore.proof.judge.finding import Violation
+from kvstore.proof.judge.operation import Kind
+from kvstore.proof.workloads.mixed.space import Space
+from kvstore.proof.workloads.session import Session
+
+_OTHER_KEY: Final = 0.3
+"""Share of further keys of a call that are not hot ones."""
+
+
+@dataclass(slots=True)
+class Actor:
+    """One task of a client."""
+
+    session: Session
+    space: Space
+    random: Random
+    features: Sequence[Feature]
+    """The features that are switched on."""
+    hot: Sequence[bytes]
+    """The keys on which actors meet."""
+    key: bytes
+    """The key that its next call is about."""
+    seen: dict[bytes, Access] = field(default_factory=dict)
+    """Its last read of each key, from which it makes conditions."""
+    limit_s: float | None = None
+    """See Call."""
+
+    @property
+    def client(self) -> AsyncClient:
+        """The client that it shares with the other actors of its session."""
+        return self.session.client
+
+    def uses(self, feature: Feature, share: float) -> bool:
+        """Draws whether a call also uses `feature`, which must be switched on."""
+        return feature in self.features and self.random.random() < share
+
+    def some_keys(self, most: int) -> list[bytes]:
+        """Its key and up to `most` others, from any partitions."""
+        random = self.random
+        others = [
+            random.choice(self.space.keys if random.random() < _OTHER_KEY else self.hot)
+            for _ in range(random.randint(0, most))
+        ]
+        return list(dict.fromkeys([self.key, *others]))
+
+    def with_fence(self, call: Call, fence: Fence | None) -> Call:
+        """Marks `call` as one whose writes carry `fence`."""
+        if fence is not None:
+            call.fence, call.feature_level = fence, self.space.feature_level
+        return call
+
+    @contextmanager
+    def calling(self, call: Call) -> Iterator[None]:
+        """Records the call that the block makes. A refusal ends the block, and is the answer."""
+        call.limit_s = self.limit_s
+        with self.session.asking(Kind.MIXED, self.space.prefix, call=call):
+            try:
+                yield
+            except ConditionFailed:
+                call.refusal = Refusal.CONDITION
+            except NotANumber:
+                call.refusal = Refusal.NOT_A_NUMBER
+            except Fenced as fenced:
+                call.refusal = Refusal.FENCED
+                if call.fence is None or fenced.token <= call.fence.token:
+                    detail = f"{call.fence} was refused because of token {fenced.token}"
+                    raise Violation("fences", detail) from fenced
+
+    def found(self, keys: Sequence[bytes], records: Mapping[bytes, Record | None]) -> list[Access]:
+        """The reads of a call that asked for `keys` and got `records`."""
+        reads = []
+        for key in dict.fromkeys([*keys, *records]):
+            record = records.get(key)
+            value, revision = (None, 0) if record is None else (record.value, record.mod_revision)
+            self.seen[key] = Access(Action.GET, key, value, revision=revision)
+            reads.append(self.seen[key])
+        return reads
+
+
+async def together(*works: Awaitable[None]) -> None:
+    """Does `works` at once. An error of the store ends only its own work; the history has it."""
+    for ending in await asyncio.gather(*works, return_exceptions=True):
+        if ending is not None and not isinstance(ending, KVStoreError):
+            raise ending

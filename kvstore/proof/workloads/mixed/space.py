@@ -1,0 +1,58 @@
+"""What all clients of the mixed workload share: keys, fences and unique values."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from itertools import count
+from typing import Final
+
+from kvstore.cluster.partition.ranges import partition_of_hash
+from kvstore.codec.change import Fence
+from kvstore.codec.routing import key_hash
+
+_TAGS: Final = (b"{a}/", b"{b}/", b"{c}/", b"{d}/")
+_KEYS_PER_TAG: Final = 5
+_FENCES_KEPT: Final = 3
+
+
+class Space:
+    """Twenty keys under four hash tags, and one lock."""
+
+    def __init__(self, prefix: bytes) -> None:
+        self.prefix: Final = prefix + b"data/"
+        self.tags: Final = [self.prefix + tag for tag in _TAGS]
+        self.keys: Final = [tag + b"%d" % n for tag in self.tags for n in range(_KEYS_PER_TAG)]
+        self.lock: Final = prefix + _TAGS[0] + b"lock"
+        """It shares a partition with the keys of the first tag."""
+        self.fences: Final[deque[Fence]] = deque(maxlen=_FENCES_KEPT)
+        """Of the latest holders. Any client may write with them, as a holder that was paused."""
+        self.partitions = 1
+        self.feature_level = 0
+        """The cluster has at least this level."""
+        self._numbers = count(1)
+
+    def unique(self) -> int:
+        """A number that no write has used."""
+        return next(self._numbers)
+
+    def partition_of(self, key: bytes) -> int:
+        """The partition of `key`."""
+        return partition_of_hash(key_hash(key), self.partitions)
+
+    def is_spread(self, keys: Iterable[bytes]) -> bool:
+        """Whether `keys` lie in several partitions."""
+        return len({self.partition_of(key) for key in keys}) > 1
+
+    def under(self, prefix: bytes) -> list[bytes]:
+        """The keys that begin with `prefix`."""
+        return [key for key in self.keys if key.startswith(prefix)]
+
+    def beside(self, key: bytes) -> list[bytes]:
+        """The other keys with the hash tag of `key`."""
+        return [each for each in self.under(tag_of(key)) if each != key]
+
+
+def tag_of(key: bytes) -> bytes:
+    """The prefix of `key` up to and including its hash tag."""
+    return key[: key.rindex(b"/") + 1]

@@ -1,0 +1,105 @@
+"""Watches of the mixed workload, and the recording of the reference by which all is judged."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import aclosing
+from typing import Final
+
+from kvstore.client import Receipt
+from kvstore.client.change import Change
+from kvstore.client.watch import AsyncWatch
+from kvstore.errors import HistoryGone
+from kvstore.proof.judge.call import Access, Action, Call, Feature, Scope
+from kvstore.proof.judge.operation import Kind
+from kvstore.proof.judge.stream import Stream
+from kvstore.proof.workloads.mixed.actor import Actor
+from kvstore.proof.workloads.mixed.reads import draw_prefix
+from kvstore.proof.workloads.mixed.space import Space
+from kvstore.proof.workloads.session import Session
+from kvstore.proof.workloads.watch import is_in_snapshot, recorded_change
+
+_WATCH_S_MEAN: Final = 0.1
+_LOOK_EVERY_S: Final = 0.05
+_CATCH_UP_S_MAX: Final = 2.0
+
+
+async def watch(actor: Actor) -> None:
+    """Follows some keys for a while, with or without a snapshot first."""
+    random, prefix = actor.random, draw_prefix(actor)
+    keys, seconds = actor.space.under(prefix), random.expovariate(1 / _WATCH_S_MEAN)
+    if random.random() < 0.3:
+        await _mirror(actor, prefix, seconds)
+        return
+    call = Call((Feature.WATCH,), [Access(Action.WATCH, key) for key in keys])
+    async with actor.client.watch(prefix=prefix, previous=random.random() < 0.3) as changes:
+        with actor.calling(call):
+            after = changes.progress
+            given = await _take_for(changes, seconds)
+            call.stream = Stream(after, changes.progress, tuple(map(recorded_change, given)))
+
+
+async def _mirror(actor: Actor, prefix: bytes, seconds: float) -> None:
+    """Keeps a copy by `snapshot_and_watch`. In the end it is a read at the watch's revisions."""
+    call = Call((Feature.WATCH,), scope=Scope.KEY)
+    with actor.calling(call):
+        async with actor.client.snapshot_and_watch(prefix=prefix) as changes:
+            copy = {each.key: each.value for each in await _take_for(changes, seconds)}
+            if not is_in_snapshot(changes):
+                keys = dict.fromkeys([*actor.space.under(prefix), *copy])
+                call.accesses = [Access(Action.GET, key, copy.get(key)) for key in keys]
+                call.revisions = changes.progress
+
+
+async def _take_for(changes: AsyncWatch[bytes], seconds: float) -> list[Change[bytes]]:
+    loop, given = asyncio.get_running_loop(), []
+    until_s = loop.time() + seconds
+    while (left_s := until_s - loop.time()) > 0:
+        given += await changes.take(wait_s=left_s)
+    return given
+
+
+class ReferenceRecorder:
+    """Records the change stream of all keys in parts. Any client can record the next part, so the
+    reference survives the end of clients."""
+
+    def __init__(self, space: Space) -> None:
+        self._space = space
+        self._cursor: str | None = None
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the cluster keeps the changes of the keys. Nothing may be written before."""
+        return self._cursor is not None
+
+    async def begin(self, session: Session) -> None:
+        """Fixes where the reference begins. Raises KVStoreError."""
+        async with session.client.watch(prefix=self._space.prefix) as changes:
+            self._cursor = self._cursor or changes.cursor
+
+    async def record(self, session: Session) -> bool:
+        """Records all changes up to now; False if they came too late. Raises KVStoreError."""
+        try:
+            async with asyncio.timeout(_CATCH_UP_S_MAX):
+                await self._record(session)
+        except TimeoutError:
+            return False
+        except HistoryGone:
+            pass  # The judge reports the calls that the reference does not cover.
+        return True
+
+    async def _record(self, session: Session) -> None:
+        call, prefix = Call(is_reference=True), self._space.prefix
+        with session.asking(Kind.MIXED, prefix, call=call):
+            # A scan waits for committed transactions, so its revisions include all their parts.
+            receipts: list[Receipt] = []
+            async with aclosing(session.client.scan_keys(prefix=prefix, receipts=receipts)) as keys:
+                async for _key in keys:
+                    pass
+            async with session.client.watch(cursor=self._cursor) as changes:
+                after, given = changes.progress, []
+                while any(changes.progress[each.partition] < each.revision for each in receipts):
+                    given += await changes.take(wait_s=_LOOK_EVERY_S)
+                call.stream = Stream(after, changes.progress, tuple(map(recorded_change, given)))
+                cursor = changes.cursor
+        self._cursor = cursor

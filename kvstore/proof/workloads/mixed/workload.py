@@ -1,0 +1,156 @@
+"""The mixed workload: all features on the same twenty keys, at the same time.
+
+It goes through phases. Each switches on a random subset of the features and has a few hot keys,
+because rare pairs of features meet more often in small subsets. All clients begin their steps on a
+common beat, and each step runs several actors at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from random import Random
+from typing import Final
+
+from kvstore.cluster import levels
+from kvstore.errors import Unavailable
+from kvstore.proof.judge.call import Action, Feature
+from kvstore.proof.workloads.mixed import reads, transactions, watches, writes
+from kvstore.proof.workloads.mixed.actor import Actor, together
+from kvstore.proof.workloads.mixed.space import Space
+from kvstore.proof.workloads.session import Session
+from kvstore.proof.workloads.workload import Workload
+
+
+async def _read_through_near_cache(actor: Actor) -> None:
+    """Uses another feature and reads the key at once, while a second task keeps the cache full."""
+    others = [each for each in actor.features if each is not Feature.NEAR_CACHE]
+
+    async def use_and_read() -> None:
+        if others:
+            await USES[actor.random.choice(others)](replace(actor))
+        await reads.read_in_session(actor)
+
+    await together(use_and_read(), reads.read_repeatedly(actor))
+
+
+_TRANSACTIONS: Final = (
+    Feature.TRANSACTION,
+    Feature.CROSS_PARTITION,
+    Feature.FENCED_TRANSACTION,
+    Feature.READ_ONLY_TRANSACTION,
+    Feature.EXPLICIT_COMMIT,
+)
+USES: Final[dict[Feature, Callable[[Actor], Awaitable[None]]]] = {
+    Feature.PUT: partial(writes.write_key, action=Action.PUT),
+    Feature.DELETE: partial(writes.write_key, action=Action.DELETE),
+    Feature.COUNTER: partial(writes.write_key, action=Action.INCREMENT),
+    Feature.APPEND: partial(writes.write_key, action=Action.APPEND),
+    Feature.CONDITION: writes.write_conditionally,
+    Feature.TTL: writes.write_with_ttl,
+    Feature.FENCE: writes.write_fenced,
+    Feature.LOCK: writes.write_under_lock,
+    **{each: partial(transactions.transact, feature=each) for each in _TRANSACTIONS},
+    Feature.GET: reads.read_key,
+    Feature.SESSION_READ: reads.read_in_session,
+    Feature.STALE_READ: reads.read_stale,
+    Feature.NEAR_CACHE: _read_through_near_cache,
+    Feature.SCAN: reads.scan,
+    Feature.CONSISTENT_SCAN: partial(reads.scan, consistent=True),
+    Feature.WATCH: watches.watch,
+    Feature.BACKUP: reads.back_up,
+}
+"""How an actor uses each feature."""
+
+_WRITERS: Final = (Feature.PUT, Feature.TTL, Feature.CROSS_PARTITION, Feature.CROSS_PARTITION)
+"""Each phase has one of these, so that its readers have something to see."""
+_PHASE_FEATURES: Final = (2, 3, 4, 6, 10, len(Feature))
+_PHASE_STEPS: Final = 12
+_RECORD_EVERY_STEPS: Final = 16
+_BEAT_NS: Final = 200_000_000
+_ACTORS: Final = (2, 3, 4, 6)
+_USES_MAX: Final = 3
+"""Of one actor, one after another."""
+_DELAYS_S_MEAN: Final = (0.0, 0.002, 0.01)
+_GIVES_UP: Final = 0.03
+"""Share of actors that are cancelled in the middle."""
+_GIVE_UP_S_MEAN: Final = 0.01
+
+
+class Mixed(Workload):
+    """The mixed workload. It has one object: the prefix of all its keys."""
+
+    name = "mixed"
+    is_spread = True
+
+    def __init__(self, prefix: bytes) -> None:
+        super().__init__(prefix)
+        self._space = Space(self._prefix)
+        self._recorder = watches.ReferenceRecorder(self._space)
+        self._steps = 0
+        self._features: list[Feature] = []
+        self._hot: list[bytes] = []
+
+    def all_objects(self) -> list[bytes]:
+        """See Workload."""
+        return [self._space.prefix]
+
+    async def step(self, session: Session, random: Random) -> None:
+        """See Workload."""
+        if not await self._is_ready(session):
+            return
+        await asyncio.sleep((-session.journal.now_ns() % _BEAT_NS) / 1e9)
+        if self._steps % _PHASE_STEPS == 0:
+            self._begin_phase(random)
+        self._steps += 1
+        if self._steps % _RECORD_EVERY_STEPS == 0:
+            await self._recorder.record(session)
+            return
+        actors = [
+            Actor(session, self._space, random, self._features, self._hot, key)
+            for key in random.choices(self._hot, k=random.choice(_ACTORS))
+        ]
+        await together(*map(_act, actors))
+
+    async def read_back(self, session: Session, key: bytes) -> None:
+        """Reads all keys, and completes the reference."""
+        if self._recorder.has_begun:
+            space = self._space
+            for tag in space.tags:
+                await reads.scan(Actor(session, space, Random(tag), (), (), tag))
+            if not await self._recorder.record(session):
+                raise Unavailable(f"the changes of {key!r} did not come in time")
+
+    async def _is_ready(self, session: Session) -> bool:
+        """Whether the reference has begun. A cluster of release 0.1.0 has no change stream."""
+        space = self._space
+        if space.feature_level < levels.LEVEL:
+            cluster_map = await session.client.cluster_map()
+            space.partitions = len(cluster_map.partitions)
+            space.feature_level = max(space.feature_level, cluster_map.level)
+        if not self._recorder.has_begun and space.feature_level >= levels.ELASTIC:
+            await self._recorder.begin(session)
+        return self._recorder.has_begun
+
+    def _begin_phase(self, random: Random) -> None:
+        features = random.sample(list(USES), min(len(USES), random.choice(_PHASE_FEATURES)))
+        writers = [each for each in _WRITERS if each in USES] or features
+        self._features = list(dict.fromkeys([*features, random.choice(writers)]))
+        first = random.choice(self._space.keys)
+        near = random.sample(self._space.beside(first), random.randint(1, 3))
+        self._hot = [first, *near, *random.sample(self._space.keys, random.randint(0, 2))]
+
+
+async def _act(actor: Actor) -> None:
+    random = actor.random
+    await asyncio.sleep(random.expovariate(1) * random.choice(_DELAYS_S_MEAN))
+    timeout_s = random.expovariate(1 / _GIVE_UP_S_MEAN) if random.random() < _GIVES_UP else None
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            for _ in range(random.randint(1, _USES_MAX)):
+                await USES[random.choice(actor.features)](actor)
+                if random.random() < 0.3:
+                    actor.key = random.choice(actor.hot)

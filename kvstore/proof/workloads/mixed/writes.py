@@ -1,0 +1,174 @@
+"""Writes of single keys, and writes under a lock."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+from typing import Any, Final
+
+from kvstore.client.lock import Lock
+from kvstore.codec.change import Fence
+from kvstore.operations import Append, Delete, Increment, Put, Touch
+from kvstore.operations.operation import Write
+from kvstore.proof.judge.call import Access, Action, Call, Feature
+from kvstore.proof.workloads.mixed.actor import Actor
+from kvstore.proof.workloads.mixed.reads import read_key
+
+_TTLS_S: Final = (0.005, 0.02, 0.1, 0.2, 0.4, 2.0)
+_LOCK_TTL_S: Final = 0.5
+_LOCK_TIMEOUT_S: Final = 0.5
+_PAUSE_S_MEAN: Final = 0.02
+_FEATURES: Final = {
+    Action.PUT: Feature.PUT,
+    Action.DELETE: Feature.DELETE,
+    Action.INCREMENT: Feature.COUNTER,
+    Action.APPEND: Feature.APPEND,
+    Action.TOUCH: Feature.TTL,
+}
+_OPERANDS: Final = {Action.PUT: b"0%d", Action.INCREMENT: b"%d", Action.APPEND: b"+%d"}
+"""A put writes a number too, so counters go on from it. No sum has its leading zero."""
+
+
+def draw_action(actor: Actor, *, is_named: bool = False) -> Action:
+    """A kind of write that is switched on. `is_named`: one whose change names its call."""
+    actions = [
+        action
+        for action, feature in _FEATURES.items()
+        if feature in actor.features and (action in _OPERANDS or not is_named)
+    ]
+    return actor.random.choice([Action.PUT, *actions])
+
+
+def draw_write(actor: Actor, action: Action, key: bytes) -> Access:
+    """A write with a unique operand, and perhaps with a TTL or a condition."""
+    access = Access(action, key)
+    if action in _OPERANDS:
+        access.value = _OPERANDS[action] % actor.space.unique()
+    if action is not Action.DELETE and actor.uses(Feature.TTL, 0.3):
+        access.ttl_s = actor.random.choice(_TTLS_S)
+    if action not in (Action.INCREMENT, Action.APPEND) and actor.uses(Feature.CONDITION, 0.15):
+        add_condition(actor, access)
+    return access
+
+
+def add_condition(actor: Actor, access: Access) -> None:
+    """Requires the key to be as the actor last read it, or else absent."""
+    seen = actor.seen.get(access.key)
+    if seen is None or seen.value is None:
+        access.if_revision = 0
+    elif actor.random.random() < 0.5:
+        access.if_revision = seen.revision
+    else:
+        access.if_value = seen.value
+
+
+def features_of(accesses: Iterable[Access]) -> tuple[Feature, ...]:
+    """The features that `accesses` use."""
+    features = []
+    for access in accesses:
+        if access.action in _FEATURES:
+            features.append(_FEATURES[access.action])
+        if access.ttl_s is not None:
+            features.append(Feature.TTL)
+        if access.if_revision is not None or access.if_value is not None:
+            features.append(Feature.CONDITION)
+    return tuple(dict.fromkeys(features))
+
+
+def operation_of(access: Access) -> Put | Delete | Increment | Append | Touch:
+    """The client's operation for a write."""
+    key, value, ttl_s = access.key, access.value or b"", access.ttl_s
+    conditions: dict[str, Any] = {"if_revision": access.if_revision, "if_value": access.if_value}
+    match access.action:
+        case Action.DELETE:
+            return Delete(key, **conditions)
+        case Action.INCREMENT:
+            return Increment(key, int(value), ttl=ttl_s)
+        case Action.APPEND:
+            return Append(key, value, ttl_s)
+        case Action.TOUCH:
+            return Touch(key, ttl_s, **conditions)
+    if access.if_revision == 0:
+        return Put(key, value, ttl_s, if_absent=True)
+    return Put(key, value, ttl_s, **conditions)
+
+
+def note_result(access: Access, result: object) -> None:
+    """Records what the client returned for a write."""
+    if isinstance(result, int):
+        if access.action is Action.PUT:
+            access.revision = result
+        else:
+            access.result = int(result)
+
+
+async def write(actor: Actor, access: Access, fence: Fence | None = None, *also: Feature) -> None:
+    """Performs one write."""
+    fenced = () if fence is None else (Feature.FENCE,)
+    call = actor.with_fence(Call((*features_of([access]), *fenced, *also), [access]), fence)
+    with actor.calling(call):
+        operation: Write[Any] = operation_of(access)
+        note_result(access, await actor.client.apply(operation, fence=fence))
+
+
+async def write_key(actor: Actor, action: Action) -> None:
+    """Writes the actor's key."""
+    await write(actor, draw_write(actor, action, actor.key))
+
+
+async def write_conditionally(actor: Actor) -> None:
+    """Reads the actor's key, and writes it if nobody else has."""
+    await read_key(actor)
+    action = actor.random.choice((Action.PUT, Action.PUT, Action.DELETE, Action.TOUCH))
+    access = draw_write(actor, action, actor.key)
+    add_condition(actor, access)
+    await write(actor, access)
+
+
+async def write_with_ttl(actor: Actor) -> None:
+    """Gives the actor's key a TTL."""
+    access = draw_write(actor, actor.random.choice((Action.PUT, Action.TOUCH)), actor.key)
+    access.ttl_s = actor.random.choice(_TTLS_S)
+    await write(actor, access)
+
+
+async def write_fenced(actor: Actor) -> None:
+    """Writes with the fence of the present or a former holder of the lock."""
+    fence = await draw_fence(actor)
+    await write(actor, draw_write(actor, draw_action(actor, is_named=True), actor.key), fence)
+
+
+async def write_under_lock(actor: Actor) -> None:
+    """Reads and writes as a holder of the lock. Some holders lose it before they write."""
+    async with _locked(actor) as lock:
+        fence = lock.fence
+        await read_key(actor, Feature.LOCK)
+        if actor.random.random() < 0.5:
+            await lock.release()
+        await asyncio.sleep(actor.random.expovariate(1 / _PAUSE_S_MEAN))
+        access = draw_write(actor, draw_action(actor, is_named=True), actor.key)
+        await write(actor, access, fence, Feature.LOCK)
+
+
+async def draw_fence(actor: Actor) -> Fence:
+    """The fence of one of the latest holders. Now and then the actor becomes the next holder."""
+    if actor.space.fences and actor.random.random() < 0.75:
+        return actor.random.choice(actor.space.fences)
+    async with _locked(actor) as lock:
+        return lock.fence
+
+
+@asynccontextmanager
+async def _locked(actor: Actor) -> AsyncIterator[Lock]:
+    space = actor.space
+    lock = actor.client.lock(space.lock, ttl=_LOCK_TTL_S, timeout_s=_LOCK_TIMEOUT_S)
+    call = Call((Feature.LOCK,), lock_partition=space.partition_of(space.lock))
+    with actor.calling(call):
+        await lock.acquire()
+        call.fence = lock.fence
+    space.fences.append(lock.fence)
+    try:
+        yield lock
+    finally:
+        await lock.release()

@@ -1,0 +1,343 @@
+"""The judge of the mixed workload accepts right histories, and finds each kind of wrong one."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from kvstore.codec.change import Fence
+from kvstore.errors import ConfigurationError
+from kvstore.proof.judge.call import Access, Action, Call, Feature, Refusal, Scope
+from kvstore.proof.judge.history import History
+from kvstore.proof.judge.judge import judge
+from kvstore.proof.judge.judgement import Ruling
+from kvstore.proof.judge.mixed.meetings import meetings
+from kvstore.proof.judge.operation import Ending, Kind, Operation
+from kvstore.proof.judge.stream import Change, ChangeKind, Stream
+
+A, B, FAR = b"a", b"b", b"far"
+PARTITIONS = {A: 0, B: 0, FAR: 1}
+SECOND = 1_000_000_000
+END = 1000
+
+
+def put(key: bytes, value: bytes, **more: Any) -> Access:
+    return Access(Action.PUT, key, value, **more)
+
+
+def get(key: bytes, value: bytes | None) -> Access:
+    return Access(Action.GET, key, value)
+
+
+class Story:
+    """A history that is told call by call, with times in seconds."""
+
+    def __init__(self) -> None:
+        self.operations: list[Operation] = []
+        self.changes: list[Change] = []
+        self.revisions: Counter[int] = Counter()
+
+    def call(
+        self,
+        start: int,
+        end: int | None,
+        *accesses: Access,
+        client: int = 1,
+        fails: bool = False,
+        **fields: Any,
+    ) -> None:
+        """Without an `end`, the outcome is unknown."""
+        outcome = Ending.UNKNOWN if end is None else Ending.FAIL if fails else Ending.OK
+        is_spread = len({PARTITIONS[each.key] for each in accesses}) > 1
+        call = Call(accesses=list(accesses), is_spread=is_spread, **fields)
+        end_ns = None if end is None else end * SECOND
+        self.operations.append(
+            Operation(client, Kind.MIXED, b"", start * SECOND, outcome, end_ns, call=call)
+        )
+
+    def change(
+        self, key: bytes, value: bytes | None, transaction: str | None = None, expires: bool = False
+    ) -> None:
+        """The next change in the partition of `key`."""
+        kind = ChangeKind.EXPIRY if expires else ChangeKind.PUT if value else ChangeKind.DELETE
+        partition = PARTITIONS[key]
+        self.revisions[partition] += 1
+        revision = self.revisions[partition]
+        self.changes.append(Change(partition, revision, kind, key, value, transaction=transaction))
+
+    def write(self, start: int, end: int, key: bytes, value: bytes, **fields: Any) -> None:
+        """A put and its change."""
+        self.call(start, end, put(key, value), **fields)
+        self.change(key, value)
+
+    def history(self) -> History:
+        """With its reference, and read back from the lines of a file."""
+        stream = Stream({0: 0, 1: 0}, dict(self.revisions), tuple(self.changes))
+        self.call(END, END + 1, stream=stream, is_reference=True)
+        return History.parse(History(self.operations).lines(), "story")
+
+    def finding(self) -> str:
+        """The judge's text; empty if all is explained."""
+        judgement = judge(
+            self.history(), earliest_expiry=lambda x, ttl_s: x.invoked_ns + int(ttl_s * SECOND)
+        )
+        assert not judgement.undecided
+        return "".join(each.text() for each in judgement.findings)
+
+
+@pytest.fixture
+def story() -> Story:
+    """Key A has the value 01 from second 1 on."""
+    story = Story()
+    story.write(0, 1, A, b"01")
+    return story
+
+
+def test_all_kinds_of_writes_on_one_key_are_explained(story: Story) -> None:
+    story.call(2, 3, Access(Action.INCREMENT, A, b"5", result=6))
+    story.change(A, b"6")
+    story.call(4, None, Access(Action.APPEND, A, b"+7"))
+    story.change(A, b"6+7")
+    story.call(5, 6, Access(Action.INCREMENT, A, b"8"), refusal=Refusal.NOT_A_NUMBER)
+    story.call(7, 8, Access(Action.TOUCH, A, ttl_s=1.0, result=1))
+    story.change(A, b"6+7")
+    story.change(A, None, expires=True)
+    story.call(10, 11, Access(Action.DELETE, A, result=0))
+    story.call(10, 11, put(A, b"09", if_value=b"6+7"), refusal=Refusal.CONDITION)
+    story.call(12, None, put(A, b"010"))
+    assert story.finding() == ""
+
+
+def test_an_acknowledged_write_needs_its_change(story: Story) -> None:
+    story.call(2, 3, put(A, b"02"))
+    assert 'no state of "a"' in story.finding()
+
+
+def test_a_change_needs_a_call(story: Story) -> None:
+    story.change(A, b"02")
+    assert "no call is left to explain" in story.finding()
+
+
+def test_a_failed_call_changes_nothing(story: Story) -> None:
+    story.write(2, 3, A, b"02", fails=True)
+    assert "was told that it changed nothing" in story.finding()
+
+
+def test_a_call_takes_effect_once(story: Story) -> None:
+    story.call(2, 3, Access(Action.INCREMENT, A, b"5"))
+    story.change(A, b"6")
+    story.change(A, b"11")
+    assert "took effect twice" in story.finding()
+
+
+@pytest.mark.parametrize(
+    "access",
+    [
+        put(A, b"02", if_revision=0),
+        put(A, b"02", revision=7),
+        Access(Action.INCREMENT, A, b"1", result=3),
+    ],
+)
+def test_conditions_and_results_must_fit_the_state_before(story: Story, access: Access) -> None:
+    story.call(2, 3, access)
+    story.change(A, b"02" if access.action is Action.PUT else b"2")
+    assert "do not explain" in story.finding()
+
+
+def test_a_refusal_needs_a_reason(story: Story) -> None:
+    story.call(2, 3, put(A, b"02", if_value=b"01"), refusal=Refusal.CONDITION)
+    assert 'no state of "a"' in story.finding()
+
+
+@pytest.mark.parametrize(("changes", "found"), [(1, "no change of its own"), (2, ""), (3, "left")])
+def test_each_delete_has_one_change(story: Story, changes: int, found: str) -> None:
+    for _ in range(2):
+        story.call(2, 9, Access(Action.DELETE, A, result=1))
+    for number in range(changes):
+        story.change(A, None)
+        story.write(2, 9, A, b"0%d" % (2 + number))
+    finding = story.finding()
+    assert found in finding
+    assert bool(finding) == bool(found)
+
+
+def test_the_order_of_a_partition_must_fit_the_times(story: Story) -> None:
+    story.write(4, 5, A, b"02")
+    story.write(2, 3, B, b"03")
+    assert "ended too early" in story.finding()
+
+
+def test_a_part_of_a_transaction_may_stand_behind_a_later_write(story: Story) -> None:
+    story.call(2, 3, put(A, b"02"), put(FAR, b"03"))
+    story.write(4, 5, B, b"04")
+    story.change(A, b"02", "t")
+    story.change(FAR, b"03", "t")
+    assert story.finding() == ""
+
+
+def test_a_transaction_takes_effect_in_all_partitions(story: Story) -> None:
+    story.call(2, None, put(A, b"02"), put(FAR, b"03"))
+    story.change(A, b"02", "t")
+    story.call(4, 5, get(A, b"02"))
+    assert 'no state of "far"' in story.finding()
+
+
+def test_write_skew_is_found(story: Story) -> None:
+    story.call(2, 3, get(A, b"01"), put(FAR, b"02"))
+    story.call(2, 3, get(FAR, None), put(A, b"03"))
+    story.change(FAR, b"02", "t")
+    story.change(A, b"03", "u")
+    assert "in a circle" in story.finding()
+
+
+@pytest.mark.parametrize(("scope", "is_fine"), [(Scope.KEY, True), (Scope.PARTITION, False)])
+def test_a_consistent_scan_shows_no_effect_before_its_cause(
+    story: Story, scope: Scope, is_fine: bool
+) -> None:
+    story.call(3, 4, put(A, b"02"), put(FAR, b"03"))
+    story.write(5, 6, B, b"04")
+    story.change(A, b"02", "t")
+    story.change(FAR, b"03", "t")
+    story.call(2, 7, get(A, b"01"), get(B, b"04"), scope=scope, revisions={0: 2})
+    assert (story.finding() == "") == is_fine
+
+
+@pytest.mark.parametrize(("scope", "is_fine"), [(Scope.PARTITION, True), (Scope.CALL, False)])
+def test_only_a_read_of_one_moment_must_see_whole_transactions(
+    story: Story, scope: Scope, is_fine: bool
+) -> None:
+    story.call(3, 4, put(A, b"02"), put(FAR, b"03"))
+    story.change(A, b"02", "t")
+    story.change(FAR, b"03", "t")
+    story.call(2, 5, get(A, b"01"), get(FAR, b"03"), scope=scope)
+    assert (story.finding() == "") == is_fine
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_fine"),
+    [
+        ({}, False),
+        ({"is_session_read": True}, False),
+        ({"is_session_read": True, "client": 2}, True),
+        ({"is_session_read": True, "client": 2, "revisions": {0: 2}}, False),
+        ({"staleness_s": 1.0}, False),
+        ({"staleness_s": 10.0}, True),
+    ],
+)
+def test_the_level_decides_whether_an_old_value_is_right(
+    story: Story, fields: dict[str, Any], is_fine: bool
+) -> None:
+    story.write(2, 3, A, b"02")
+    story.call(10, 11, get(A, b"01"), **fields)
+    assert (story.finding() == "") == is_fine
+
+
+def test_a_session_does_not_go_back(story: Story) -> None:
+    story.write(2, 3, B, b"02")
+    story.call(4, 5, get(B, b"02"), client=2)
+    story.call(6, 7, get(A, None), client=2, is_session_read=True)
+    assert "which the session had seen" in story.finding()
+
+
+@pytest.mark.parametrize(
+    ("ttl_s", "read_at", "is_fine"), [(None, 20, False), (10.0, 5, False), (10.0, 20, True)]
+)
+@pytest.mark.parametrize("is_in_stream", [False, True])
+def test_a_key_expires_only_after_its_ttl(
+    story: Story, ttl_s: float | None, read_at: int, is_fine: bool, is_in_stream: bool
+) -> None:
+    story.call(2, 3, put(A, b"02", ttl_s=ttl_s))
+    story.change(A, b"02")
+    if is_in_stream:
+        story.change(A, None, expires=True)
+    story.call(read_at, read_at + 1, get(A, None))
+    assert (story.finding() == "") == is_fine
+
+
+def test_an_expired_key_does_not_come_back(story: Story) -> None:
+    story.call(2, 3, put(A, b"02", ttl_s=1.0))
+    story.change(A, b"02")
+    story.call(5, 6, get(A, None))
+    story.call(7, 8, get(A, b"02"), client=2)
+    assert "ended too early" in story.finding()
+
+
+@pytest.mark.parametrize(("key", "is_fine"), [(A, False), (FAR, True)])
+def test_acquiring_a_lock_fences_its_own_partition(story: Story, key: bytes, is_fine: bool) -> None:
+    story.call(2, 3, fence=Fence(b"lock", 9), lock_partition=0)
+    story.write(4, 5, key, b"02", fence=Fence(b"lock", 8))
+    assert (story.finding() == "") == is_fine
+
+
+@pytest.mark.parametrize(("feature_level", "is_fine"), [(1, True), (2, False)])
+def test_a_transaction_fences_its_partitions_from_level_2_on(
+    story: Story, feature_level: int, is_fine: bool
+) -> None:
+    later = Fence(b"lock", 9)
+    story.call(2, 3, put(A, b"02"), put(FAR, b"03"), fence=later, feature_level=feature_level)
+    story.write(4, 5, B, b"04", fence=Fence(b"lock", 8))
+    story.change(A, b"02", "t")
+    story.change(FAR, b"03", "t")
+    assert (story.finding() == "") == is_fine
+
+
+@pytest.mark.parametrize(
+    ("after", "given", "found"),
+    [
+        (1, [1, 2], ""),
+        (1, [2], "did not deliver"),
+        (1, [2, 1], "did not deliver"),
+        (1, [1, 1, 2], "did not deliver"),
+        (2, [2], "skipped it"),
+    ],
+)
+def test_a_watch_delivers_each_change_once_and_in_order(
+    story: Story, after: int, given: list[int], found: str
+) -> None:
+    story.write(3, 4, A, b"02")
+    story.write(5, 6, A, b"03")
+    stream = Stream({0: after}, {0: 3}, tuple(story.changes[each] for each in given))
+    story.call(2, 7, Access(Action.WATCH, A), stream=stream)
+    finding = story.finding()
+    assert found in finding
+    assert bool(finding) == bool(found)
+
+
+def test_a_watch_gives_the_right_previous_record(story: Story) -> None:
+    story.write(3, 4, A, b"02")
+    wrong = replace(story.changes[1], previous=(1, b"00"))
+    story.call(2, 7, Access(Action.WATCH, A), stream=Stream({0: 1}, {0: 2}, (wrong,)))
+    assert "wrong previous record" in story.finding()
+
+
+@pytest.mark.parametrize(("end", "found"), [(3, ""), (5, "took 3.00 s"), (None, "did not succeed")])
+def test_a_call_with_a_limit_must_succeed_in_time(
+    story: Story, end: int | None, found: str
+) -> None:
+    story.call(2, end, get(A, b"01"), limit_s=1.0)
+    finding = story.finding()
+    assert found in finding
+    assert bool(finding) == bool(found)
+
+
+def test_calls_behind_the_reference_are_undecided(story: Story) -> None:
+    story.call(END + 2, END + 3, put(A, b"02"))
+    assert judge(story.history()).verdict is Ruling.UNDECIDED
+
+
+def test_features_meet_on_one_key_while_both_are_under_way() -> None:
+    story = Story()
+    story.call(0, 2, get(A, None), features=(Feature.GET,))
+    story.call(1, 4, get(A, None), features=(Feature.SCAN,))
+    story.call(1, 4, get(B, None), features=(Feature.BACKUP,))
+    story.call(3, 5, put(A, b"01"), features=(Feature.PUT, Feature.TTL))
+    assert meetings(story.operations) == {"get + scan": 1, "put + scan": 1, "scan + ttl": 1}
+
+
+def test_a_call_with_an_unknown_field_is_refused(story: Story) -> None:
+    line = next(story.history().lines()).replace('"accesses"', '"accessories"')
+    with pytest.raises(ConfigurationError, match=r"line 1: .* is no call; its fields are features"):
+        History.parse([line], "story")

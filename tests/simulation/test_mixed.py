@@ -1,0 +1,176 @@
+"""The mixed workload in simulation: all features meet, and faults where they meet are found."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from kvstore.client.lock_wait import Waiter
+from kvstore.client.routing import Routing
+from kvstore.client.transaction import AsyncTransaction
+from kvstore.cluster import levels
+from kvstore.proof.judge.call import Feature
+from kvstore.proof.judge.mixed.meetings import PAIRS
+from kvstore.proof.simulation.campaign import Task, run_task
+from kvstore.proof.simulation.cluster import Cluster
+from kvstore.proof.simulation.faults import PROFILES
+from kvstore.proof.simulation.run import run_seed
+from kvstore.proof.simulation.shape import Profile
+from kvstore.proof.simulation.trace import Report
+from kvstore.proof.workloads.mixed import workload
+from kvstore.replica.read_server import ScanViews
+from kvstore.replica.requests import Answer, ReadRequest
+from kvstore.replica.reservations import Reservations
+from kvstore.storage.changes import PartitionChanges
+from kvstore.storage.holds import Holds
+from kvstore.storage.steps import Pass
+
+WITHOUT_FAULTS = replace(PROFILES["mixed"], kinds=(), drifting_clocks=False)
+SEEDS = range(60)
+"""Each test ends with the first of these that shows what it looks for."""
+
+
+def run_unchecked(seed: int, profile: Profile) -> Report:
+    """Runs a seed with the judge alone, which is quicker than with the checkers of Raft."""
+    return run_seed(seed, profile, lambda: ())
+
+
+def first_failure(monkeypatch: pytest.MonkeyPatch, *features: Feature) -> str:
+    """The first failure of the mixed workload in phases with only these features."""
+    monkeypatch.setattr(workload, "USES", {each: workload.USES[each] for each in features})
+    return first_failure_of(WITHOUT_FAULTS)
+
+
+def first_failure_of(profile: Profile) -> str:
+    for seed in SEEDS:
+        failure = run_unchecked(seed, profile).failure
+        if failure is not None:
+            return failure.detail
+    raise AssertionError("nothing was found")
+
+
+def test_every_feature_has_a_use() -> None:
+    assert workload.USES.keys() == set(Feature)
+
+
+def test_every_pair_of_features_meets_on_one_key() -> None:
+    met: Counter[str] = Counter()
+    for seed in SEEDS:
+        report = run_unchecked(seed, WITHOUT_FAULTS)
+        assert (report.failure, report.undecided) == (None, 0), f"seed {seed}"
+        met.update(report.meetings)
+        if met.keys() == PAIRS:
+            return
+    pytest.fail(f"never met: {sorted(PAIRS - met.keys())}")
+
+
+@pytest.mark.parametrize("profile", ["mixed", "progress"])
+def test_promises_are_kept_and_a_seed_repeats_exactly(profile: str) -> None:
+    first, second = (run_task(Task(2, profile)) for _ in range(2))
+    assert first.failure is None
+    assert first.meetings
+    assert first.hash == second.hash
+
+
+def test_an_upgrade_goes_through_all_feature_levels(monkeypatch: pytest.MonkeyPatch) -> None:
+    seen: set[int] = set()
+    follow = Cluster.follow
+
+    def noted(cluster: Cluster, cluster_map: Any) -> None:
+        follow(cluster, cluster_map)
+        seen.add(0 if cluster.map is None else cluster.map.level)
+
+    monkeypatch.setattr(Cluster, "follow", noted)
+    for seed in SEEDS:
+        seen.clear()
+        report = run_unchecked(seed, replace(PROFILES["upgrade"], kinds=()))
+        assert report.failure is None, f"seed {seed}"
+        if report.meetings and seen == set(range(levels.LEVEL + 1)):
+            return
+    pytest.fail("no seed went through all levels")
+
+
+# Faults that release 0.2.0 had, planted again
+
+
+def test_fenced_transactions_that_stop_nodes_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    attempt = PartitionChanges._attempt
+
+    def checks_again(changes: PartitionChanges, part: Any, reason: Pass, clock_ms: int) -> Any:
+        return attempt(changes, part, Pass.COMMIT if reason is Pass.RESOLVE else reason, clock_ms)
+
+    monkeypatch.setattr(PartitionChanges, "_attempt", checks_again)
+    monkeypatch.setattr(Holds, "has_other_token", lambda *_: False)
+    monkeypatch.setattr(Reservations, "admitted", lambda _self, _state, data: data)
+    monkeypatch.setattr("kvstore.proof.judge.mixed.judge.order_by_fences", lambda *_: None)
+    found = first_failure(monkeypatch, Feature.FENCED_TRANSACTION)
+    assert "cannot be done" in found
+
+
+def test_a_former_holder_that_passes_a_transaction_is_found(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(Holds, "has_other_token", lambda *_: False)
+    found = first_failure(monkeypatch, Feature.FENCE, Feature.FENCED_TRANSACTION)
+    assert "fenced-transaction" in found
+    assert 'of lock "mixed/{a}/lock"' in found
+
+
+def test_a_lock_that_does_not_fence_its_partition_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def without_fence(_waiter: Waiter, _token: int) -> bool:
+        return True
+
+    monkeypatch.setattr(Waiter, "_confirm", without_fence)
+    assert 'of lock "mixed/{a}/lock"' in first_failure(monkeypatch, Feature.LOCK, Feature.FENCE)
+
+
+def test_a_commit_inside_run_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    commit = AsyncTransaction.commit
+
+    def at_any_time(transaction: AsyncTransaction[bytes], **how: bool) -> Awaitable[None]:
+        if transaction._turn is not None:  # in `run`, which takes a second commit for a refusal
+            transaction._open()
+            transaction._may_commit = True
+        return commit(transaction, **how)
+
+    monkeypatch.setattr(AsyncTransaction, "commit", at_any_time)
+    found = first_failure(monkeypatch, Feature.EXPLICIT_COMMIT)
+    assert "took effect twice" in found or "told that it changed nothing" in found
+
+
+def test_a_near_cache_that_misses_its_own_transaction_is_found(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(Routing, "note_write", lambda *_: None)
+    found = first_failure(monkeypatch, Feature.CROSS_PARTITION, Feature.NEAR_CACHE)
+    assert "which the session had seen" in found
+
+
+def test_a_scan_that_shows_an_effect_before_its_cause_is_found(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    key_by_key = property(lambda _request: False, lambda _request, _value: None)
+    monkeypatch.setattr(ReadRequest, "is_atomic", key_by_key)
+    features = (Feature.CROSS_PARTITION, Feature.PUT, Feature.CONSISTENT_SCAN)
+    assert "consistent-scan" in first_failure(monkeypatch, *features)
+
+
+def test_a_scan_that_does_not_advance_the_session_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    answer = ScanViews.answer
+
+    def without_index(*arguments: Any) -> Answer:
+        given = answer(*arguments)
+        return Answer(given.status, given.result, given.detail)
+
+    monkeypatch.setattr(ScanViews, "answer", without_index)
+    found = first_failure(monkeypatch, Feature.PUT, Feature.CONSISTENT_SCAN, Feature.SESSION_READ)
+    assert "which the session had seen" in found
+
+
+def test_readers_that_starve_a_writer_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Reservations, "admitted", lambda _self, _state, data: data)
+    assert "on a healthy cluster" in first_failure_of(PROFILES["progress"])
