@@ -78,6 +78,11 @@ def section_end(group: GroupId, generation: int, section: Section) -> bytes:
     return _PARTITION_KEY.pack(_PARTITION, group, generation, section + 1)
 
 
+def section_of(key: bytes) -> bytes:
+    """The prefix of the section that a partition's `key` is in."""
+    return key[: _PARTITION_KEY.size]
+
+
 def is_data_key(key: bytes) -> bool:
     """Whether `key` is that of a user's record."""
     size = _PARTITION_KEY.size

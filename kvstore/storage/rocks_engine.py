@@ -27,6 +27,7 @@ import os
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import groupby
 from typing import Final
 from weakref import WeakSet
 
@@ -52,11 +53,13 @@ from rocksdict import WriteBatch as NativeBatch
 from kvstore.errors import (
     CorruptionError,
     InvariantViolation,
+    KVStoreError,
     ResourceExhausted,
 )
 from kvstore.storage.empty_ranges import RANGES_MAX, EmptyRanges
 from kvstore.storage.engine import EnginePage, EngineStopped, WriteBatch
 from kvstore.storage.garbage import TableFile
+from kvstore.storage.keys import is_data_key, section_of
 from kvstore.storage.reclaimer import Reclaimer, free_bytes_at
 from kvstore.storage.rocks_errors import Recovery, opening_error, operating_error
 from kvstore.storage.rocks_pages import PageReader
@@ -71,6 +74,10 @@ MEMTABLES_MAX: Final = 3 * MEMTABLES_PER_FLUSH
 BLOCK_CACHE_BYTES: Final = 32 << 20
 
 _VIEW_PARTS_MAX: Final = 16
+_DELETED_MAX: Final = 2048
+"""After so many deletes the engine looks for runs of tombstones, which takes a few milliseconds."""
+_DELETED_MIN: Final = 16
+"""It looks in the partitions that had at least so many of these deletes."""
 _FOLDER_MODE: Final = 0o700
 _BLOOM_BITS_PER_KEY: Final = 10
 _METADATA_BLOCK_BYTES: Final = 4096
@@ -220,6 +227,8 @@ class RocksEngine:
         self._empty = EmptyRanges()
         self._compacted: deque[tuple[bytes, bytes]] = deque(maxlen=RANGES_MAX)
         """Ranges that have lost their tombstones since the last scan. Jumps gain nothing there."""
+        self._deleted: list[bytes] = []
+        """The keys that were deleted since the last `_find_tombstones`."""
         self._reclaimer: Reclaimer | None = None
         if reserve_bytes is not None:
             self._reclaimer = Reclaimer(self, partial(free_bytes_at, path), reserve_bytes)
@@ -296,6 +305,21 @@ class RocksEngine:
             raise self._write_error(problem) from problem
         if self._reclaimer is not None:
             self._reclaimer.note(batch.deleted_keys, batch.deleted_ranges)
+        self._deleted += batch.deleted_keys
+        if len(self._deleted) >= _DELETED_MAX:
+            self._find_tombstones()
+
+    def _find_tombstones(self) -> None:
+        """Scans where many keys were just deleted. The runs of tombstones are then recorded piece
+        by piece, and the first reader after a large deletion does not have to walk over all."""
+        deleted, self._deleted = sorted(filter(is_data_key, self._deleted)), []
+        for prefix, group in groupby(deleted, section_of):
+            keys = list(group)
+            if len(keys) >= _DELETED_MIN:
+                with contextlib.suppress(KVStoreError, OSError):  # the write itself has succeeded
+                    self.scan(
+                        prefix, keys[-1] + b"\0", limit=1, bytes_max=0, keys_only=True, reverse=True
+                    )
 
     def flush(self) -> None:
         """See Engine."""

@@ -176,6 +176,15 @@ def test_nine_tenths_are_back_a_minute_after_all_keys_were_deleted(
     assert engine.get_many([key(0), key(0, Section.FENCES)]) == [None, b"stays"]
 
 
+def test_a_compaction_removes_tombstones_that_hide_nothing(engine: RocksEngine) -> None:
+    batch = engine.new_batch()
+    batch.put(key(0), b"value")
+    batch.delete(key(1))
+    engine.write(batch)
+    engine.compact(key(0), key(2))
+    assert [(file.entries, file.tombstones) for file in engine.table_files()] == [(1, 0)]
+
+
 def test_an_engine_with_a_reclaimer_closes_and_opens_again(tmp_path: Path) -> None:
     with closing(RocksEngine(str(tmp_path), reserve_bytes=0)) as engine:
         fill(engine, 4)

@@ -10,10 +10,13 @@ from random import Random
 
 import pytest
 
+from kvstore.cluster.ids import GroupId
 from kvstore.proof.simulation.memory_engine import MemoryEngine
 from kvstore.storage import empty_ranges, rocks_engine
 from kvstore.storage.empty_ranges import SPLITS_MAX, EmptyRanges
 from kvstore.storage.engine import Engine
+from kvstore.storage.expiry import ExpiryIndex, expiry_key
+from kvstore.storage.keys import Section, section_prefix
 from kvstore.storage.rocks_engine import RocksEngine
 from kvstore.storage.rocks_pages import SKIPPED_MAX
 
@@ -89,6 +92,23 @@ def test_a_job_does_not_walk_over_the_jobs_before_it(
         assert skipped() - before < DELETED // 3
 
 
+def test_a_look_for_due_keys_does_not_walk_over_those_that_have_expired(counted: Counted) -> None:
+    engine, skipped = counted
+    index = ExpiryIndex(engine, GroupId(1), 0)
+    for now_ms in range(1, DELETED):
+        record = expiry_key(index.prefix, now_ms, b"key")
+        batch = engine.new_batch()
+        batch.put(record, b"")
+        engine.write(batch)
+        index.note(now_ms)
+        assert index.due(now_ms, 10) == [(b"key", now_ms)]
+        batch = engine.new_batch()
+        batch.delete(record)
+        engine.write(batch)
+        assert index.due(now_ms, 10) == []
+    assert skipped() < DELETED * SKIPPED_MAX
+
+
 def test_a_count_jumps_over_every_run_of_tombstones(counted: Counted) -> None:
     engine, skipped = counted
     write(engine, range(DELETED), [number for number in range(DELETED) if number % 1000])
@@ -96,6 +116,23 @@ def test_a_count_jumps_over_every_run_of_tombstones(counted: Counted) -> None:
     before = skipped()
     assert first_keys(engine, HUGE) == stored == [key(n) for n in range(0, DELETED, 1000)]
     assert skipped() - before < SKIPPED_MAX
+
+
+def test_the_first_scan_after_a_large_deletion_walks_over_little_of_it(counted: Counted) -> None:
+    engine, skipped = counted
+    prefix = section_prefix(GroupId(1), 0, Section.DATA)
+    batch = engine.new_batch()
+    for number in range(10 * DELETED):
+        batch.put(prefix + key(number), b"value")
+    engine.write(batch)
+    for first in range(100, 10 * DELETED, 100):
+        batch = engine.new_batch()
+        for number in range(first, first + 100):
+            batch.delete(prefix + key(number))
+        engine.write(batch)
+    before = skipped()
+    assert len(engine.scan(prefix, prefix + b"l", limit=HUGE, bytes_max=HUGE).keys) == 100
+    assert skipped() - before < DELETED
 
 
 def test_a_put_counts_although_its_batch_is_older_than_the_scan(counted: Counted) -> None:
