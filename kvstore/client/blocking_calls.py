@@ -76,8 +76,13 @@ class BlockingCalls:
         self._begin()
 
     def close(self) -> None:
-        """See OwnSockets."""
+        """Ends the connections, and leaves the sessions to the dispatcher, which closes next."""
         self._sockets.close()
+        dispatcher = self._core.dispatcher
+        for partition in list(self._sessions):
+            session = self._sessions.pop(partition, None)  # unless a thread has just taken it
+            if session is not None and dispatcher is not None:
+                dispatcher.other_sessions.append((partition, session))
 
     def _is_alone(self, now_s: float) -> bool:
         """Whether no other thread calls. This one then has the turn at the sockets."""

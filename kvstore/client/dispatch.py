@@ -22,6 +22,7 @@ from kvstore.client.channel import OpenChannel
 from kvstore.client.connection import Connections, Suspects
 from kvstore.client.deadlines import Deadlines, time_left
 from kvstore.client.lane import Lane, Queue
+from kvstore.client.last_results import releasing_write
 from kvstore.client.levels import Receipt, ReceiptFuture
 from kvstore.client.operations import OPERATION_COST_BYTES, LateSection, Section, WriteSection
 from kvstore.client.outbox import OUTBOX_BYTES_MAX, Outbox, PartitionQueue
@@ -34,7 +35,7 @@ from kvstore.client.outcomes import (
 from kvstore.client.reads import AHEAD, Bound, ReadSection, ScanSection
 from kvstore.client.refresh import Refresher
 from kvstore.client.routing import Routing
-from kvstore.client.write_queue import WriteQueue
+from kvstore.client.write_queue import Session, WriteQueue
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import NodeInfo
@@ -77,6 +78,8 @@ class Dispatcher:
         self.is_started = False
         """A map is known, and the client is open: operations may come in."""
         self.closed = False
+        self.other_sessions: list[tuple[PartitionId, Session]] = []
+        """Sessions that threads have used without the dispatcher, and left to it at the end."""
         self._endpoints = endpoints
         self._random = random
         self._make_lane = make_lane
@@ -398,8 +401,25 @@ class Dispatcher:
             earliest_s = min(earliest_s, paused.expire(now_s, expired_while_held))
         return earliest_s
 
+    async def _release_results(self) -> None:
+        """Waits briefly while partitions drop the large results that they keep for this client."""
+        sessions, self.other_sessions = self.other_sessions, []
+        sessions += [
+            (each.partition, each.session) for each in self._queues if isinstance(each, WriteQueue)
+        ]
+        releases = []
+        for partition, session in sessions:
+            section = releasing_write(session, self.loop)
+            if section is not None:
+                releases += section.futures
+                self.take_over(partition, section)
+        if releases:
+            await asyncio.gather(*releases, return_exceptions=True)
+
     async def close(self) -> None:
         """Ends every operation with an error that says whether it was sent, and all connections."""
+        if self.is_started:
+            await self._release_results()
         if self.closed:
             return
         self.closed = True

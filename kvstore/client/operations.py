@@ -30,7 +30,7 @@ from kvstore.codec.command import (
     Stamp,
     encode_command,
 )
-from kvstore.codec.results import Refusal, decode_results
+from kvstore.codec.results import Refusal, decode_results, is_large
 from kvstore.codec.steps import StepStatus, decode_step_answer
 from kvstore.codec.transaction import MAY_REPEAT, decode_transaction, why_repeat
 from kvstore.codec.weight import count_that_fits
@@ -220,6 +220,8 @@ class WriteSection(Section):
         """The partition may say that a key is held; see codec/command.py."""
         self.was_held = False
         """A transaction held the key of an operation in it. It will soon be over."""
+        self.has_large_result = False
+        """The partition keeps a result for it that the client should release before it closes."""
 
     @property
     def doubt(self) -> str | None:
@@ -268,6 +270,7 @@ class WriteSection(Section):
         if extras is None:
             settle(self.futures, revisions, self.receipt)
             return None
+        self.has_large_result = is_large(result)
         if not len(revisions) == len(extras) == len(self.futures):
             raise CodecError(f"{len(extras)} results answer {len(self.futures)} operations")
         reasons = [

@@ -47,7 +47,7 @@ _order: Final = attrgetter("order")
 class Session:
     """An identity of chance, the sequences that it has given, and which of them are open."""
 
-    __slots__ = ("_next_sequence", "client", "open", "opened_after")
+    __slots__ = ("_next_sequence", "client", "large", "open", "opened_after")
 
     def __init__(self, random: Random, opened_after: int = 0) -> None:
         self.client = random.randbytes(CLIENT_ID_BYTES)
@@ -56,6 +56,8 @@ class Session:
         self.open: dict[int, WriteSection] = {}
         """Those that are not settled, by sequence; rising, as they were given."""
         self._next_sequence = 1
+        self.large: tuple[int, bytes] | None = None
+        """The sequence and a key of the latest large result that the partition still keeps."""
 
     @property
     def lowest(self) -> int:
@@ -80,11 +82,15 @@ class Session:
         self._next_sequence += 1
         self.open[sequence] = section
         section.stamp = Stamp(self.client, sequence, self.lowest, self.opened_after)
+        if self.large is not None and self.large[0] < self.lowest:
+            self.large = None
 
     def settle(self, stamp: Stamp) -> None:
         """Nobody will ask for the result under `stamp` any more."""
         if stamp.client == self.client:
-            self.open.pop(stamp.sequence, None)
+            section = self.open.pop(stamp.sequence, None)
+            if section is not None and section.has_large_result:
+                self.large = max(self.large or (0, b""), (stamp.sequence, section.keys[0]))
 
 
 class WriteQueue(PartitionQueue[WriteSection]):
