@@ -26,8 +26,9 @@ from kvstore.net.status import NODE_KEY, OTHER_NODE, REASON_KEY, CallFailed
 
 ASK_TIMEOUT_S: Final = 1.0
 DIALS_MAX: Final = 16
-"""One search connects to an endpoint at most so often. Behind a load balancer, each connection may
-end at another node."""
+_DIALS_PER_NODE: Final = 8
+"""One search connects to an endpoint at most DIALS_MAX times, or so often for each node if that is
+more. Behind a load balancer, each connection may end at another node."""
 COMPOSE_ENDPOINTS: Final = tuple(f"127.0.0.1:{port}" for port in range(7001, 7010))
 """docker-compose.yml publishes its three nodes at the first ones, and those that join at others."""
 _COMPOSE_FIRST: Final = frozenset({COMPOSE_ENDPOINTS[0], "localhost:7001"})
@@ -179,7 +180,7 @@ class Detours:
 
     async def _seek(self, endpoint: str, address: str) -> bool:
         """Whether `endpoint` leads there, with one of its next connections at least."""
-        for _ in range(DIALS_MAX):
+        for _ in range(max(DIALS_MAX, _DIALS_PER_NODE * len(self._addresses))):
             if self._is_closed:
                 return False
             dial = self._dials.get(endpoint)

@@ -26,11 +26,6 @@ def local_address(settings: NodeSettings) -> str:
     return f"127.0.0.1:{port}" if host in ANY_HOST else settings.listen
 
 
-def with_own_address(settings: NodeSettings) -> NodeSettings:
-    """`find_own_address` for a caller without an event loop."""
-    return asyncio.run(find_own_address(settings))
-
-
 async def find_own_address(settings: NodeSettings) -> NodeSettings:
     """`settings` with the address from which this machine connects to the cluster, if the node
     joins, listens on all interfaces and advertises nothing.

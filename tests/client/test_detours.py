@@ -254,6 +254,17 @@ def test_every_node_is_reached_through_a_proxy_that_balances_calls(
     virtual_time.run(main())
 
 
+def test_a_node_that_a_balancer_seldom_chooses_is_found(network: Network) -> None:
+    *others, seldom = network.nodes
+    network.behind["proxy:1"] = [*others * 10, seldom]
+
+    async def main() -> None:
+        async with client(network, ["proxy:1"]) as kv:
+            assert all(node.is_reachable for node in (await kv.status()).nodes)
+
+    virtual_time.run(main())
+
+
 def test_an_endpoint_that_leads_elsewhere_after_a_cut_is_not_taken_for_the_same_node(
     network: Network,
 ) -> None:
