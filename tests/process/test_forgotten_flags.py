@@ -30,6 +30,14 @@ pytestmark = pytest.mark.process
 NO_CERTIFICATES: dict[str, Any] = dict.fromkeys(("auth", "tls_ca", "tls_cert", "tls_key"))
 
 
+@pytest.fixture(autouse=True)
+def long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nodes that share the test's event loop may take seconds to answer on a busy machine."""
+    monkeypatch.setattr("kvstore.client.channel.CONNECT_TIMEOUT_S", 20.0)
+    monkeypatch.setattr("kvstore.node.inheritance._TIMEOUT_S", 20.0)
+    monkeypatch.setattr("kvstore.node.older_peers._TIMEOUT_S", 20.0)
+
+
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[Guarded]:
     async with guarded(tmp_path) as running:
