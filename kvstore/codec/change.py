@@ -27,7 +27,7 @@ answer    u8 status | i64 number | u8 has record | record
 from __future__ import annotations
 
 from dataclasses import dataclass
-from enum import IntEnum, IntFlag, unique
+from enum import IntEnum, unique
 from struct import Struct, error
 from typing import Final
 
@@ -59,7 +59,9 @@ class Action(IntEnum):
     TOUCH = 5
 
 
-class _Option(IntFlag):
+class _Option(IntEnum):
+    """Bits. The operators of an IntFlag would take most of the time that decoding takes."""
+
     IF_ABSENT = 1
     IF_REVISION = 2
     IF_VALUE = 4
