@@ -60,7 +60,10 @@ def is_small(call: pb.BatchRequest, size: int) -> bool:
     count = len(call.kinds)
     if count == 1:
         return True
-    return call.kinds[:].count(pb.SECTION_KIND_WRITE) == count == len(set(call.partition_ids[:]))
+    kinds = call.kinds[:]
+    if kinds.count(pb.SECTION_KIND_READ) == count:
+        return True  # rounds serve these a few at a time
+    return kinds.count(pb.SECTION_KIND_WRITE) == count == len(set(call.partition_ids[:]))
 
 
 class Waves:
@@ -74,13 +77,15 @@ class Waves:
         rights: Rights | None,
     ) -> None:
         """`ticks_left` returns the time until the call expires. `rights` of None allow all keys."""
-        self._view = view
+        self._host = view.host
+        self._limits = view.limits
+        self._partition_count = view.partitions
         self._reply = reply
         self._ticks_left = ticks_left
         self._rights = rights
         self._weight = 0
         """The weight of the current wave."""
-        self._partitions: set[PartitionId] = set()
+        self._in_wave: set[PartitionId] = set()
         """The partitions of the current wave."""
         self._until_pause = _SLICE_WEIGHT
         """The work that may still be done before other tasks get a turn."""
@@ -101,7 +106,7 @@ class Waves:
             self._weight += _SECTION_WEIGHT
             self._unanswered += 1
             try:
-                partition = checked_partition(number, self._view.partitions)
+                partition = checked_partition(number, self._partition_count)
                 if self._is_late:
                     self.settle(slot, _LATE)
                 elif kind == pb.SECTION_KIND_WRITE:
@@ -111,7 +116,7 @@ class Waves:
                 else:
                     entered([await self._read(slot, partition, kind, body)])
             except (InvalidArgument, CodecError, Denied) as problem:
-                self.settle(slot, refusal_of(self._view.host, problem))
+                self.settle(slot, refusal_of(self._host, problem))
                 # Finding the fault may have cost as much as a whole section.
                 await self._pause(len(body) // _REFUSED_BYTES_PER_WEIGHT + 1)
 
@@ -131,7 +136,7 @@ class Waves:
             self._answered.clear()
             await self._answered.wait()
         self._weight = 0
-        self._partitions.clear()
+        self._in_wave.clear()
         self._is_late = self._ticks_left() <= 0
 
     async def _pause(self, weight: int) -> None:
@@ -142,30 +147,30 @@ class Waves:
             await asyncio.sleep(0)
 
     async def _read(self, slot: int, partition: PartitionId, kind: int, body: bytes) -> ReadRequest:
-        view = self._view
-        read = checked_read(self, slot, kind, body, view.partitions, view.limits, self._rights)
+        read = checked_read(
+            self, slot, kind, body, self._partition_count, self._limits, self._rights
+        )
         keys = len(read.names if isinstance(read, TransactionsRead) else read.keys)
-        is_page = read.scan is not None or partition in self._partitions
+        is_page = read.scan is not None or partition in self._in_wave
         self._weight += keys + _PAGE_WEIGHT * is_page
-        self._partitions.add(partition)
+        self._in_wave.add(partition)
         await self._pause(keys // _SIMPLE_PER_WEIGHT + _SECTION_WEIGHT * is_page)
-        enter_read(view.host, partition, read, self._ticks_left())
+        enter_read(self._host, partition, read, self._ticks_left())
         return read
 
     async def _write(self, slot: int, partition: PartitionId, body: bytes) -> WriteRequest:
-        command = command_in(body, self._view.limits)
+        command = command_in(body, self._limits)
         weight = await self._check(command, partition)
-        if self._weight + weight > _WAVE_WEIGHT_MAX or partition in self._partitions:
+        if self._weight + weight > _WAVE_WEIGHT_MAX or partition in self._in_wave:
             await self._end_wave(still_open=1)
         self._weight += weight
-        self._partitions.add(partition)
+        self._in_wave.add(partition)
         write = WriteRequest(self, slot, body)
-        self._view.host.write(group_of(partition), write, self._ticks_left())
+        self._host.write(group_of(partition), write, self._ticks_left())
         return write
 
     async def _check(self, command: Command, partition: PartitionId) -> int:
         """Returns the weight of `command`. Raises InvalidArgument, CodecError or Denied."""
-        view = self._view
         weight, timed = 0, False
         denied: list[int] = []
         for first, part in _slices(command):
@@ -180,7 +185,7 @@ class Waves:
             cost = (
                 bound if part.kinds.translate(None, SIMPLE_KINDS) else bound // _SIMPLE_PER_WEIGHT
             )
-            timed |= check_slice(part, partition, view.partitions, view.limits)
+            timed |= check_slice(part, partition, self._partition_count, self._limits)
             await self._pause(cost)
             if self._rights is not None:
                 denied += [first + place for place in denied_places(part, self._rights)]

@@ -9,10 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from functools import cache, partial
+from functools import cache
 from typing import Any, Final
 
-from google.protobuf.descriptor import Descriptor, FieldDescriptor, ServiceDescriptor
+from google.protobuf.descriptor import (
+    Descriptor,
+    FieldDescriptor,
+    MethodDescriptor,
+    ServiceDescriptor,
+)
 
 from kvstore.cluster.partition.ranges import PARTITIONS_MAX
 from kvstore.codec.transaction import OPERATIONS_MAX
@@ -31,6 +36,8 @@ TEXT_BYTES_MAX: Final = 4096
 """The size limit of every string or bytes field that is not in DATA_FIELDS."""
 _UNSKIMMED_BYTES_MAX: Final = 4096
 """Requests up to this size are parsed at once. Handlers check the limits that they can exceed."""
+_UNSKIMMED_BATCH_BYTES_MAX: Final = 64 << 10
+"""The same for `Batch`, which carries most puts and gets."""
 
 DATA_FIELDS: Final = frozenset(
     {"key", "keys", "lock", "start", "end", "prefix", "cursor"}
@@ -66,7 +73,7 @@ def limited(methods: Methods, *services: ServiceDescriptor) -> Methods:
             if (handler := methods.get(path)) is not None:
                 result[path] = replace(
                     handler,
-                    decode=partial(_decode, _rules_of(method.input_type), handler.decode),
+                    decode=_decoder(method, handler.decode),
                     request_bytes_max=handler.request_bytes_max or (lambda: REQUEST_BYTES_MAX),
                 )
     return result
@@ -101,13 +108,19 @@ def _rule_of(field: FieldDescriptor) -> _Rule:
     return replace(rule, is_number=True)
 
 
-def _decode(rules: dict[int, _Rule], parse: Callable[[bytes], Any], data: bytes) -> Any:
-    if len(data) > _UNSKIMMED_BYTES_MAX:
-        try:
-            _skim(data, 0, len(data), rules, FIELDS_MAX)
-        except InvalidArgument as problem:
-            raise as_status(problem) from None
-    return parse(data)
+def _decoder(method: MethodDescriptor, parse: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
+    rules = _rules_of(method.input_type)
+    unskimmed = _UNSKIMMED_BATCH_BYTES_MAX if method.name == "Batch" else _UNSKIMMED_BYTES_MAX
+
+    def decode(data: bytes) -> Any:
+        if len(data) > unskimmed:
+            try:
+                _skim(data, 0, len(data), rules, FIELDS_MAX)
+            except InvalidArgument as problem:
+                raise as_status(problem) from None
+        return parse(data)
+
+    return decode
 
 
 def _skim(data: bytes, at: int, end: int, rules: dict[int, _Rule], room: int) -> int:

@@ -210,6 +210,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
 
 @pytest.mark.parametrize("path", METHODS)
 def test_each_field_is_taken_at_its_limit_and_refused_past_it(nodes: Nodes, path: str) -> None:
+    padding = delimited(999, bytes(64 << 10))  # an unknown field; small requests are not skimmed
     for fields in field_paths(METHODS[path].input_type):
         field = fields[-1]
         cases = []
@@ -217,16 +218,14 @@ def test_each_field_is_taken_at_its_limit_and_refused_past_it(nodes: Nodes, path
             limit = TEXT_BYTES_MAX
             cases.append((encoded(fields, limit), encoded(fields, limit + 1), limit))
         if limit := ENTRIES_MAX.get(field.name):
-            # The padding, an unknown field, makes the request large enough to be skimmed.
-            padding = delimited(999, bytes(TEXT_BYTES_MAX))
-            at, past = (encoded(fields, 0, count) + padding for count in (limit, limit + 1))
+            at, past = (encoded(fields, 0, count) for count in (limit, limit + 1))
             cases.append((at, past, limit))
         for at, past, limit in cases:
-            refused = nodes.quick_call(path, past, "nobody")
+            refused = nodes.quick_call(path, past + padding, "nobody")
             assert refused.code is grpc.StatusCode.INVALID_ARGUMENT, field.full_name
             assert refused.details.startswith(f"{field.name} has ")
             assert refused.details.endswith(f"the limit is {limit}")
-            taken = nodes.call(path, at, wait_s=5)
+            taken = nodes.call(path, at + padding, wait_s=5)
             assert taken.code not in BUGS, taken.details
             assert not taken.details.startswith((refused.details, f"{field.name} has too many"))
 
