@@ -48,6 +48,10 @@ def read_rows(file: PackedFile, layout: Layout = Layout()) -> Iterator[Row]:  # 
         at = problem.line if isinstance(problem, LineError) else line
         reason = f"{hint}; {problem}" if hint else problem
         raise ConfigurationError(f"{file.name}, line {at}: {reason}") from problem
+    except MemoryError:
+        raise ConfigurationError(
+            f"{file.name}: the row at or after line {line} needs more memory than there is"
+        ) from None
 
 
 def _records(
