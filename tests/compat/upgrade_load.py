@@ -28,6 +28,8 @@ ACCOUNTS = [f"account/{number}" for number in range(12)]
 LEDGER = [f"{{ledger/{number}}}" for number in range(4)]
 """Every fenced transaction writes all of these keys, so it waits for the one before it. Nodes of
 0.2.0 stop when fenced transactions with different tokens overlap in a partition."""
+LOCK = f"{LEDGER[1]}/lock"
+"""In a partition where the ledger's transactions prepare, so taking the lock meets them."""
 PAUSE_S = 0.02
 TIMEOUT_S = 60
 
@@ -104,7 +106,7 @@ class Program:
             txn.increment(counter)
             return [int(value) for value in before.values()]
 
-        async with self.kv.lock("ledger") as lock:
+        async with self.kv.lock(LOCK) as lock:
             tokens = await self.kv.run(partial(write, lock.token), fence=lock.fence)
             self.done[counter] += 1
             assert not tokens or tokens == [tokens[0]] * len(LEDGER), tokens
