@@ -63,8 +63,8 @@ demo: $(READY) ## Start three nodes, load real data, kill a leader, see that not
 # clusters are here, too: `make test` has time for a few only.
 TESTS_OF_TOOLS := tests/chaos_tool tests/judge tests/mutants tests/report tests/workloads \
 	tests/process/test_chaos.py $(patsubst %,tests/simulation/test_%.py,\
-	command engine_faults guests leadership lease_reads load planted_faults planted_moves profiles \
-	replay smooth_moves transactions users watchers)
+	command engine_faults guests leadership lease_reads load mixed planted_faults planted_moves \
+	profiles replay smooth_moves transactions users watchers)
 PROCESS_TESTS = $(filter-out $(TESTS_OF_TOOLS) $(TESTS_OF_TOOLS:%=%/%),\
 	$(shell grep -rl --include='*.py' 'mark\.process' tests))
 
