@@ -45,7 +45,7 @@ def inherited(
             " --tls-ca. To give up encryption, start with --tls off"
         )
     found = Requirements(given.tls or "off", given.auth or ("on" if auth_from else "off"))
-    if found.auth == "on" and found.tls != "required":
+    if not given.auth and auth_from and found.tls != "required":
         raise ConfigurationError(
             f"{auth_from[0]} users, which needs --tls required, and tls is {found.tls}. To let"
             " anybody read and write, add --auth off"

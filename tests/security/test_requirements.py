@@ -48,3 +48,8 @@ def test_giving_up_tls_does_not_give_up_users_in_passing(tls: str) -> None:
 
 def test_another_cluster_at_a_stale_address_does_not_stop_a_plain_one() -> None:
     assert inherited(NOTHING, PLAIN, {"a:1": PLAIN, "b:1": REFUSES_PLAIN}) == PLAIN
+
+
+def test_given_values_are_not_checked_against_each_other() -> None:
+    """The settings do that. Simulated nodes require users without TLS."""
+    assert inherited(Requirements(auth="on"), NOTHING, {}) == Requirements("off", "on")
