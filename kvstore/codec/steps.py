@@ -4,7 +4,7 @@
 prepare   u8 format = 1 | 16 bytes id | u32 patience ms | u16 length | key at the home | transaction
 commit    u8 format = 1 | 16 bytes id | u64 ticket | u32 writes elsewhere | u32 n | n × u64 hold
           list of n keys, one in each prepared partition | transaction
-resolve   u8 format = 1 | 16 bytes id | u64 hold | u32 writes             0: it did not commit
+resolve   u8 format = 1 | 16 bytes id | u64 hold | u32 writes        both 0: it did not commit
 abort     u8 format = 1 | 16 bytes id
 forget    u8 format = 1 | 16 bytes id | u64 index of the fate that is not needed any more
 ```
@@ -115,7 +115,7 @@ class Resolve:
     id: bytes
     hold: int
     writes: int
-    """Of the whole transaction; 0: it did not commit."""
+    """Of the whole transaction. If it did not commit, this and `hold` are 0."""
 
     def __init__(
         self,

@@ -27,6 +27,7 @@ from kvstore.cluster.partition.meta import MetaCommand
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.configuration import MembershipChange
 from kvstore.cluster.raft.messages import AppendRequest, AppendResponse
+from kvstore.codec.command import with_rules
 from kvstore.codec.host_messages import (
     HostMessage,
     LeadershipAnswer,
@@ -349,7 +350,7 @@ class Host:
         ProposalRefused unless it is led here, and can commit."""
         if not self.admission.may_commit(replica):
             raise ProposalRefused("no majority is within reach that can store it")
-        index = replica.core.propose(command)
+        index = replica.core.propose(with_rules(command) if self._intake.marks_rules else command)
         self._agenda.touch(replica)
         return index
 

@@ -49,6 +49,12 @@ class Intake:
         """Whether writes wait to be proposed."""
         return bool(self._writers)
 
+    @property
+    def marks_rules(self) -> bool:
+        """Whether all nodes can read commands that name the version of their rules."""
+        cluster_map = self._meta.map
+        return cluster_map is not None and cluster_map.level >= VERSIONED_RULES
+
     def write(self, group: GroupId, request: WriteRequest, expires_in_ticks: int) -> None:
         """Takes a command that was checked; answers it at the latest when it expires."""
         replica = self._led(group, request)
@@ -104,10 +110,9 @@ class Intake:
     def _prepared(self, replica: Replica, command: bytes) -> bytes:
         """The form in which `command` enters the log. Raises ProposalRefused."""
         command = self._lifetimes.prepared(replica, command)
-        cluster_map, state = self._meta.map, replica.state
-        if state is None or cluster_map is None or cluster_map.level < VERSIONED_RULES:
+        if replica.state is None or not self.marks_rules:
             return command
-        return with_rules(self._reservations.admitted(state, command))
+        return with_rules(self._reservations.admitted(replica.state, command))
 
     def ask(self, replica: Replica, now_us: int | None) -> None:
         """Has all waiting reads of `replica` confirmed together. `now_us`: the time, for leases."""

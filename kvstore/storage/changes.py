@@ -243,10 +243,13 @@ class PartitionChanges:
         if not self._afford(change, stored):
             return ChangeAnswer(ChangeStatus.BUSY)
         answer = self._act(key, change, old)
-        if answer.status is not ChangeStatus.DONE:
-            return answer
-        if fence is not None:
+        is_done = answer.status is ChangeStatus.DONE
+        # The caller has learnt that the key is absent, and relies on that as on its own write.
+        is_absent = self._rules > 0 and answer.status is ChangeStatus.ABSENT
+        if fence is not None and (is_done or is_absent):
             self._fences.set(fence.lock, max(fence.token, self._token_seen(fence.lock)))
+        if not is_done:
+            return answer
         previous = stored if change.returns_previous else None
         return ChangeAnswer(ChangeStatus.DONE, answer.number, previous)
 

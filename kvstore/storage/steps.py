@@ -69,7 +69,7 @@ class Steps:
         if kind == OperationKind.COMMIT:
             return self._commit(argument, index, clock_ms)
         if kind == OperationKind.RESOLVE:
-            return self._resolve(argument)
+            return self._resolve(argument, rules)
         if kind == OperationKind.ABORT:
             return self._abort(decode_abort(argument), index)
         self._fates.forget(*decode_forget(argument))
@@ -122,14 +122,15 @@ class Steps:
             self._fates.set(step.id, Fate(FateKind.COMMITTED, index, writes, step.holds, step.keys))
         return StepAnswer(StepStatus.DONE, index, writes, step.id, answer.rest)
 
-    def _resolve(self, argument: bytes) -> StepAnswer:
+    def _resolve(self, argument: bytes, rules: int) -> StepAnswer:
         """Ends a hold, and does what it was for if the transaction committed with it."""
         step = decode_resolve(argument)
         hold = self._holds.get(step.id)
         if hold is None:
             return StepAnswer(StepStatus.DONE)
         self._holds.set(step.id, None)
-        if not step.writes or hold.number != step.hold:
+        # A transaction that changes no key may still raise a fence.
+        if not (step.writes or rules) or hold.number != step.hold:
             return StepAnswer(StepStatus.DONE)
         first = len(self._journal)
         answer = self._attempt(hold.step.transaction, Pass.RESOLVE, hold.clock_ms)

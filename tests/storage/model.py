@@ -107,15 +107,13 @@ class Partition:
     holds: dict[bytes, Hold] = field(default_factory=dict)
     fates: dict[bytes, tuple[StepStatus, int]] = field(default_factory=dict)
     made: list[tuple] = field(default_factory=list)
-    """Every write that took effect, as key, value, expiry and fence."""
+    """Every write that took effect, as key, value, expiry and fence. Without a key, it was a
+    touch or delete that found nothing."""
+    revision: int = 0
     floor: int = 0
     clock_ms: int = 0
     index: int = 0
     rules: int = 0
-
-    @property
-    def revision(self):
-        return len(self.made)
 
     def apply(self, operation):
         """Does one operation, and returns the status of its answer."""
@@ -151,11 +149,12 @@ class Partition:
 
     def _make(self, key, value, expiry_ms, fence):
         self.made.append((key, value, expiry_ms, fence))
+        self.revision += key is not None
         old = self.records.pop(key, None)
         if value is not None:
             version, created = (old.version, old.create_revision) if old else (0, self.revision)
             self.records[key] = Record(value, version + 1, created, self.revision, expiry_ms)
-        if fence is not None:
+        if fence is not None and (key is not None or self.rules):
             self.fences[fence.lock] = max(fence.token, self.fences.get(fence.lock, 0))
 
     def _refusal(self, key, change):
@@ -180,6 +179,7 @@ class Partition:
         value, expiry_ms = change.operand, 0
         if action in (Action.DELETE, Action.TOUCH):
             if old is None:
+                self._make(None, None, 0, change.fence)
                 return ChangeStatus.ABSENT
             value = None if action is Action.DELETE else old.value
         elif action is Action.INCREMENT:
@@ -219,7 +219,7 @@ class Partition:
         trial.records, trial.fences = dict(self.records), dict(self.fences)
         trial.made, trial.clock_ms = list(self.made), clock_ms
         if all(trial.apply(each) in (DONE, ChangeStatus.ABSENT) for each in operations):
-            return trial.made[self.revision :]
+            return trial.made[len(self.made) :]
         return None
 
     def _make_all(self, writes):
@@ -275,7 +275,7 @@ class Partition:
 
     def _resolve(self, name, number, writes):
         hold = self.holds.pop(name, None)
-        if hold and writes and hold.number == number:
+        if hold and (writes or self.rules) and hold.number == number:
             self._make_all(hold.promised)
         return StepStatus.DONE
 

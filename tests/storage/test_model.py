@@ -90,7 +90,8 @@ class Twins:
             assert extra[0] == status, operation
         if isinstance(operation, model.Prepare) and status is StepStatus.DONE:
             hold, answer = self.model.holds[operation.name], decode_step_answer(extra)
-            assert (answer.number, answer.writes) == (hold.number, len(hold.promised))
+            writes = sum(key is not None for key, *_ in hold.promised)
+            assert (answer.number, answer.writes) == (hold.number, writes)
 
     def next_entry(self):
         random, chance = self.random, self.random.random()

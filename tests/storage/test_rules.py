@@ -101,6 +101,23 @@ def test_a_former_holder_may_write_if_that_transaction_aborts(new: Participant) 
     assert new.status(fenced(b"former", 1)) == [ChangeStatus.DONE]
 
 
+@pytest.mark.parametrize("action", [Action.TOUCH, Action.DELETE])
+@pytest.mark.parametrize("is_prepared", [False, True])
+@pytest.mark.parametrize(
+    ("is_marked", "former"), [(True, ChangeStatus.FENCED), (False, ChangeStatus.DONE)]
+)
+def test_a_fenced_write_that_finds_no_key_fences_its_partition(
+    old: Participant, action: Action, is_prepared: bool, is_marked: bool, former: ChangeStatus
+) -> None:
+    old.marks_rules = is_marked
+    write = change(b"absent", action, fence=Fence(LOCK, 2))
+    if is_prepared:
+        old.resolve(old.prepare(write).number, 0)
+    else:
+        old.do(write)
+    assert old.status(fenced(b"absent", 1)) == [former]
+
+
 def test_a_client_of_0_1_0_repeats_a_fenced_write_that_has_to_wait(new: Participant) -> None:
     new.prepare(fenced(b"present", 2))
     kind, key, argument = fenced(b"former", 1)
