@@ -152,7 +152,7 @@ class Compactor:
 
     def tick(self) -> None:
         """To be called after the host's own tick."""
-        if self._is_busy or self._host.is_stopped or self._host.space.is_full:
+        if self._is_busy or self._host.is_stopped or not self._host.space.has_room_to_flush:
             # On a full disk a flush fails, and the engine takes nothing more until there is room.
             return
         self._waited_ticks += 1

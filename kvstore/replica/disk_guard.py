@@ -35,6 +35,9 @@ from kvstore.system.file_errors import Trouble, trouble_of
 
 _LOOK_TICKS: Final = 20
 """How often the room is looked at."""
+_HASTEN_TICKS: Final = 100
+"""So often a node that is short of space flushes its engine. The log can then release segments, and
+the engine can ask to be opened anew."""
 _DECLARE_TICKS: Final = 5
 """So often the node tells its peers that it is unfit to lead. They believe it for longer."""
 _ENGINE_REFUSED_TICKS: Final = 20
@@ -94,6 +97,9 @@ class DiskGuard:
             self._is_looking = True
             self._log_worker.submit(self._look, self._on_looked)
         self._note_changes()
+        is_short = host.space.space is Space.SHORT or host.space.is_full
+        if is_short and host.ticks % _HASTEN_TICKS == 0:
+            self._hasten()
         if self.unfit_reason:
             if host.ticks % _DECLARE_TICKS == 0:
                 host.declare_unfit(takes_entries=not self.is_stuck)

@@ -69,6 +69,12 @@ class SpaceWatch:
         return self.free_bytes is not None and self.free_bytes < self._reserve_bytes // 2
 
     @property
+    def has_room_to_flush(self) -> bool:
+        """Whether the engine may write its memory to disk. That lets the log release segments, so
+        it goes on for a while after the disk counts as full."""
+        return self.free_bytes is None or self.free_bytes >= self._reserve_bytes // 4
+
+    @property
     def reason(self) -> str:
         """A sentence for people: why there is too little space, where, and what to do."""
         if self._shortage and (self._refused_by is not None or not self._log_has_room):

@@ -155,11 +155,14 @@ class Garbage:
         ]
         return self._deletes.pop(max(places, key=self._freed_bytes)) if places else None
 
+    def estimated_bytes(self, values: int) -> int:
+        """The space that so many values of the engine's average size take."""
+        return self._all_bytes * min(values, self._all_values) // max(1, self._all_values)
+
     def _is_much(self) -> bool:
         """Judges the engine as a whole: young values are not in the deepest files yet."""
         values = sum([deletes.values for deletes in self._deletes.values()])
-        freed = self._all_bytes * min(1.0, values / max(1, self._all_values))
-        return _is_profitable(freed, self._all_bytes)
+        return _is_profitable(self.estimated_bytes(values), self._all_bytes)
 
     def _freed_bytes(self, place: int) -> int:
         """Assumes that the deleted values are of the average size in their file."""
@@ -177,5 +180,5 @@ class Garbage:
         return list(zip([start, *cuts], [*cuts, end], strict=True))
 
 
-def _is_profitable(freed_bytes: float, rewritten_bytes: int) -> bool:
+def _is_profitable(freed_bytes: int, rewritten_bytes: int) -> bool:
     return freed_bytes * REWRITE_RATIO_MAX >= rewritten_bytes + OVERHEAD_BYTES

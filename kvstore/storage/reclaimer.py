@@ -20,6 +20,7 @@ import structlog
 
 from kvstore.errors import KVStoreError
 from kvstore.storage.garbage import Deletes, Garbage, TableFile
+from kvstore.storage.keys import is_data_key
 
 LOOK_S: Final = 5.0
 """The least time between two looks for work."""
@@ -45,13 +46,16 @@ _log = structlog.get_logger("kvstore.node")
 
 
 class Compactable(Protocol):
-    """What the reclaimer needs of an engine. Both methods fail as those of Engine do."""
+    """What the reclaimer needs of an engine. The methods fail as those of Engine do."""
 
     def table_files(self) -> list[TableFile]:
         """The files that hold the data now."""
 
     def compact(self, start: bytes, end: bytes) -> None:
         """Rewrites the files with keys in the range, without deleted keys. Blocks until then."""
+
+    def ask_to_reopen(self) -> None:
+        """Has the next `flush` raise EngineStopped, so that the node opens the engine anew."""
 
 
 class Reclaimer:
@@ -75,6 +79,8 @@ class Reclaimer:
         self._ranges: deque[tuple[bytes, bytes]] = deque(maxlen=_WAITING_MAX)
         self._worked_s = 0.0
         """The duration of the steps since the last long pause."""
+        self._values_deleted = 0
+        """By this engine, since its last successful step."""
         self._files_due_s = 0.0
         self._step_due_s = monotonic_s() + LOOK_S
         self._unprofitable_from_s = monotonic_s() + UNPROFITABLE_PAUSE_S
@@ -120,7 +126,9 @@ class Reclaimer:
             self._garbage.set_files(self._engine.table_files())
         for first in range(0, waiting, _COUNTED_AT_ONCE):
             count = min(_COUNTED_AT_ONCE, waiting - first)
-            self._garbage.add_keys([self._keys.popleft() for _ in range(count)])
+            keys = [self._keys.popleft() for _ in range(count)]
+            self._garbage.add_keys(keys)
+            self._values_deleted += sum(map(is_data_key, keys))
             time.sleep(0)
         for _ in range(len(self._ranges)):
             start, end = self._ranges.popleft()
@@ -137,7 +145,10 @@ class Reclaimer:
             self._engine.compact(deletes.start, deletes.end)
         except (KVStoreError, OSError):
             self._garbage.add(deletes)
+            if self._is_worth_reopening():
+                self._engine.ask_to_reopen()
             raise
+        self._values_deleted = 0
         self._garbage.set_files(self._engine.table_files())
         now_s = self._monotonic_s()
         took_s = now_s - began_s
@@ -146,6 +157,14 @@ class Reclaimer:
             UNPROFITABLE_PAUSE_S, took_s * _UNPROFITABLE_PAUSE_RATIO
         )
         return took_s
+
+    def _is_worth_reopening(self) -> bool:
+        """After RocksDB has met a full disk, it refuses every compaction whose input is larger than
+        the free space, however small the output. Opening it anew ends that. Only many new deletes
+        justify it, so a node that cannot be helped does not restart again and again."""
+        deleted_bytes = self._garbage.estimated_bytes(self._values_deleted)
+        reserve = self._reserve_bytes
+        return deleted_bytes >= reserve // 2 and self._free_bytes() < reserve + reserve // 4
 
     def _take_due(self, now_s: float) -> Deletes | None:
         free = self._free_bytes()

@@ -202,6 +202,7 @@ class RocksEngine:
     ) -> None:
         self._path = path
         self._closed = False
+        self._wants_reopening = False
         self._recovery = Recovery(path, FLUSH_BYTES, _write_table)
         # An engine is open as long as there is an iterator.
         self._views: WeakSet[RocksView] = WeakSet()
@@ -327,6 +328,15 @@ class RocksEngine:
             self._database.flush()
         except Exception as problem:
             raise self._write_error(problem) from problem
+        if self._wants_reopening:
+            raise EngineStopped(
+                f"the engine in {self._path} has to be opened anew: after a full disk, it does not"
+                " give back the space of deleted keys otherwise"
+            )
+
+    def ask_to_reopen(self) -> None:
+        """See Compactable."""
+        self._wants_reopening = True
 
     def table_files(self) -> list[TableFile]:
         """See Compactable."""
@@ -348,6 +358,7 @@ class RocksEngine:
         options.set_exclusive_manual_compaction(False)
         # Otherwise a file that is moved to the deepest level as it is keeps its tombstones.
         options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
+        self._wants_reopening = False
         errors = self.number("background-errors")
         self.flush()
         self._database.compact_range(start, end, options)

@@ -102,6 +102,14 @@ def test_keys_still_expire(world: World) -> None:
     world.until(lambda: state.get_many([KEY]) == [None])
 
 
+@pytest.mark.parametrize("eighths", [3, 6], ids=["below half of the reserve", "below the reserve"])
+def test_the_engine_is_flushed_although_nothing_is_written(world: World, eighths: int) -> None:
+    leave_free(world, RESERVE_BYTES * eighths // 8, Space.NONE if eighths < 4 else Space.SHORT)
+    worker = world.nodes[0].flush_worker
+    worker.is_holding = True
+    world.until(lambda: bool(worker.held))
+
+
 def test_below_half_of_the_reserve_deletes_are_refused_too(world: World) -> None:
     leave_free(world, RESERVE_BYTES // 4, Space.NONE)
     assert write(world, delete(KEY)) is Status.OVERLOADED

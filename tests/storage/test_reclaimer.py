@@ -49,6 +49,7 @@ class FakeEngine:
     def __init__(self) -> None:
         self.compacted: list[tuple[bytes, bytes]] = []
         self.is_full = False
+        self.is_asked_to_reopen = False
         self.clock = Clockwork(self)
 
     def table_files(self) -> list[TableFile]:
@@ -62,6 +63,9 @@ class FakeEngine:
         self.compacted.append((start, end))
         if self.is_full:
             raise ResourceExhausted("the disk is full")
+
+    def ask_to_reopen(self) -> None:
+        self.is_asked_to_reopen = True
 
     def delete(self, numbers: range | list[int], section: Section = Section.DATA) -> None:
         self.clock.reclaimer.note([key(number, section) for number in numbers], [])
@@ -133,6 +137,24 @@ def test_a_compaction_that_failed_is_repeated_after_a_pause(fake: FakeEngine) ->
     assert fake.files_of_steps() == [[0]]
     fake.clock.run(10 * PAUSE_S_MAX)
     assert fake.files_of_steps() == [[0], [0]]
+
+
+@pytest.mark.parametrize(
+    ("free_bytes", "deleted", "is_reopened"),
+    [
+        (RESERVE_BYTES, 3 * ENTRIES, True),
+        (RESERVE_BYTES, ENTRIES, False),
+        (10 * RESERVE_BYTES, 3 * ENTRIES, False),
+    ],
+)
+def test_an_engine_that_refuses_to_compact_is_opened_anew_if_that_can_end_a_shortage(
+    fake: FakeEngine, free_bytes: int, deleted: int, is_reopened: bool
+) -> None:
+    fake.is_full, fake.clock.free_bytes = True, free_bytes
+    fake.delete(range(deleted))
+    fake.clock.run(60)
+    assert fake.compacted
+    assert fake.is_asked_to_reopen is is_reopened
 
 
 @pytest.fixture
