@@ -90,7 +90,7 @@ class KVService:
             hint = ((PUSHBACK_KEY, str(again_ms)),)
             raise Refusal(Code.RESOURCE_EXHAUSTED, full, hint)
         done = asyncio.get_running_loop().create_future()
-        reply = BatchReply(done, count, partial(self._room.take, context))
+        reply = BatchReply(done, count, self._room.taker(context))
         left_s = time_left_s(context)
         requests: list[Request] = []
         followed: list[Traced] = []

@@ -6,11 +6,13 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import ResourceExhausted
 from kvstore.service.handlers import Context, time_left_s
+from kvstore.service.visit import VISIT
 
 _USUAL_BYTES: Final = 64 << 10
 """The expected size of an answer per key, before any answer was seen."""
@@ -61,6 +63,13 @@ class Shares:
             self._of_callers[caller] = share
 
 
+def caller_of(context: Context) -> str:
+    """Whose share a call uses: its user's, or its connection's if the node requires no users."""
+    visit = VISIT.get()
+    user = None if visit is None or visit.rights is None else visit.caller.user
+    return context.peer() if user is None else f"user {user}"
+
+
 class Sized(Protocol):
     """A message of protobuf."""
 
@@ -100,7 +109,13 @@ class AnswerRoom:
     def take(self, context: Context, size: int) -> bool:
         """Counts `size` bytes until the call is over; False: there is no room for them. What is
         there alone always fits."""
-        caller = context.peer()
+        return self._take(context, caller_of(context), size)
+
+    def taker(self, context: Context) -> Callable[[int], bool]:
+        """`take` for callbacks, which run outside the call's task and so do not know its user."""
+        return partial(self._take, context, caller_of(context))
+
+    def _take(self, context: Context, caller: str, size: int) -> bool:
         if not self._shares.take(caller, size):
             return False
         self._place(context, caller).size = size
@@ -117,7 +132,7 @@ class AnswerRoom:
         """The answer to a read of so many keys, which begins when there is room for as much as is
         usual. One that is larger, and finds no room, is let go of and asked for again when there is
         some. Raises ResourceExhausted."""
-        place = self._place(context, context.peer())
+        place = self._place(context, caller_of(context))
         expected = min(self._usual * keys, self._shares.bytes_max // 4)
         await self._enter(place, expected, context, is_guess=True)
         response = await answer(request, time_left_s(context))
@@ -138,7 +153,7 @@ class AnswerRoom:
     ) -> R:
         """An answer with values that cannot be asked for again: begins when there is room. Raises
         ResourceExhausted, and then nothing was done."""
-        place = self._place(context, context.peer())
+        place = self._place(context, caller_of(context))
         await self._enter(place, _VALUES_BYTES, context, is_guess=True)
         response = await answer(request, time_left_s(context))
         more = response.ByteSize() - place.size

@@ -8,8 +8,7 @@ from typing import Final
 
 from kvstore.errors import ResourceExhausted
 from kvstore.service.handlers import Context
-from kvstore.service.shares import Shares, Sized
-from kvstore.service.visit import VISIT
+from kvstore.service.shares import Shares, Sized, caller_of
 
 CALL_BYTES: Final = 16 << 10
 """A request counts as one more call for each so many bytes: it stays in memory while it waits."""
@@ -26,15 +25,13 @@ class WatchShares:
     @contextmanager
     def waiting(self, request: Sized, context: Context) -> Iterator[None]:
         """Counts the call during the block; raises ResourceExhausted if its caller has no room."""
-        shares, visit = self._shares, VISIT.get()
-        user = None if visit is None or visit.rights is None else visit.caller.user
-        caller = context.peer() if user is None else f"user {user}"
+        shares, caller = self._shares, caller_of(context)
         count = 1 + request.ByteSize() // CALL_BYTES
         if count > shares.left_for(caller):
+            kind = "connection" if caller == context.peer() else "user"
             raise ResourceExhausted(
                 f"{shares.bytes} {self._what} on this node; the limit is {shares.bytes_max}, and "
-                f"no {'connection' if user is None else 'user'} may have more than it leaves to "
-                "others"
+                f"no {kind} may have more than it leaves to others"
             )
         shares.add(caller, count)
         try:

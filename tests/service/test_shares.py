@@ -13,9 +13,13 @@ from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2 import frames
 from kvstore.net.http2.served_call import Handler
 from kvstore.replica.requests import Answer, Status
+from kvstore.security.access import Access, Rights
+from kvstore.security.caller import Caller
+from kvstore.security.spans import Spans
 from kvstore.service.batch import BatchReply
 from kvstore.service.handlers import Context, with_status
 from kvstore.service.shares import AnswerRoom
+from kvstore.service.visit import VISIT, Visit
 from tests.http2.support import Service, call_frames, frames_of, served, until
 from tests.service.door import Door, link_of
 
@@ -203,3 +207,16 @@ async def test_sections_without_room_are_to_be_asked_for_again() -> None:
     await done
     statuses = [each.status for each in reply.answers if each]
     assert statuses == [Status.OK, Status.NO_ROOM, Status.OK]
+
+
+async def test_all_connections_of_a_user_have_one_share() -> None:
+    room = AnswerRoom(10 * MIB)
+
+    def take(user: str, peer: str) -> bool:
+        VISIT.set(Visit(Caller(peer, user=user), Access(), None, Rights(Spans([b""]), Spans([]))))
+        return room.take(Call(peer).context, MIB)
+
+    assert sum(take("ada", f"host:{port}") for port in range(10)) == 5
+    later = room.taker(Call("host:10").context)
+    assert take("bob", "host:11")
+    assert not later(MIB), "a callback counts for the user of its call"
