@@ -46,6 +46,8 @@ class PartitionProgress:
     is_lost: bool = False
     """The stream is interrupted: there may be events of which nothing is known yet. News without
     this end that."""
+    applied_index: int = 0
+    """A session that has seen this index reads nothing older than `events`."""
 
 
 Deliver = Callable[[PartitionProgress], bool]
@@ -67,6 +69,8 @@ class PartitionAnswer:
     """Why the partition cannot tell what comes next, if it cannot."""
     keeps_some: bool = True
     """Whether it keeps any events."""
+    applied_index: int = 0
+    """See PartitionProgress."""
 
 
 class Follower:
@@ -261,7 +265,9 @@ class Followers:
         if events or not who.events_only:
             # One that has just joined may have come further than the others.
             through = max(seen, through)
-            news = PartitionProgress(answer.partition, events, through, answer.index)
+            news = PartitionProgress(
+                answer.partition, events, through, answer.index, applied_index=answer.applied_index
+            )
             if not who.deliver(news) and not who.is_full:
                 who.is_full = True
                 self._full.append(who)

@@ -10,9 +10,10 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from kvstore.client.change import Change
+from kvstore.cluster.ids import PartitionId
 
 BYTES_MAX: Final = 1 << 20
 """Beyond this, nothing more is read for now. One answer of a node may come on top."""
@@ -27,6 +28,23 @@ class Place:
     revisions: dict[int, int] = field(default_factory=dict)
     covered: bytes | None = None
 
+    def copy(self) -> Place:
+        """An independent copy."""
+        return Place(self.revisions.copy(), self.covered)
+
+
+Item = tuple[Change[Any], int] | Place
+"""A change with its log index (see `Inbox.put`), or a mark."""
+
+
+@dataclass(slots=True)
+class Checkpoint:
+    """Where the reader stood, and the items that have left the inbox since."""
+
+    place: Place
+    taken_bytes: int
+    items: list[Item] = field(default_factory=list)
+
 
 class Inbox:
     """See the module. Belongs to the event loop on which it is made."""
@@ -40,8 +58,11 @@ class Inbox:
         self._is_open = False
         self.on_room: Callable[[], None] | None = None
         """Called when there is room again, after there was none."""
+        self.note_index: Callable[[PartitionId, int], None] | None = None
+        """Tells the session the log index of each change that the reader takes."""
         self._loop = asyncio.get_running_loop()
-        self._items: deque[Change[Any] | Place] = deque()
+        self._items: deque[Item] = deque()
+        self._checkpoint: Checkpoint | None = None
         # Each is written by one thread only.
         self._put_bytes = self._taken_bytes = 0
         self._is_full = False
@@ -55,11 +76,12 @@ class Inbox:
 
     # --- for the event loop
 
-    def put(self, changes: Iterable[Change[Any]]) -> bool:
-        """Whether there is room for more."""
+    def put(self, changes: Iterable[Change[Any]], index: int = 0) -> bool:
+        """Returns whether there is room for more. A replica that has applied `index` has all of
+        `changes`; 0 if the session has seen them already."""
         for change in changes:
             self._put_bytes += _cost_bytes(change)
-            self._items.append(change)
+            self._items.append((change, index))
         self._has_news.set()
         if self._put_bytes - self._taken_bytes >= BYTES_MAX:
             self._is_full = True
@@ -131,15 +153,37 @@ class Inbox:
         items = self._items
         while items and self._is_open and not self.is_closed:
             item = items[0]
-            if isinstance(item, Change):
-                return item
-            self.place = item
-            items.popleft()
+            if not isinstance(item, Place):
+                return item[0]
+            self.place = item.copy()
+            self._pop()
         return None
+
+    def _pop(self) -> None:
+        if self._checkpoint is not None:
+            self._checkpoint.items.append(self._items[0])
+        self._items.popleft()
+
+    def checkpoint(self) -> Checkpoint:
+        """Records what the reader takes from now on, for `roll_back`."""
+        self._checkpoint = Checkpoint(self.place.copy(), self._taken_bytes)
+        return self._checkpoint
+
+    def roll_back(self, checkpoint: Checkpoint) -> None:
+        """Puts back what the reader has taken since `checkpoint`, because it was interrupted."""
+        taken = checkpoint.items
+        if taken and self._items and taken[-1] is self._items[0]:
+            taken.pop()  # the interrupt came in the middle of `_pop`
+        if any(not isinstance(each, Place) for each in taken):
+            self._items.extendleft(reversed(taken))
+            self.place, self._taken_bytes = checkpoint.place, checkpoint.taken_bytes
 
     def took(self, change: Change[Any]) -> None:
         """The reader has `change`, which was the first."""
-        self._items.popleft()
+        _, index = cast("tuple[Change[Any], int]", self._items[0])
+        if self.note_index is not None:
+            self.note_index(PartitionId(change.partition), index)
+        self._pop()
         if change.is_snapshot:
             self.place.covered = change.key
         else:

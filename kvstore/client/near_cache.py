@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final
 from kvstore.client.dispatch import Dispatcher
 from kvstore.client.levels import Consistency, Level, Receipt, Stale
 from kvstore.client.near_stream import NearPartition, NearStream
+from kvstore.cluster.ids import PartitionId
 from kvstore.codec.record import HEADER_BYTES, record_expiry_ms
 from kvstore.errors import InvalidArgument
 from kvstore.operations.arguments import checked_whole
@@ -125,9 +126,8 @@ class NearCache:
         if read_at > partition.index:
             return None  # the stream has not told of that state
         # Nothing that the session reads later may come from before this receipt.
-        floors, number = partition.floors, partition.number
-        floors[number] = max(floors[number], partition.index)
-        seen = (number, 0, partition.index_revision, partition.index)
+        partition.note_index(PartitionId(partition.number), partition.index)
+        seen = (partition.number, 0, partition.index_revision, partition.index)
         if isinstance(level, Stale):
             age_s = max(0.0, self._clock_s() - partition.known_s)
             return self.record(entry), Receipt("", *seen, Consistency.STALE, age_s)

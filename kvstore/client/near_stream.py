@@ -46,6 +46,7 @@ class NearPartition:
         "known_s",
         "next_complete_from",
         "next_known",
+        "note_index",
         "number",
         "revision",
         "write_floors",
@@ -56,6 +57,7 @@ class NearPartition:
         self.floors = routing.floors
         """Of all partitions: the index up to which the client has seen each; see Routing."""
         self.write_floors = routing.write_floors
+        self.note_index = routing.note_index
         self.revision = revision
         """All changes up to here were taken."""
         self.index = 0

@@ -153,7 +153,9 @@ class Questions:
                 f"and what comes next is after {after}: the watch was away for too long"
             )
         progress = (said.through_revision, said.through_index)
-        return PartitionAnswer(partition, after, said.events, *progress, gone, keeps_some)
+        # Nodes of release 0.2.0 name only `through_index`, which may lag behind the events.
+        applied = said.applied_index or said.through_index
+        return PartitionAnswer(partition, after, said.events, *progress, gone, keeps_some, applied)
 
 
 def rolled_back(partition: int, revision: int, position: int) -> str:

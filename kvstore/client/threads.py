@@ -310,7 +310,8 @@ class SyncWatch(Generic[V]):
             print(change.kind, change.key, change.value)
     ```
 
-    Without `with` it begins with the first step of the loop.
+    Without `with` it begins with the first step of the loop. A step that Ctrl-C interrupts leaves
+    its changes for the next step, and `cursor` stays before them.
     """
 
     def __init__(self, source: AsyncWatch[V], background: Background) -> None:
@@ -345,13 +346,31 @@ class SyncWatch(Generic[V]):
             )
         until_s = math.inf if wait_s is None else time.monotonic() + wait_s
         while True:
-            with self._lock:
-                changes = self._source.there(limit)
+            # No call may follow once there are changes: an interrupt there would lose them.
+            if changes := self._there(limit):
+                return changes
             left_s = until_s - time.monotonic()
-            if changes or left_s <= 0 or self._source.is_closed:
+            if left_s <= 0 or self._source.is_closed:
                 return changes
             # In steps: some systems do not interrupt a thread that waits without end.
             self._background.run(self._source.wait(min(left_s, WAIT_STEP_S)))
+
+    def _there(self, limit: int) -> list[Change[V]]:
+        """The changes that have arrived. After an interrupt they stay for the next call."""
+        run, checkpoint = self._source._run, None
+        if run is None:
+            return []
+        try:
+            with self._lock:
+                checkpoint = run.inbox.checkpoint()
+                return self._source.there(limit)
+        except KVStoreError:
+            raise
+        except BaseException:
+            if checkpoint is not None:
+                with self._lock:
+                    run.inbox.roll_back(checkpoint)
+            raise
 
     def close(self) -> None:
         """Ends it, and the loops over it; may be called twice, and from any thread."""

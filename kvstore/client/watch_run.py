@@ -98,7 +98,7 @@ class WatchRun:
             self.inbox.end(problem)
 
     def _deliver(self, news: PartitionProgress) -> bool:
-        return self.inbox.put(news.events)
+        return self.inbox.put(news.events, news.applied_index)
 
     async def _run(self) -> None:
         try:
@@ -115,6 +115,7 @@ class WatchRun:
     async def _find_beginning(self) -> None:
         core, watched, since = self._core, self._watched, self._since
         dispatcher, deadline_s = await core.begin(watched.timeout_s)
+        self.inbox.note_index = dispatcher.routing.note_index
         feeds = feeds_of(core, dispatcher)
         feed = feeds.feed(keys_only=watched.keys_only, previous=watched.previous)
         wanted = Range(since.start, since.end, keys_only=watched.keys_only)

@@ -41,6 +41,8 @@ class FoundEvents:
     """With these the caller has all that it wants up to this revision."""
     index: int = 0
     """The last applied entry when that was all there was; 0: there is more."""
+    applied_index: int = 0
+    """A replica that has applied this entry has all of `events`; 0 if there are none."""
     since: int | None = None
     """The partition keeps the events of later revisions; None: none."""
     leader: ReplicaId | None = None
@@ -150,6 +152,7 @@ class EventsCall:
         found.leader = replica.leader
         if replica.state is not None:
             found.since = replica.state.history.since
+            found.applied_index = replica.state.applied_index if found.events else 0
         return found
 
     def settle(self, answer: list[FoundEvents]) -> None:

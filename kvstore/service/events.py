@@ -163,6 +163,7 @@ def _message(found: FoundEvents) -> pb.PartitionEvents:
         events=found.events,
         through_revision=found.through,
         through_index=found.index,
+        applied_index=found.applied_index,
         since_revision=found.since,
         leader=found.leader or 0,
     )

@@ -179,3 +179,25 @@ def test_an_interrupted_wait_for_changes_loses_none(kv: Client) -> None:
         for step in after_each_interruption(partial(changes.take, wait_s=0.001)):
             kv.put("watched", str(step))
             assert within_a_while(lambda: next(changes).value) == b"%d" % step
+
+
+@pytest.mark.parametrize(
+    "call", [lambda w: w.take(2), lambda w: w.__next__()], ids=["take", "next"]
+)
+def test_an_interrupted_handover_of_changes_loses_none(kv: Client, call: Any) -> None:
+    with kv.watch("watched") as changes:
+        revisions = [kv.put("watched", str(number)) for number in range(4)]
+        run: Any = changes._source._run
+        kv._background.run(until(lambda: len(run.inbox) >= len(revisions)))
+        given: list[Any] = []
+        cursor = changes.cursor
+
+        def take() -> None:
+            given[:] = [call(changes)]
+
+        for _ in after_each_interruption(take):
+            assert changes.cursor == cursor
+        taken = given[0] if isinstance(given[0], list) else given
+        while len(taken) < len(revisions):
+            taken.append(within_a_while(partial(next, changes)))
+        assert [each.revision for each in taken] == revisions

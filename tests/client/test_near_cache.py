@@ -403,3 +403,18 @@ async def test_its_size_is_a_number_of_bytes(cluster: FakeCluster, size_bytes: o
 
 async def test_a_client_has_none_unless_it_is_asked_for(kv: AsyncClient) -> None:
     assert kv.near_cache_status() is None
+
+
+async def test_a_change_counts_as_read_once_a_watch_has_given_it(
+    near: AsyncClient, kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await kv.put("a", "old")
+    await cached(near, "a")
+    monkeypatch.setattr(stream_of(near)._following.who, "deliver", lambda _news: True)  # type: ignore[union-attr]
+    async with near.watch("a") as changes:
+        await kv.put("a", "new")
+        await changes.wait(10)
+        assert await is_hit(near, "a"), "a change that nobody has taken does not count"
+        assert (await anext(changes)).value == b"new"
+        assert await near.get("a", consistency=SESSION) == b"new"
+        assert await is_hit(near, "a")

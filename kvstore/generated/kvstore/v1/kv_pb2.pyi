@@ -601,7 +601,7 @@ class EventsResponse(_message.Message):
     def __init__(self, partitions: _Optional[_Iterable[_Union[PartitionEvents, _Mapping]]] = ..., map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ...) -> None: ...
 
 class PartitionEvents(_message.Message):
-    __slots__ = ("status", "events", "through_revision", "through_index", "since_revision", "leader")
+    __slots__ = ("status", "events", "through_revision", "through_index", "since_revision", "leader", "applied_index")
     class Status(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         STATUS_UNSPECIFIED: _ClassVar[PartitionEvents.Status]
@@ -618,10 +618,12 @@ class PartitionEvents(_message.Message):
     THROUGH_INDEX_FIELD_NUMBER: _ClassVar[int]
     SINCE_REVISION_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
     status: PartitionEvents.Status
     events: _containers.RepeatedScalarFieldContainer[bytes]
     through_revision: int
     through_index: int
     since_revision: int
     leader: int
-    def __init__(self, status: _Optional[_Union[PartitionEvents.Status, str]] = ..., events: _Optional[_Iterable[bytes]] = ..., through_revision: _Optional[int] = ..., through_index: _Optional[int] = ..., since_revision: _Optional[int] = ..., leader: _Optional[int] = ...) -> None: ...
+    applied_index: int
+    def __init__(self, status: _Optional[_Union[PartitionEvents.Status, str]] = ..., events: _Optional[_Iterable[bytes]] = ..., through_revision: _Optional[int] = ..., through_index: _Optional[int] = ..., since_revision: _Optional[int] = ..., leader: _Optional[int] = ..., applied_index: _Optional[int] = ...) -> None: ...
