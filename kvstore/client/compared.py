@@ -17,6 +17,7 @@ from kvstore.client.levels import Receipt
 from kvstore.client.many import for_each
 from kvstore.client.operations import Section
 from kvstore.client.parts import Part, check_limits
+from kvstore.client.provisional import ProvisionalRevisions
 from kvstore.client.reads import Bound, LifetimeReads, ProvisionalReads
 from kvstore.client.turns import Turn
 from kvstore.client.two_phase import TwoPhase, require_level
@@ -94,6 +95,10 @@ async def transact(
             else:
                 if _reads_own_write(branch):
                     await run.resolved()
+                    for each in [each for each, last in run.last_revisions.items() if not last]:
+                        run.last_revisions[each] = await _find_last_revision(
+                            dispatcher, parts[each], answers[each].rest, deadline_s
+                        )
                 bodies = [
                     (places.get(each, []), answer.rest, run.last_revisions.get(each))
                     for each, answer in answers.items()
@@ -129,6 +134,21 @@ def _reads_own_write(branch: Operations) -> bool:
         elif key in written:
             return True
     return False
+
+
+async def _find_last_revision(
+    dispatcher: Dispatcher, part: Part, body: bytes, deadline_s: float
+) -> int:
+    """The revision of the last write of a committed part that a node has resolved, or 0 if no key
+    proves it. `body` holds the provisional results of the prepare."""
+    provisional = ProvisionalRevisions(part, body)
+    try:
+        heads = await _read(dispatcher, LifetimeReads, 0, provisional.records, deadline_s)
+    except KVStoreError:
+        return 0  # the transaction has committed, so its caller must get no error
+    return provisional.last_revision(
+        {key: decode_record(head) for key, (head, _receipt) in heads.items() if head is not None}
+    )
 
 
 def pause_s(tries: int, took_s: float, random: Random) -> float:
@@ -178,6 +198,7 @@ async def _read(
     """Reads `keys` in portions, so that the reads of other callers find room in the queue."""
 
     def ask(key: bytes, _argument: bytes) -> asyncio.Future[Any]:
+        dispatcher._check_open()
         return dispatcher.ask(kind, dispatcher.partition_of(key), key, deadline_s, bound)
 
     answers = await for_each(dict.fromkeys(keys, b""), ask)

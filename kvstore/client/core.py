@@ -160,10 +160,14 @@ class Core:
                 await self.near_cache.close()
             if self.feeds is not None:
                 await self.feeds.close()
-            if self.endings:
-                await wait(self.endings, timeout=ENDINGS_S_MAX)
+            await self._await_endings()
             await self.dispatcher.close()
+            await self._await_endings()  # their steps have failed, so they end at once
         self._is_closed = True
+
+    async def _await_endings(self) -> None:
+        if self.endings:
+            await wait(self.endings, timeout=ENDINGS_S_MAX)
 
     def _on_fork(self) -> None:
         # Else parent and child would write under the same identities.

@@ -11,7 +11,7 @@ from kvstore.client.core import Begun, Core
 from kvstore.client.parts import Part, Parts, check_limits
 from kvstore.client.transaction_writes import TransactionWrites
 from kvstore.client.turns import Turn
-from kvstore.client.two_phase import TwoPhase, require_level
+from kvstore.client.two_phase import TwoPhase, not_applied, require_level
 from kvstore.client.view import ByKey, V
 from kvstore.codec.change import Change, ChangeStatus, changed_value, decode_answer
 from kvstore.codec.command import OperationKind
@@ -28,7 +28,6 @@ from kvstore.errors import (
     KVStoreError,
     OutcomeUnknown,
     TransactionConflict,
-    Unavailable,
 )
 from kvstore.operations import Append, Delete, Increment, Put, Touch
 from kvstore.operations.arguments import as_bytes
@@ -251,10 +250,9 @@ class AsyncTransaction(TransactionWrites[V]):
         check_limits(parts, dispatcher.routing.limits, len(self._client._prefix))
         try:
             await self._send(parts, in_order=in_order)
-        except OutcomeUnknown as problem:
-            raise Unavailable(
-                "the reads of the transaction could not be confirmed in time; nothing was applied"
-            ) from problem
+        except OutcomeUnknown:
+            problem = "the reads of the transaction could not be confirmed in time"
+            raise not_applied(dispatcher, problem) from None
 
     @property
     def _context(self) -> Begun:
@@ -280,6 +278,7 @@ class AsyncTransaction(TransactionWrites[V]):
 
     async def _commit_here(self, part: Part, dispatcher: Dispatcher, deadline_s: float) -> None:
         """All keys are in one partition: one log entry is enough."""
+        dispatcher._check_open()
         argument = encode_transaction(part.transaction)
         _, answered = await dispatcher.write(
             OperationKind.TRANSACTION, part.key, argument, deadline_s

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from kvstore.client.dispatch import Dispatcher
 from kvstore.client.levels import Receipt
+from kvstore.client.outcomes import closed
 from kvstore.client.parts import Part, Parts, home_of
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId
@@ -121,7 +122,10 @@ class TwoPhase:
             else:
                 answers = await self._prepare(self._others)
         except BaseException:
-            self._begin(self._do_parts({}, 0, 0))
+            if self._dispatcher.closed:
+                self.is_free.set_result(None)  # the nodes abort it
+            else:
+                self._begin(self._do_parts({}, 0, 0))
             raise
         decided: Future[StepAnswer] = self._dispatcher.loop.create_future()
         self._begin(self._decide(ticket, answers, decided))
@@ -146,11 +150,15 @@ class TwoPhase:
         found = await gather(*asked, return_exceptions=True)
         answers: dict[PartitionId, StepAnswer] = {}
         for partition, answer in zip(partitions, found, strict=True):
-            if isinstance(answer, OutcomeUnknown):
-                raise Unavailable(f"partition {partition} did not prepare in time: {answer}")
-            if isinstance(answer, BaseException):
-                raise answer
-            answers[partition] = self._checked(partition, answer)
+            try:
+                if isinstance(answer, BaseException):
+                    raise answer
+                answers[partition] = self._checked(partition, answer)
+            except OutcomeUnknown:
+                # A prepare applies nothing, and the home is never asked to commit.
+                raise not_applied(
+                    self._dispatcher, f"partition {partition} did not prepare in time"
+                ) from None
         return answers
 
     async def _decide(
@@ -186,6 +194,7 @@ class TwoPhase:
         await self._do_parts(answers, decision.writes, decision.number)
 
     def _send(self, kind: OperationKind, partition: PartitionId, step: bytes) -> Future[Any]:
+        self._dispatcher._check_open()
         key = self._parts[partition].key
         return self._dispatcher.write(kind, key, step, self._deadline_s, self._receipts)
 
@@ -193,6 +202,7 @@ class TwoPhase:
         self, kind: OperationKind, partition: PartitionId, step: bytes, beat_s: float
     ) -> Future[Any]:
         """The same after the decision."""
+        self._dispatcher._check_open()
         deadline_s = self._dispatcher.loop.time() + _END_S
         key = self._parts[partition].key
         receipts = self._receipts if kind is OperationKind.RESOLVE else None
@@ -251,6 +261,11 @@ def require_level(dispatcher: Dispatcher) -> None:
             "some nodes run an earlier release, which knows transactions in one partition only: "
             "upgrade them first"
         )
+
+
+def not_applied(dispatcher: Dispatcher, problem: str) -> KVStoreError:
+    """The error for a step that got no answer, but cannot have applied any write."""
+    return closed() if dispatcher.closed else Unavailable(f"{problem}; nothing was applied")
 
 
 def _ignore(done: Future[Any]) -> None:

@@ -10,12 +10,15 @@ import pytest
 
 from kvstore import (
     AsyncClient,
+    ClientClosed,
     Delete,
     Get,
     LocalCluster,
+    OutcomeUnknown,
     Put,
     Record,
     ResourceExhausted,
+    TransactionResult,
 )
 from kvstore.client import transaction
 from kvstore.client.two_phase import TwoPhase
@@ -95,19 +98,88 @@ async def test_a_get_after_a_put_has_the_revisions_that_are_stored(
     assert done.results[3:] == [await kv.get_record(key) for key in keys]
 
 
-async def test_a_revision_that_the_client_has_not_learnt_is_zero(
-    kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("is_new", [True, False])
+async def test_revisions_are_found_when_a_node_resolves_the_part_first(
+    kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch, is_new: bool
+) -> None:
+    prepared, home = tags
+    decide, do_parts = TwoPhase._decide, TwoPhase._do_parts
+
+    async def after_another_write(*arguments: Any) -> None:
+        await kv.put(f"{prepared}other", "1")
+        await decide(*arguments)
+
+    async def after_a_reader(*arguments: Any) -> None:
+        await kv.get(prepared)  # makes the node resolve the part
+        await do_parts(*arguments)
+
+    if not is_new:
+        await kv.put(prepared, "0")
+        monkeypatch.setattr(TwoPhase, "_decide", after_another_write)
+    monkeypatch.setattr(TwoPhase, "_do_parts", after_a_reader)
+    done = await kv.transaction(then=[Put(prepared, "1"), Put(home, "1"), Get(prepared)])
+    assert done.results[2] == await kv.get_record(prepared)
+
+
+@pytest.mark.parametrize("later", ["put", "touch", "recreate"])
+async def test_a_revision_that_the_client_cannot_learn_is_zero(
+    kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch, later: str
 ) -> None:
     prepared, home = tags
     do_parts = TwoPhase._do_parts
 
     async def after_a_reader(*arguments: Any) -> None:
         await kv.get(prepared)  # makes the node resolve the part
+        if later == "recreate":
+            await kv.delete(prepared)
+        await (kv.touch(prepared, 60) if later == "touch" else kv.put(prepared, "1"))
         await do_parts(*arguments)
 
     monkeypatch.setattr(TwoPhase, "_do_parts", after_a_reader)
     done = await kv.transaction(then=[Put(prepared, "1"), Put(home, "1"), Get(prepared)])
     assert done.results[2] == Record(b"1", version=1, create_revision=0, mod_revision=0)
+
+
+@pytest.mark.parametrize("turns", range(12))
+async def test_closing_during_a_commit_tells_the_outcome_and_leaves_no_task(
+    cluster: LocalCluster, kv: AsyncClient, tags: tuple[str, str], turns: int
+) -> None:
+    client = AsyncClient(cluster.endpoints, timeout_s=30)
+    closing = client.prefixed(kv._prefix)
+    await closing.put_many(dict.fromkeys(tags, "0"))
+    commit = asyncio.create_task(closing.transaction(then=[Put(tag, "1") for tag in tags]))
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    await client.aclose()
+    (outcome,) = await asyncio.gather(commit, return_exceptions=True)
+    assert not client._core.endings
+    if isinstance(outcome, ClientClosed):
+        assert await kv.get(tags[1]) == b"0"
+    else:
+        assert isinstance(outcome, OutcomeUnknown | TransactionResult)
+
+
+async def test_a_watched_change_counts_as_read_while_a_transaction_is_open(
+    cluster: LocalCluster, kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The open transaction keeps the stream's own index behind the change."""
+    prepared, _home = tags
+    key, decide = f"{prepared}watched", TwoPhase._decide
+    indexes: list[int] = []
+
+    async def after_a_change(*arguments: Any) -> None:
+        await kv.put(key, "1")
+        await anext(changes)
+        indexes.extend(each._core.dispatcher.routing.floors[partition] for each in clients)
+        await decide(*arguments)
+
+    partition = (await kv.locate(key)).partition
+    monkeypatch.setattr(TwoPhase, "_decide", after_a_change)
+    async with AsyncClient(cluster.endpoints) as other, other.watch(kv._full(key)) as changes:
+        clients: list[Any] = [kv, other]
+        await kv.transaction(then=[Put(tag, "1") for tag in tags])
+    written, seen = indexes
+    assert seen >= written
 
 
 async def test_a_branch_without_operations_succeeds(kv: AsyncClient, tags: tuple[str, str]) -> None:
