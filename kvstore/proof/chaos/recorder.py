@@ -13,7 +13,7 @@ from typing import Final
 
 from kvstore.errors import Fenced, PermissionDenied, Unauthenticated
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import READS, Ending, Kind, Operation
+from kvstore.proof.judge.operation import Ending, Kind, Operation
 from kvstore.proof.workloads.session import Answer, Journal
 from kvstore.proof.workloads.visitors import INVARIANT as PERMISSIONS
 
@@ -59,7 +59,7 @@ class Recorder(Journal):
     def end(self, operation: Operation, answer: Answer, error: str | None) -> None:
         """See Journal."""
         self.endings[operation.outcome] += 1
-        if operation.op in READS and operation.is_ok:
+        if operation.is_read and operation.is_ok:
             self.reads[operation.level] += 1
         # The fence of a lock is there to refuse writes.
         if error is not None and error != Fenced.__name__:

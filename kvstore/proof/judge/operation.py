@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, unique
 
-from kvstore.proof.judge.call import Call
+from kvstore.proof.judge.call import Action, Call, Feature
 from kvstore.proof.judge.stream import Stream
 
 SEPARATOR = b";"
@@ -141,8 +141,24 @@ class Operation:
         return self.outcome is Ending.OK
 
     @property
+    def is_read(self) -> bool:
+        """Whether it only reads keys. A watch is no read."""
+        if self.call is not None:
+            return {each.action for each in self.call.accesses} == {Action.GET}
+        return self.op in READS
+
+    @property
+    def is_watch(self) -> bool:
+        """Whether it follows changes, and so lasts as long as its reader likes."""
+        if self.call is not None:
+            return self.call.is_reference or Feature.WATCH in self.call.features
+        return self.op is Kind.WATCH
+
+    @property
     def level(self) -> str:
         """The consistency that was asked for."""
+        if self.call is not None and not self.call.is_linearizable:
+            return "session" if self.call.is_session_read else "stale"
         return (self.receipt and self.receipt.level) or LINEARIZABLE
 
     @property

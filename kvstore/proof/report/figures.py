@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kvstore.proof.judge.judgement import Judgement
-from kvstore.proof.judge.operation import READS, Ending, Kind, Operation
+from kvstore.proof.judge.operation import Ending, Operation
 from kvstore.proof.report.run import NS_PER_S, Events, Fault, RunInfo
 
 BUCKETS_MAX: Final = 900
@@ -82,8 +82,8 @@ def series_of(
         return min(count - 1, max(0, (at_ns - run.started_ns) // (NS_PER_S * width_s)))
 
     for each in operations:
-        if each.op is Kind.WATCH:
-            continue  # it lasts for as long as its reader likes
+        if each.is_watch:
+            continue
         if each.returned_ns is None:
             series.buckets[place(each.invoked_ns)].unknown += 1
             continue
@@ -92,7 +92,7 @@ def series_of(
         if each.outcome is Ending.FAIL:
             bucket.failed += 1
             continue
-        if each.op in READS:
+        if each.is_read:
             bucket.reads += 1
         else:
             bucket.writes += 1
@@ -158,7 +158,7 @@ def errors_by_kind(events: Events) -> dict[str, int]:
 
 def reads_by_level(operations: Iterable[Operation]) -> dict[str, int]:
     """How many reads of each level of consistency were answered; the most frequent first."""
-    levels = Counter([each.level for each in operations if each.op in READS and each.is_ok])
+    levels = Counter([each.level for each in operations if each.is_read and each.is_ok])
     return dict(sorted(levels.items(), key=lambda item: (-item[1], item[0])))
 
 

@@ -13,7 +13,7 @@ from itertools import pairwise
 from typing import Final
 
 from kvstore.proof.judge.finding import answer, question, short_question
-from kvstore.proof.judge.operation import READS, Ending, Kind, Operation
+from kvstore.proof.judge.operation import Ending, Operation
 from kvstore.proof.report.markup import escaped, tag, titled
 
 OPERATIONS_MAX: Final = 60
@@ -237,7 +237,7 @@ class _Timeline:
 def _class_of(operation: Operation) -> str:
     if operation.outcome is Ending.FAIL:
         return "fail"
-    return "read" if operation.op in READS or operation.op is Kind.WATCH else "write"
+    return "read" if operation.is_read or operation.is_watch else "write"
 
 
 def _in_full(operation: Operation) -> str:
