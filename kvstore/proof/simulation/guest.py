@@ -134,7 +134,7 @@ def draw_guests(
     random = cluster.kernel.random("guests")
     if kind is Guests.MIXED:
         guests, sessions = random.choice(((2, 2), (3, 1), (4, 1)))
-        visits = Visits([Mixed(b"")], sessions, 0.2, 0.1, count(_FIRST_CLIENT))
+        visits = Visits([Mixed(b"")], sessions, 0.35, 0.1, count(_FIRST_CLIENT))
     elif kind is Guests.CROWDS:
         guests = 1
         visits = Visits([Crowds(b"")], 1, 1.5, 0.1, count(_FIRST_CLIENT), is_steady=True)

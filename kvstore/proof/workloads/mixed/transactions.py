@@ -8,7 +8,7 @@ from typing import Final
 
 from kvstore.client.transaction import AsyncTransaction
 from kvstore.codec.record import Record
-from kvstore.errors import InvalidArgument, TransactionConflict
+from kvstore.errors import ConditionFailed, InvalidArgument, NotANumber, TransactionConflict
 from kvstore.operations import Compare, Get
 from kvstore.proof.judge.call import Access, Action, Call, Feature, Refusal
 from kvstore.proof.workloads.mixed.actor import Actor
@@ -105,7 +105,11 @@ async def _body(call: Call, transaction: AsyncTransaction[bytes]) -> None:
 
 async def _begin(actor: Actor, call: Call) -> None:
     async with actor.client.begin(fence=call.fence) as transaction:
-        await _body(call, transaction)
+        try:
+            await _body(call, transaction)
+        except (ConditionFailed, NotANumber) as problem:
+            # Unlike `run`, the block does not confirm the reads that led to its error.
+            raise TransactionConflict(str(problem)) from problem
 
 
 async def _run(actor: Actor, call: Call) -> None:
