@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import replace
+from itertools import count, islice
 from typing import Any
 
 import pytest
@@ -18,9 +19,9 @@ from kvstore.proof.judge.mixed.meetings import PAIRS
 from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.proof.simulation.cluster import Cluster
 from kvstore.proof.simulation.faults import PROFILES
-from kvstore.proof.simulation.run import run_seed
-from kvstore.proof.simulation.shape import Profile
-from kvstore.proof.simulation.trace import Report
+from kvstore.proof.simulation.run import Run, run_seed
+from kvstore.proof.simulation.shape import Profile, Shape
+from kvstore.proof.simulation.trace import Report, Trace
 from kvstore.proof.workloads.mixed import workload
 from kvstore.replica.read_server import ScanViews
 from kvstore.replica.requests import Answer, ReadRequest
@@ -30,26 +31,43 @@ from kvstore.storage.holds import Holds
 from kvstore.storage.steps import Pass
 
 WITHOUT_FAULTS = replace(PROFILES["mixed"], kinds=(), drifting_clocks=False)
-SEEDS = range(60)
-"""Each test ends with the first of these that shows what it looks for."""
+SEEDS_MAX = 60
+"""Each test ends with the first seed that shows what it looks for."""
+
+Fits = Callable[[Shape], bool]
 
 
-def run_unchecked(seed: int, profile: Profile) -> Report:
-    """Runs a seed with the judge alone, which is quicker than with the checkers of Raft."""
-    return run_seed(seed, profile, lambda: ())
+def is_small(shape: Shape) -> bool:
+    """One node costs least, and is enough for partitions to get in each other's way."""
+    return shape.nodes == 1 and shape.any_settings.partitions > 2
 
 
-def first_failure(monkeypatch: pytest.MonkeyPatch, *features: Feature) -> str:
+def has_three_nodes(shape: Shape) -> bool:
+    return shape.nodes == 3
+
+
+def is_lopsided(shape: Shape) -> bool:
+    return len(shape.distances_s) > 1 and shape.nodes == 3 and shape.any_settings.partitions > 2
+
+
+def reports(profile: Profile, fits: Fits = is_small) -> Iterator[Report]:
+    """Runs the seeds whose shape fits. The checkers of Raft stay off, which is quicker."""
+    seeds = (seed for seed in count() if fits(Run(seed, profile, Trace(None), ()).shape))
+    return (run_seed(seed, profile, lambda: ()) for seed in islice(seeds, SEEDS_MAX))
+
+
+def first_failure(
+    monkeypatch: pytest.MonkeyPatch, *features: Feature, fits: Fits = is_small
+) -> str:
     """The first failure of the mixed workload in phases with only these features."""
     monkeypatch.setattr(workload, "USES", {each: workload.USES[each] for each in features})
-    return first_failure_of(WITHOUT_FAULTS)
+    return first_failure_of(reports(WITHOUT_FAULTS, fits))
 
 
-def first_failure_of(profile: Profile) -> str:
-    for seed in SEEDS:
-        failure = run_unchecked(seed, profile).failure
-        if failure is not None:
-            return failure.detail
+def first_failure_of(runs: Iterator[Report]) -> str:
+    for report in runs:
+        if report.failure is not None:
+            return report.failure.detail
     raise AssertionError("nothing was found")
 
 
@@ -59,9 +77,8 @@ def test_every_feature_has_a_use() -> None:
 
 def test_every_pair_of_features_meets_on_one_key() -> None:
     met: Counter[str] = Counter()
-    for seed in SEEDS:
-        report = run_unchecked(seed, WITHOUT_FAULTS)
-        assert (report.failure, report.undecided) == (None, 0), f"seed {seed}"
+    for report in reports(WITHOUT_FAULTS):
+        assert (report.failure, report.undecided) == (None, 0), f"seed {report.seed}"
         met.update(report.meetings)
         if met.keys() == PAIRS:
             return
@@ -70,7 +87,7 @@ def test_every_pair_of_features_meets_on_one_key() -> None:
 
 @pytest.mark.parametrize("profile", ["mixed", "progress"])
 def test_promises_are_kept_and_a_seed_repeats_exactly(profile: str) -> None:
-    first, second = (run_task(Task(2, profile)) for _ in range(2))
+    first, second = (run_task(Task(3, profile)) for _ in range(2))
     assert first.failure is None
     assert first.meetings
     assert first.hash == second.hash
@@ -85,12 +102,11 @@ def test_an_upgrade_goes_through_all_feature_levels(monkeypatch: pytest.MonkeyPa
         seen.add(0 if cluster.map is None else cluster.map.level)
 
     monkeypatch.setattr(Cluster, "follow", noted)
-    for seed in SEEDS:
-        seen.clear()
-        report = run_unchecked(seed, replace(PROFILES["upgrade"], kinds=()))
-        assert report.failure is None, f"seed {seed}"
+    for report in reports(replace(PROFILES["upgrade"], kinds=()), has_three_nodes):
+        assert report.failure is None, f"seed {report.seed}"
         if report.meetings and seen == set(range(levels.LEVEL + 1)):
             return
+        seen.clear()
     pytest.fail("no seed went through all levels")
 
 
@@ -156,7 +172,7 @@ def test_a_scan_that_shows_an_effect_before_its_cause_is_found(
     key_by_key = property(lambda _request: False, lambda _request, _value: None)
     monkeypatch.setattr(ReadRequest, "is_atomic", key_by_key)
     features = (Feature.CROSS_PARTITION, Feature.PUT, Feature.CONSISTENT_SCAN)
-    assert "consistent-scan" in first_failure(monkeypatch, *features)
+    assert "consistent-scan" in first_failure(monkeypatch, *features, fits=is_lopsided)
 
 
 def test_a_scan_that_does_not_advance_the_session_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -167,10 +183,13 @@ def test_a_scan_that_does_not_advance_the_session_is_found(monkeypatch: pytest.M
         return Answer(given.status, given.result, given.detail)
 
     monkeypatch.setattr(ScanViews, "answer", without_index)
-    found = first_failure(monkeypatch, Feature.PUT, Feature.CONSISTENT_SCAN, Feature.SESSION_READ)
+    features = (Feature.PUT, Feature.CONSISTENT_SCAN, Feature.SESSION_READ)
+    found = first_failure(monkeypatch, *features, fits=is_lopsided)
     assert "which the session had seen" in found
 
 
 def test_readers_that_starve_a_writer_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Reservations, "admitted", lambda _self, _state, data: data)
-    assert "on a healthy cluster" in first_failure_of(PROFILES["progress"])
+    assert "on a healthy cluster" in first_failure_of(
+        reports(PROFILES["progress"], has_three_nodes)
+    )
