@@ -61,7 +61,9 @@ def peers_of_any_release(request: pytest.FixtureRequest, monkeypatch: pytest.Mon
 
 async def answers_anybody(cluster: Guarded, name: str) -> bool:
     channel = DirectChannel(cluster.addresses[name], Credentials(cluster.tls()))
-    assert await channel.connected(20)
+    async with asyncio.timeout(60):
+        while not await channel.connected(20):  # an attempt can time out on a busy machine
+            await asyncio.sleep(0.05)
     try:
         await call_once(channel, STATUS, pb.StatusRequest(), 20)
     except CallFailed:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kvstore.cluster.levels import LEVEL
 from kvstore.node.identity import read_identity
 from kvstore.proof.simulation.faults import profile_named
 from kvstore.proof.simulation.kernel import NS_PER_S
@@ -29,8 +30,8 @@ def test_the_level_is_written_down_when_there_is_room_again() -> None:
     assert kernel.run_until(10 * NS_PER_S, lambda: has_level(0))
     full = nodes[-1]
     full.files.capacity_bytes = full.files.used_bytes
-    assert kernel.run_until(20 * NS_PER_S, lambda: has_level(1))
-    assert [written_level(node) for node in nodes] == [1, 1, 0]
+    assert kernel.run_until(20 * NS_PER_S, lambda: has_level(LEVEL))
+    assert [written_level(node) for node in nodes] == [LEVEL, LEVEL, 0]
     full.files.capacity_bytes = None
-    assert kernel.run_until(30 * NS_PER_S, lambda: written_level(full) == 1)
+    assert kernel.run_until(30 * NS_PER_S, lambda: written_level(full) == LEVEL)
     kernel.end()
