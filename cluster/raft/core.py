@@ -270,8 +270,9 @@ class Raft(ReplicaView):
             self._state.has_news or self._log.has_news or (leader is not None and leader.has_work)
         )
 
-    def ready(self, now_us: int | None = None) -> Ready:
-        """Hands out all there is to do, as the next bundle. `now_us`: the time, for a lease."""
+    def ready(self, now_us: int | None = None, with_committed: bool = True) -> Ready:
+        """Hands out all there is to do, as the next bundle. `now_us`: the time, for a lease.
+        Unless `with_committed`, committed entries wait for a later bundle."""
         state, log, leader = self._state, self._log, self._roles.leader
         if leader is not None:
             leader.collect(now_us)
@@ -279,7 +280,8 @@ class Raft(ReplicaView):
         snapshot = log.hand_out_snapshot(state.number) if log.snapshot is not None else None
         entries = log.hand_out(state.number)
         hard_state, must_sync = state.hand_out_hard_state()
-        committed = log.hand_out_committed(state.config.committed_bytes_max)
+        bytes_max = state.config.committed_bytes_max
+        committed = log.hand_out_committed(bytes_max) if with_committed else ()
         read_states: tuple[ReadState, ...] = ()
         if leader is not None:
             read_states = leader.reads.take()

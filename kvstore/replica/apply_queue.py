@@ -6,6 +6,9 @@ write, one position of each partition and the last results of each session. The 
 few partitions at a time. A follower does not do that while it writes to its log: the leader waits
 for that write, and with it the callers of a whole round.
 
+One turn of the event loop applies about TURN_BYTES_MAX, whoever asks. If more is due, the queue is
+*behind*: the next rounds continue, oldest group first, until nothing waits.
+
 If the engine has no room, or cannot keep up, entries wait in order, and every tick tries again.
 They are committed, so they have to be applied, and no later entry can be applied before them.
 """
@@ -21,6 +24,7 @@ from kvstore.cluster.raft.messages import Entry
 from kvstore.codec.scrub import is_mark, split_after_marks
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.replica import Replica
+from kvstore.replica.turn_budget import TurnBudget
 from kvstore.storage.applier import RoundWork
 from kvstore.storage.meta_machine import MetaMachine
 
@@ -30,6 +34,8 @@ LEFT_BYTES_MAX: Final = 256 << 10
 """So many bytes of commands may be delayed, over all groups."""
 LEFT_TICKS: Final = 4
 """Entries are delayed for so long, unless there are too many of them."""
+TURN_BYTES_MAX: Final = 256 << 10
+"""After so many bytes of commands, no further bundle is applied in the same turn."""
 
 
 class _Bundle:
@@ -55,6 +61,7 @@ class ApplyQueue:
         meta: MetaMachine,
         applied: Callable[[Replica, Entry], None],
         on_map: Callable[[], None],
+        schedule_round: Callable[[], None],
     ) -> None:
         """`applied` is told of the last entry that a replica has applied, `on_map` of a new map."""
         self._replicas = replicas
@@ -62,6 +69,9 @@ class ApplyQueue:
         self._meta = meta
         self._applied = applied
         self._on_map = on_map
+        self._budget = TurnBudget(TURN_BYTES_MAX, schedule_round)
+        self.is_behind = False
+        """Whether entries that were due had to wait for a later turn."""
         # By group, bundles in order; the group that has waited for longest comes first.
         self._waiting: dict[GroupId, deque[_Bundle]] = {}
         self._bytes = 0
@@ -84,6 +94,10 @@ class ApplyQueue:
     def has_surplus(self) -> bool:
         """Whether more is delayed than may be."""
         return self._bytes >= LEFT_BYTES_MAX
+
+    def has_backlog(self, group: GroupId) -> bool:
+        """Whether entries of `group` wait for a later turn. Further ones should stay in the log."""
+        return self.is_behind and group in self._waiting
 
     def add(self, group: GroupId, entries: Sequence[Entry]) -> None:
         """Takes committed entries, at least one, that follow those taken before. Entries after a
@@ -121,12 +135,16 @@ class ApplyQueue:
 
     def run(self, write_under_way: int | None = None) -> None:
         """Applies the entries that a request waits for, and some of the others if there are too
-        many. Does nothing while refused entries wait.
+        many. Does nothing while refused entries wait. To be called once in each round.
 
         `write_under_way`: the number of the write to the log; None without one.
         """
+        self._budget.begin_round()
         if self.refused_ticks:
             return
+        if self.is_behind:
+            self.is_behind = False
+            self._run(self._all)
         if self._new:
             self._run(self._awaited)
             self._new.clear()
@@ -136,7 +154,7 @@ class ApplyQueue:
             self._run(self._surplus)
 
     def catch_up(self, group: GroupId) -> None:
-        """Applies what waits for `group`: somebody wants to read it."""
+        """Applies what waits for `group`, as far as the budget allows: somebody wants to read."""
         if group in self._waiting and not self.refused_ticks:
             self._run(lambda: [group] if group in self._waiting else [])
 
@@ -179,19 +197,32 @@ class ApplyQueue:
                 groups = next_groups()
                 if not groups:
                     break
+                if self._budget.left <= 0:
+                    self.is_behind = True
+                    break
                 self._apply_partitions(groups)
             self.refused_ticks = 0
         except EngineRefused:
             self.refused_ticks = max(1, self.refused_ticks)
+            self.is_behind = False  # ticks try again, not rounds
 
     def _apply_partitions(self, groups: list[GroupId]) -> None:
-        work = [(self._replicas[group], self._waiting[group][0].entries) for group in groups]
+        """Applies one bundle each of the first `groups`, as many as the budget allows."""
+        work: list[tuple[Replica, list[Entry]]] = []
+        size = 0
+        for group in groups:
+            bundle = self._waiting[group][0]
+            work.append((self._replicas[group], bundle.entries))
+            size += bundle.size
+            if size >= self._budget.left:
+                break
         try:
             results = self._apply_round(
                 [(replica.state, entries) for replica, entries in work if replica.state is not None]
             )
         except ResourceExhausted as problem:
             raise EngineRefused from problem
+        self._budget.spend(size)
         for place, (replica, entries) in enumerate(work):
             self.entries_applied += len(entries)
             of_replica = results[place]

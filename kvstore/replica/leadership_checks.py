@@ -111,5 +111,5 @@ class LeadershipChecks:
                 replica.take_confirmed()
                 if replica.has_readable and not self._agenda.is_due:
                     self._serve(replica)
-                elif replica.confirmed_reads:
+                if replica.confirmed_reads:
                     self._agenda.touch(replica)

@@ -24,6 +24,7 @@ from kvstore.replica.lifetimes import Lifetimes
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Answer, ReadRequest, Status, TransactionsRead
 from kvstore.replica.shared import Shared
+from kvstore.replica.turn_budget import TurnBudget
 from kvstore.storage.partition_state import PartitionState
 from kvstore.storage.partition_view import PASSED_MAX, OnlyEnded, PartitionView
 
@@ -31,8 +32,12 @@ ANSWER_BYTES_MAX: Final = 8 << 20
 """An answer to one section has so many bytes of records, or one record. Clients ask again."""
 KEYS_AT_ONCE: Final = 64
 """Keys in one read of the engine, which tells only then how large their records are."""
-_PAGE_COST_BYTES: Final = 1 << 20
-"""One round answers about ANSWER_BYTES_MAX for a partition. A page of a scan counts for so much."""
+_PAGES_MAX: Final = 8
+"""One round answers so many scans of a partition."""
+TURN_READ_BYTES_MAX: Final = 4 << 20
+"""After so many bytes of answers, over all partitions, the next reads wait for a later turn."""
+_SCAN_BYTES: Final = 128 << 10
+"""What a scan takes from that budget besides its page."""
 
 ReadMany = Callable[[Sequence[bytes]], list[bytes | None]]
 """Finds the records of some keys."""
@@ -166,7 +171,10 @@ class ScanViews:
 class ReadServer:
     """See the module."""
 
-    def __init__(self, views: ScanViews, lifetimes: Lifetimes, held: HeldReads) -> None:
+    def __init__(
+        self, views: ScanViews, lifetimes: Lifetimes, held: HeldReads, budget: TurnBudget
+    ) -> None:
+        self._budget = budget
         self._lifetimes = lifetimes
         self._views = views
         self._held = held
@@ -200,18 +208,15 @@ class ReadServer:
         over_ms = lifetimes.over_ms(replica)
         position = 0
         where = state.applied_index, state.term, state.revision
-        room = ANSWER_BYTES_MAX
+        budget, pages = self._budget, 0
         for request in requests:
             scan = request.scan
-            if room <= 0 and (scan is not None or not at_once):
+            if (budget.left <= 0 or pages >= _PAGES_MAX) and (scan is not None or not at_once):
                 replica.wait_for(state.applied_index, request)  # for the next round
                 continue
             if scan is not None:
-                room -= _PAGE_COST_BYTES
-                if scan.view_action is ViewAction.OPEN:
-                    request.settle(self._views.open(replica.group, state, scan, request.user))
-                else:
-                    _scan(replica, state, request, scan)
+                pages += 1
+                budget.spend(_SCAN_BYTES + self._page(replica, state, request, scan))
                 continue
             if at_once:
                 end = position + len(request.keys)
@@ -228,8 +233,22 @@ class ReadServer:
                 told = lifetimes.left(replica, told)
             if told is not None:
                 result = encoded(told)
-                room -= len(result)
+                budget.spend(len(result))
                 request.settle(Answer(Status.OK, result, "", None, *where))
+
+    def _page(
+        self, replica: Replica, state: PartitionState, request: ReadRequest, scan: Scan
+    ) -> int:
+        """Answers a scan, unless it has to go on later. Returns the bytes of the answer."""
+        answer: Answer | None
+        if scan.view_action is ViewAction.OPEN:
+            answer = self._views.open(replica.group, state, scan, request.user)
+        else:
+            answer = _scan(replica, state, request, scan)
+        if answer is None:
+            return 0
+        request.settle(answer)
+        return len(answer.result)
 
     def _transactions(
         self, replica: Replica, state: PartitionState, request: TransactionsRead
@@ -240,9 +259,11 @@ class ReadServer:
         return state.holders_of(request.names, clock_ms, request.partitions)
 
 
-def _scan(replica: Replica, state: PartitionState, request: ReadRequest, scan: Scan) -> None:
-    """Answers a scan. If it has met nothing but many keys whose lifetime is over, it goes on with
-    the next round, in a view of the present state."""
+def _scan(
+    replica: Replica, state: PartitionState, request: ReadRequest, scan: Scan
+) -> Answer | None:
+    """The answer to a scan. None if it has met nothing but many keys whose lifetime is over: it
+    goes on with the next round, in a view of the present state."""
     source = request.view or state
     try:
         page = source.scan(scan, PASSED_MAX)
@@ -254,6 +275,6 @@ def _scan(replica: Replica, state: PartitionState, request: ReadRequest, scan: S
             else replace(scan, start=ended.last + b"\0")
         )
         replica.wait_for(state.applied_index, request)
-        return
+        return None
     where = source.applied_index, source.term, source.revision
-    request.settle(Answer(Status.OK, encode_page(replace(page, revision=0)), "", None, *where))
+    return Answer(Status.OK, encode_page(replace(page, revision=0)), "", None, *where)

@@ -8,7 +8,8 @@
 ```
 
 A round runs once per turn of the event loop in which anything happened. So its cost grows with the
-work there is, not with the number of groups.
+work there is, not with the number of groups. Applying and reading each have a budget per turn
+(turn_budget.py).
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from kvstore.replica.leadership_checks import LeadershipChecks
 from kvstore.replica.lifetimes import Lifetimes
 from kvstore.replica.log_pipeline import LogPipeline, Pending
 from kvstore.replica.read_points import Read
-from kvstore.replica.read_server import ReadServer, ScanViews
+from kvstore.replica.read_server import TURN_READ_BYTES_MAX, ReadServer, ScanViews
 from kvstore.replica.replica import Replica
 from kvstore.replica.reservations import Reservations
 from kvstore.replica.scrubber import Scrubber, ScrubPolicy
@@ -37,6 +38,7 @@ from kvstore.replica.shared import Shared
 from kvstore.replica.state_installer import StateInstaller
 from kvstore.replica.state_receiver import StateReceiver
 from kvstore.replica.state_sender import StateSender
+from kvstore.replica.turn_budget import TurnBudget
 from kvstore.replica.write_pauses import WritePauses
 from kvstore.system.histogram import Histogram
 
@@ -66,7 +68,12 @@ class Rounds:
             stores.log, stores.log_worker, self._have_persisted, shared.participation.fail
         )
         self.applies: Final = ApplyQueue(
-            shared.replicas, stores.apply_round, stores.meta, self._have_applied, shared.on_map
+            shared.replicas,
+            stores.apply_round,
+            stores.meta,
+            self._have_applied,
+            shared.on_map,
+            shared.agenda.schedule,
         )
         self.checks: Final = LeadershipChecks(shared, self._serve)
         self._reservations = Reservations(shared)
@@ -75,7 +82,10 @@ class Rounds:
         self.intake: Final = Intake(shared, self.checks, self.lifetimes, self._reservations)
         self.scan_views: Final = ScanViews(shared)
         self.held_reads: Final = HeldReads(shared, self._pauses)
-        self._reads = ReadServer(self.scan_views, self.lifetimes, self.held_reads)
+        self._read_budget = TurnBudget(TURN_READ_BYTES_MAX, shared.agenda.schedule)
+        self._reads = ReadServer(
+            self.scan_views, self.lifetimes, self.held_reads, self._read_budget
+        )
         self.follower_reads: Final = FollowerReads(shared, random, read, self.applies.catch_up)
         self.histories: Final = Histories(shared, self.lifetimes, history)
         self.feeds: Final = Feeds(shared, call_soon, self.applies.catch_up, self.histories)
@@ -114,7 +124,7 @@ class Rounds:
             self._serve_what_waited()
 
     def _serve_what_waited(self) -> None:
-        """Schedules the reads that waited while the engine refused entries. In a group without
+        """Schedules the reads that waited for refused or postponed entries. In a group without
         peers, nothing else would bring the next round."""
         for replica in self._shared.replicas.values():
             if replica.has_readable:
@@ -144,8 +154,12 @@ class Rounds:
         self.pipeline.flush()
         self.checks.send()
         self._outbox.send()
+        was_behind = self.applies.is_behind
         self.applies.run(self.pipeline.write_under_way)
+        self._read_budget.begin_round()
         self._serve_all(dirty.values())
+        if was_behind:
+            self._serve_what_waited()
         took_s = self._shared.monotonic_s() - began_s
         self._longest_s = max(self._longest_s, took_s)
         self.times.observe(took_s)
@@ -153,7 +167,7 @@ class Rounds:
     def _collect(self, replica: Replica, now_us: int | None) -> None:
         """Does what the core of `replica` asks for; messages go to the outbox."""
         group, core = replica.group, replica.core
-        ready = core.ready(now_us)
+        ready = core.ready(now_us, not self.applies.has_backlog(group))
         open_writes = replica.on_ready(ready)
         if open_writes:
             self.intake.await_outcome(open_writes)
@@ -207,10 +221,14 @@ class Rounds:
     def _serve(self, replica: Replica) -> None:
         if not replica.has_readable:
             self.applies.catch_up(replica.group)
-        if replica.has_readable:
+        if not replica.has_readable:
+            return
+        if self._read_budget.left > 0:
             self._reads.serve(replica)
             if replica.is_paused:
                 self._pauses.end_finished()
+        else:
+            self._agenda.touch(replica)
 
     # Persisted, applied, switched
 

@@ -49,6 +49,7 @@ class Engine:
             cast("MetaMachine", SimpleNamespace(apply=self.apply_meta)),
             lambda replica, last: self.done.append(f"{replica.group} has {last.index}"),
             lambda: None,
+            lambda: None,
         )
 
     def apply_round(self, work: RoundWork) -> list[list[bytes]]:
