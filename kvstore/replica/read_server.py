@@ -38,6 +38,8 @@ TURN_READ_BYTES_MAX: Final = 4 << 20
 """After so many bytes of answers, over all partitions, the next reads wait for a later turn."""
 _SCAN_BYTES: Final = 128 << 10
 """What a scan takes from that budget besides its page."""
+_PAGE_FACTOR: Final = 8
+"""A byte of a page counts for so many: a page of small records takes long for its size."""
 
 ReadMany = Callable[[Sequence[bytes]], list[bytes | None]]
 """Finds the records of some keys."""
@@ -216,7 +218,7 @@ class ReadServer:
                 continue
             if scan is not None:
                 pages += 1
-                budget.spend(_SCAN_BYTES + self._page(replica, state, request, scan))
+                budget.spend(_SCAN_BYTES + _PAGE_FACTOR * self._page(replica, state, request, scan))
                 continue
             if at_once:
                 end = position + len(request.keys)
