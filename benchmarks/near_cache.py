@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvstore import AsyncClient, Client, LocalCluster, Stale
-from kvstore.client.levels import Level
+from kvstore.client.consistency import Level
 
 READS: Final = 300_000
 RUNS: Final = 5

@@ -25,7 +25,7 @@ from kvstore.local.plan import free_ports
 from kvstore.metrics.report import report
 from kvstore.node.node import Node
 from kvstore.node.process import real_seams
-from kvstore.node.settings_sources import load_settings
+from kvstore.node.settings.settings_sources import load_settings
 from kvstore.system.machine import new_event_loop
 from kvstore.system.real import SystemClock
 

@@ -10,28 +10,28 @@ that only catches errors gRPC.
 
 from __future__ import annotations
 
-TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
     from typing import Any, Final
 
+    from kvstore.client.admin.hot_keys import HotKey, HotSpot
+    from kvstore.client.admin.leaders import LeaderPlacement
+    from kvstore.client.admin.node_metrics import NodeMetrics
+    from kvstore.client.admin.scrub import Finding, GroupScrub, ReplicaScrub, ScrubVerdict
+    from kvstore.client.admin.status import ClusterStatus, GroupStatus, Location, NodeStatus
     from kvstore.client.async_client import AsyncClient
-    from kvstore.client.change import Change, ChangeKind
-    from kvstore.client.hot_keys import HotKey, HotSpot
-    from kvstore.client.leaders import LeaderPlacement
-    from kvstore.client.levels import Answer, Consistency, Receipt, Seen, Stale
-    from kvstore.client.lock import Lock
+    from kvstore.client.cache.near_cache import NearCacheStatus
+    from kvstore.client.consistency import Answer, Consistency, Receipt, Seen, Stale
+    from kvstore.client.lock.lock import Lock
     from kvstore.client.metrics import ClientMetrics
-    from kvstore.client.near_cache import NearCacheStatus
-    from kvstore.client.node_metrics import NodeMetrics
-    from kvstore.client.scan import AsyncScan
-    from kvstore.client.scrub import Finding, GroupScrub, ReplicaScrub, ScrubVerdict
-    from kvstore.client.status import ClusterStatus, GroupStatus, Location, NodeStatus
-    from kvstore.client.sync_client import Client, SyncLock
-    from kvstore.client.threads import SyncScan, SyncWatch, Transaction
+    from kvstore.client.scan.scan import AsyncScan
+    from kvstore.client.sync.sync_client import Client, SyncLock
+    from kvstore.client.sync.threads import SyncScan, SyncWatch, Transaction
     from kvstore.client.traces import ClientTraces
-    from kvstore.client.transaction import AsyncTransaction
-    from kvstore.client.view import Codec
-    from kvstore.client.watch import AsyncWatch
+    from kvstore.client.txn.transaction import AsyncTransaction
+    from kvstore.client.values import Codec
+    from kvstore.client.watch.change import Change, ChangeKind
+    from kvstore.client.watch.watch import AsyncWatch
     from kvstore.codec.change import Fence
     from kvstore.codec.record import Record
     from kvstore.errors import (
@@ -147,23 +147,23 @@ __all__ = [
 
 _HOMES: Final = {
     "kvstore.client.async_client": "AsyncClient",
-    "kvstore.client.change": "Change ChangeKind",
-    "kvstore.client.hot_keys": "HotKey HotSpot",
-    "kvstore.client.leaders": "LeaderPlacement",
-    "kvstore.client.levels": "Answer Consistency Receipt Seen Stale",
-    "kvstore.client.lock": "Lock",
+    "kvstore.client.watch.change": "Change ChangeKind",
+    "kvstore.client.admin.hot_keys": "HotKey HotSpot",
+    "kvstore.client.admin.leaders": "LeaderPlacement",
+    "kvstore.client.consistency": "Answer Consistency Receipt Seen Stale",
+    "kvstore.client.lock.lock": "Lock",
     "kvstore.client.metrics": "ClientMetrics",
-    "kvstore.client.near_cache": "NearCacheStatus",
-    "kvstore.client.node_metrics": "NodeMetrics",
-    "kvstore.client.scan": "AsyncScan",
-    "kvstore.client.scrub": "Finding GroupScrub ReplicaScrub ScrubVerdict",
-    "kvstore.client.status": "ClusterStatus GroupStatus Location NodeStatus",
-    "kvstore.client.sync_client": "Client SyncLock",
-    "kvstore.client.threads": "SyncScan SyncWatch Transaction",
+    "kvstore.client.cache.near_cache": "NearCacheStatus",
+    "kvstore.client.admin.node_metrics": "NodeMetrics",
+    "kvstore.client.scan.scan": "AsyncScan",
+    "kvstore.client.admin.scrub": "Finding GroupScrub ReplicaScrub ScrubVerdict",
+    "kvstore.client.admin.status": "ClusterStatus GroupStatus Location NodeStatus",
+    "kvstore.client.sync.sync_client": "Client SyncLock",
+    "kvstore.client.sync.threads": "SyncScan SyncWatch Transaction",
     "kvstore.client.traces": "ClientTraces",
-    "kvstore.client.transaction": "AsyncTransaction",
-    "kvstore.client.view": "Codec",
-    "kvstore.client.watch": "AsyncWatch",
+    "kvstore.client.txn.transaction": "AsyncTransaction",
+    "kvstore.client.values": "Codec",
+    "kvstore.client.watch.watch": "AsyncWatch",
     "kvstore.codec.change": "Fence",
     "kvstore.codec.record": "Record",
     "kvstore.local": "LocalCluster",

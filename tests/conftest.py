@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, settings
 
+from kvstore.cli.fast import short_call
 from kvstore.cli.main import main
-from kvstore.client import short_call
 from kvstore.local import LocalCluster, plan
 from kvstore.system import machine
 from tests.compat import released

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Final
 
 import kvstore
-from kvstore.client.status import NodeShape, Shape
-from kvstore.client.view import ByKey
+from kvstore.client.admin.status import NodeShape, Shape
+from kvstore.client.values import ByKey
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ConfigurationError
 from kvstore.local.cluster import NodeReport

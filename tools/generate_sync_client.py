@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final
 
 ROOM: Final = Path(__file__).resolve().parent.parent / "kvstore" / "client"
-SOURCES: Final = ("async_reader.py", "async_client.py", "lock.py")
-TARGET: Final = ROOM / "sync_client.py"
+SOURCES: Final = ("async_reader.py", "async_client.py", "lock/lock.py")
+TARGET: Final = ROOM / "sync" / "sync_client.py"
 
 HEAD: Final = '''\
 # Written by tools/generate_sync_client.py from async_reader.py, async_client.py and lock.py.
@@ -46,7 +46,7 @@ _ON_ONE_KEY: Final = frozenset(
 _WORDS: Final = ((r"\bawait ", ""), (r"\basync (with|for)\b", r"\1"), ("aclosing", "closing"))
 """What examples in docstrings say in other words."""
 
-_THREADS: Final = ast.parse((ROOM / "threads.py").read_text())
+_THREADS: Final = ast.parse((ROOM / "sync" / "threads.py").read_text())
 _IMPORT: Final = (ast.Import, ast.ImportFrom)
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -58,8 +58,8 @@ def render() -> str:
     text = "\n".join(
         [
             HEAD,
-            "from kvstore.client.threads import SyncScan, SyncWatch, ThreadedClient, ThreadedLock",
-            "from kvstore.client.threads import Transaction",
+            "from kvstore.client.sync.threads import SyncScan, SyncWatch, ThreadedClient",
+            "from kvstore.client.sync.threads import ThreadedLock, Transaction",
             *_imports(trees),
             *dict.fromkeys(_type_variables(trees)),
             "_LINEARIZABLE = Consistency.LINEARIZABLE",
@@ -165,8 +165,8 @@ def main() -> None:
         TARGET.write_text(text)
     elif not TARGET.exists() or TARGET.read_text() != text:
         sys.exit(
-            "kvstore/client/sync_client.py differs from AsyncClient: run `make docs` and commit "
-            "the result"
+            "kvstore/client/sync/sync_client.py differs from AsyncClient: run `make docs` and "
+            "commit the result"
         )
 
 

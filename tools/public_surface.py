@@ -22,7 +22,7 @@ import kvstore
 import kvstore.local
 from kvstore.cli.commands import inside, is_group, parser_of
 from kvstore.metrics.catalogue import FAMILIES
-from kvstore.node.settings import NodeSettings
+from kvstore.node.settings.settings import NodeSettings
 
 Surface = dict[str, Any]
 

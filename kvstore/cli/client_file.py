@@ -6,7 +6,7 @@ import os
 from collections.abc import Collection
 from pathlib import Path
 
-from kvstore.cli.short_settings import VARIABLE, client_file
+from kvstore.cli.fast.short_settings import VARIABLE, client_file
 from kvstore.errors import ConfigurationError
 from kvstore.system.machine import with_home
 
@@ -18,7 +18,7 @@ def read_client_file(names: Collection[str]) -> tuple[Path, dict[str, str]]:
     path = with_home(Path(named)) if named else Path(client_file())
     if not named and not path.is_file():
         return path, {}
-    from kvstore.node.settings_file import read_settings  # noqa: PLC0415 - few have the file
+    from kvstore.node.settings.settings_file import read_settings  # noqa: PLC0415 - few have the file
 
     found = {name.replace("_", "-"): str(value) for name, value in read_settings(path).items()}
     if strangers := sorted(found.keys() - set(names)):

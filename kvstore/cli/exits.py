@@ -23,7 +23,7 @@ from kvstore.errors import (
     Unauthenticated,
 )
 
-TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
     from typing import Final
 

@@ -7,10 +7,10 @@ import sys
 from collections.abc import Sequence
 
 try:
-    from kvstore.cli.at_once import run_at_once
     from kvstore.cli.exits import guarded
+    from kvstore.cli.fast.run import run_at_once
+    from kvstore.cli.fast.short_call import NotDone
     from kvstore.cli.printing import prepare_streams
-    from kvstore.client.short_call import NotDone
 except KeyboardInterrupt:  # Ctrl-C while modules load ends as in `guarded`
     exec("")  # noqa: S102 - see there
     sys.exit(130)
@@ -22,7 +22,7 @@ def run_process() -> None:
     `python -m kvstore` calls `main` instead: a profiler or `runpy` may want to go on afterwards.
     """
     code = main()
-    if "kvstore.cli.words" not in sys.modules:
+    if "kvstore.cli.run" not in sys.modules:
         # A short command has flushed its output, and has no threads or open files. To tidy up the
         # interpreter and OpenSSL would take a seventh of its time.
         os._exit(code)
@@ -52,6 +52,6 @@ def _run(argv: Sequence[str]) -> int:
         return run_at_once(argv)
     except NotDone as problem:
         identity = problem.identity
-    from kvstore.cli.words import run  # noqa: PLC0415 - the rest takes long to load
+    from kvstore.cli.run import run  # noqa: PLC0415 - the rest takes long to load
 
     return run(argv, identity=identity)

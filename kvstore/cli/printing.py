@@ -17,7 +17,7 @@ from contextlib import contextmanager, suppress
 from kvstore.codec.text import LAYOUT_CONTROLS, to_cell
 from kvstore.security.redaction import redacted
 
-TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
     from typing import Final, TextIO
 

@@ -17,10 +17,10 @@ from typing import Any, Final
 from kvstore.cli.commands import inside
 from kvstore.cli.completion import candidates
 from kvstore.cli.exits import ExitCode, guarded
+from kvstore.cli.options import Connection, Options
 from kvstore.cli.parser import Parser
 from kvstore.cli.printing import say, write_line
-from kvstore.cli.session import Connection, Options
-from kvstore.cli.words import run
+from kvstore.cli.run import run
 from kvstore.errors import ConfigurationError
 
 PROMPT: Final = "kvstore> "

@@ -13,19 +13,19 @@ from __future__ import annotations
 
 import kvstore
 
-TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
     from typing import Any
 
+    from kvstore.client.admin.leaders import LeaderPlacement as LeaderPlacement
+    from kvstore.client.admin.scrub import GroupScrub as GroupScrub
+    from kvstore.client.admin.scrub import ReplicaScrub as ReplicaScrub
+    from kvstore.client.admin.status import ClusterStatus as ClusterStatus
     from kvstore.client.async_client import AsyncClient as AsyncClient
-    from kvstore.client.leaders import LeaderPlacement as LeaderPlacement
-    from kvstore.client.levels import Consistency as Consistency
-    from kvstore.client.levels import Receipt as Receipt
-    from kvstore.client.levels import Stale as Stale
-    from kvstore.client.scrub import GroupScrub as GroupScrub
-    from kvstore.client.scrub import ReplicaScrub as ReplicaScrub
-    from kvstore.client.status import ClusterStatus as ClusterStatus
-    from kvstore.client.sync_client import Client as Client
+    from kvstore.client.consistency import Consistency as Consistency
+    from kvstore.client.consistency import Receipt as Receipt
+    from kvstore.client.consistency import Stale as Stale
+    from kvstore.client.sync.sync_client import Client as Client
     from kvstore.operations import Get as Get
     from kvstore.operations import Increment as Increment
 

@@ -8,15 +8,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, cast, overload
 
 from kvstore.client.async_reader import AsyncReader
-from kvstore.client.compared import transact
-from kvstore.client.levels import Receipt, checked_receipts
-from kvstore.client.lock import LOCK_TTL_S, Lock
-from kvstore.client.many import put_each
-from kvstore.client.ranges import asked_range
-from kvstore.client.sweeps import DeleteProgress, delete_keys
-from kvstore.client.transaction import AsyncTransaction
-from kvstore.client.tries import run_until_done
-from kvstore.client.view import ByKey, Codec, V, value_of
+from kvstore.client.consistency import Receipt, checked_receipts
+from kvstore.client.dispatch.many import put_each
+from kvstore.client.lock.lock import LOCK_TTL_S, Lock
+from kvstore.client.scan.range_ops import DeleteProgress, delete_keys
+from kvstore.client.scan.ranges import asked_range
+from kvstore.client.txn.compare import transact
+from kvstore.client.txn.transaction import AsyncTransaction
+from kvstore.client.txn.tries import run_until_done
+from kvstore.client.values import ByKey, Codec, V, value_of
 from kvstore.cluster.ids import META_GROUP, GroupId, PartitionId, group_of
 from kvstore.codec.change import Fence
 from kvstore.codec.command import OperationKind
@@ -45,9 +45,9 @@ from kvstore.operations.operation import (
 from kvstore.operations.transaction import checked_transaction, transaction_result
 
 if TYPE_CHECKING:
-    from kvstore.client.leaders import LeaderPlacement
-    from kvstore.client.reshaping import ShapeChange
-    from kvstore.client.scrub import GroupScrub, ScrubProgress
+    from kvstore.client.admin.leaders import LeaderPlacement
+    from kvstore.client.admin.reshaping import ShapeChange
+    from kvstore.client.admin.scrub import GroupScrub, ScrubProgress
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -541,7 +541,7 @@ class AsyncClient(AsyncReader[V]):
         names what could not be compared. The call raises InvalidArgument if there is no such
         partition.
         """
-        from kvstore.client.scrub import ScrubRun  # noqa: PLC0415 - loaded when it is called
+        from kvstore.client.admin.scrub import ScrubRun  # noqa: PLC0415 - loaded when it is called
 
         dispatcher, _ = await self._core.refreshed(timeout_s)
         cluster_map = dispatcher.routing.map
@@ -592,7 +592,7 @@ class AsyncClient(AsyncReader[V]):
         again then. With `dry_run` nothing changes. It raises InvalidArgument if that cannot be
         done.
         """
-        from kvstore.client.reshaping import ReshapeRun  # noqa: PLC0415 - loaded when it is called
+        from kvstore.client.admin.reshaping import ReshapeRun  # noqa: PLC0415 - loaded when it is called
 
         dispatcher, deadline_s = await self._core.refreshed(timeout_s)
         newest_map = partial(self.cluster_map, timeout_s=timeout_s)
@@ -600,7 +600,7 @@ class AsyncClient(AsyncReader[V]):
         return await run.run(change, node_id, dry_run=dry_run)
 
     async def _place_leaders(self, node_id: str, timeout_s: float | None) -> LeaderPlacement:
-        from kvstore.client.leaders import LeaderRun  # noqa: PLC0415 - loaded when it is called
+        from kvstore.client.admin.leaders import LeaderRun  # noqa: PLC0415 - loaded when it is called
 
         dispatcher, deadline_s = await self._core.refreshed(timeout_s)
         newest_map = partial(self.cluster_map, timeout_s=timeout_s)

@@ -10,18 +10,18 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, Self
 
-from kvstore.client.channel import DirectChannel, OpenChannel
-from kvstore.client.connection import Suspects, suspects_nobody
-from kvstore.client.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, Core
-from kvstore.client.levels import Answer, Consistency, Level, Receipt, checked_receipts
-from kvstore.client.many import get_each
-from kvstore.client.operations import Section
-from kvstore.client.ranges import asked_range, asked_scan, decoded_cursor
-from kvstore.client.reads import Bound, LifetimeReads, kind_of_reads
-from kvstore.client.scan import AsyncScan, begin_scan, close_views, only_key
-from kvstore.client.sweeps import CountProgress, count_keys
-from kvstore.client.tokens import merge_token, token_of
-from kvstore.client.view import ByKey, Codec, V, record_of, value_of
+from kvstore.client.consistency import Answer, Consistency, Level, Receipt, checked_receipts
+from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, Core
+from kvstore.client.dispatch.many import get_each
+from kvstore.client.dispatch.read_sections import Bound, LifetimeReads, kind_of_reads
+from kvstore.client.dispatch.sections import Section
+from kvstore.client.dispatch.tokens import merge_token, token_of
+from kvstore.client.scan.range_ops import CountProgress, count_keys
+from kvstore.client.scan.ranges import asked_range, asked_scan, decoded_cursor
+from kvstore.client.scan.scan import AsyncScan, begin_scan, close_views, only_key
+from kvstore.client.transport.channel import DirectChannel, OpenChannel
+from kvstore.client.transport.connection import Suspects, suspects_nobody
+from kvstore.client.values import ByKey, Codec, V, record_of, value_of
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.record import Record
@@ -32,15 +32,15 @@ from kvstore.security.tls import Tls
 from kvstore.system.boot_time import boot_time
 
 if TYPE_CHECKING:
-    from kvstore.client.backup import BackupEvent
-    from kvstore.client.hot_keys import HotBy, HotKey
+    from kvstore.client.admin.backup import BackupEvent
+    from kvstore.client.admin.hot_keys import HotBy, HotKey
+    from kvstore.client.admin.node_metrics import NodeMetrics
+    from kvstore.client.admin.status import ClusterStatus, Location
+    from kvstore.client.cache.near_cache import NearCacheStatus
     from kvstore.client.metrics import ClientMetrics
-    from kvstore.client.near_cache import NearCacheStatus
-    from kvstore.client.node_metrics import NodeMetrics
-    from kvstore.client.status import ClusterStatus, Location
     from kvstore.client.traces import ClientTraces
-    from kvstore.client.waiting import Until
-    from kvstore.client.watch import AsyncWatch
+    from kvstore.client.watch.wait_for import Until
+    from kvstore.client.watch.watch import AsyncWatch
 
 _LINEARIZABLE: Final = Consistency.LINEARIZABLE
 
@@ -77,7 +77,7 @@ class AsyncReader(Generic[V]):
             traces,
         )
         if near_cache_bytes != 0:
-            from kvstore.client.near_cache import NearCache  # noqa: PLC0415 - for those who want it
+            from kvstore.client.cache.near_cache import NearCache  # noqa: PLC0415 - for those who want it
 
             self._core.near_cache = NearCache(self._core, near_cache_bytes)
         self._prefix = b""
@@ -444,7 +444,7 @@ class AsyncReader(Generic[V]):
         such watch may lack it. With `keys_only` they have no values. `timeout_s` applies to the
         beginning: after that, the watch waits until the cluster can be reached again.
         """
-        from kvstore.client.watch import asked_watch, make_watch  # noqa: PLC0415 - when called
+        from kvstore.client.watch.watch import asked_watch, make_watch  # noqa: PLC0415 - when called
 
         since = asked_watch(self._prefix, key, prefix, start, end, cursor)
         how = (previous, keys_only, timeout_s)
@@ -469,7 +469,7 @@ class AsyncReader(Generic[V]):
 
         `cursor` works as in `watch`, also during the snapshot. So do the other arguments.
         """
-        from kvstore.client.watch import asked_watch, make_watch  # noqa: PLC0415 - when called
+        from kvstore.client.watch.watch import asked_watch, make_watch  # noqa: PLC0415 - when called
 
         since = asked_watch(self._prefix, key, prefix, start, end, None, snapshot=True)
         how = (previous, keys_only, timeout_s)
@@ -489,7 +489,7 @@ class AsyncReader(Generic[V]):
         was no such key). The call also returns if that was so for a moment only. It raises
         DeadlineExceeded after `timeout_s`, or after the client's timeout.
         """
-        from kvstore.client.waiting import wait_until  # noqa: PLC0415 - loaded when it is called
+        from kvstore.client.watch.wait_for import wait_until  # noqa: PLC0415 - loaded when it is called
 
         return await wait_until(self, key, until, revision, timeout_s)
 
@@ -497,7 +497,7 @@ class AsyncReader(Generic[V]):
 
     async def locate(self, key: bytes | str, *, timeout_s: float | None = None) -> Location:
         """Returns the partition of `key`, its leader and its replicas, as the cluster says now."""
-        from kvstore.client.status import Location  # noqa: PLC0415 - loaded when it is called
+        from kvstore.client.admin.status import Location  # noqa: PLC0415 - loaded when it is called
 
         full = self._full(key)
         dispatcher, _ = await self._core.refreshed(timeout_s)
@@ -510,7 +510,7 @@ class AsyncReader(Generic[V]):
 
     async def status(self, *, timeout_s: float | None = None) -> ClusterStatus:
         """Returns what each node says of itself, and marks those that do not answer."""
-        from kvstore.client.status import ask_status  # noqa: PLC0415 - loaded when it is called
+        from kvstore.client.admin.status import ask_status  # noqa: PLC0415 - loaded when it is called
 
         dispatcher, deadline_s = await self._core.refreshed(timeout_s)
         remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
@@ -525,7 +525,7 @@ class AsyncReader(Generic[V]):
         `by` is "reads", "writes" or "bytes", and `limit` is at most 64. The figures are estimates
         of the last minute or two. Reads from a near cache do not count.
         """
-        from kvstore.client.hot_keys import ask_hot_keys  # noqa: PLC0415 - loaded when it is called
+        from kvstore.client.admin.hot_keys import ask_hot_keys  # noqa: PLC0415 - loaded when it is called
 
         dispatcher, deadline_s = await self._core.refreshed(timeout_s)
         remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
@@ -534,7 +534,7 @@ class AsyncReader(Generic[V]):
 
     async def node_metrics(self, *, timeout_s: float | None = None) -> tuple[NodeMetrics, ...]:
         """Returns the metrics of all nodes (docs/metrics.md), and marks those that are down."""
-        from kvstore.client.node_metrics import ask_metrics  # noqa: PLC0415 - loaded when called
+        from kvstore.client.admin.node_metrics import ask_metrics  # noqa: PLC0415 - loaded when called
 
         dispatcher, deadline_s = await self._core.refreshed(timeout_s)
         remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
@@ -548,12 +548,13 @@ class AsyncReader(Generic[V]):
     async def backup(
         self, partition: int, *, timeout_s: float | None = None
     ) -> AsyncGenerator[BackupEvent, None]:
-        """Yields the data of one partition as of one moment, for a backup (`client/backup.py`).
+        """Yields the data of one partition as of one moment, for a backup
+        (`client/admin/backup.py`).
 
         They include every write that was acknowledged before the call. `timeout_s` applies to the
         start, and to each chunk.
         """
-        from kvstore.client.backup import partition_events  # noqa: PLC0415 - loaded when it is called
+        from kvstore.client.admin.backup import partition_events  # noqa: PLC0415 - loaded when it is called
 
         partition_id = PartitionId(partition)
         async with aclosing(partition_events(self._core, partition_id, timeout_s)) as events:

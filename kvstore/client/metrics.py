@@ -8,7 +8,7 @@ from collections.abc import Awaitable
 from itertools import chain
 from typing import Final
 
-from kvstore.client.channel import Channel, OpenChannel
+from kvstore.client.transport.channel import Channel, OpenChannel
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed

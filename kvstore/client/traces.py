@@ -7,16 +7,16 @@ from contextlib import contextmanager, nullcontext
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.client.channel import OpenChannel
-from kvstore.client.connection import Suspects
-from kvstore.client.dispatch import Dispatcher
-from kvstore.client.traced import CallerSpan, Followed, TracedDispatcher, TracedLane
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.traced import CallerSpan, Followed, TracedDispatcher, TracedLane
+from kvstore.client.transport.channel import OpenChannel
+from kvstore.client.transport.connection import Suspects
 from kvstore.errors import KVStoreError
 from kvstore.operations.operation import Write
 
 if TYPE_CHECKING:
     from kvstore.client.async_reader import AsyncReader
-    from kvstore.client.threads import ThreadedClient
+    from kvstore.client.sync.threads import ThreadedClient
 
 _CALLS: Final = (
     *("get", "get_record", "read", "ttl", "get_many", "get_many_records", "count", "wait_for"),

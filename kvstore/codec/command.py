@@ -79,7 +79,7 @@ class OperationKind(IntEnum):
     waiting write, and is answered as if that key were held. Leaders only, from rules 1 on."""
     DROP_RESULTS = 14
     """argument: u64 index; the key is empty. Drops the large results of the sessions that have not
-    written after that entry (storage/sessions.py). Leaders only, from rules 1 on."""
+    written after that entry (storage/state/sessions.py). Leaders only, from rules 1 on."""
 
 
 CLIENT_KINDS: Final = bytes(

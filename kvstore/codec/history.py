@@ -8,7 +8,7 @@ point    u64 clock ms | u64 revision | u64 bytes
 
 The order is the argument of an operation HISTORY. The head stands in the engine. Its n *points* are
 places in the history, one at least, in order. The first is where the history begins: the events of
-later revisions are kept. The clock is that of the partition (storage/expiry.py).
+later revisions are kept. The clock is that of the partition (storage/state/expiry.py).
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ u8 format = 1 | u64 version | u64 create revision | u64 mod revision | u64 expir
 ```
 
 Nodes answer reads with the stored bytes; the client takes them apart. `expiry` is on the clock of
-the partition (storage/expiry.py); 0: the key does not expire.
+the partition (storage/state/expiry.py); 0: the key does not expire.
 """
 
 from __future__ import annotations

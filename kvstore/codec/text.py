@@ -5,7 +5,7 @@ In JSON, bytes that are UTF-8 are a string, and any others {"base64": "…"}.
 
 from __future__ import annotations
 
-TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
     from typing import Final
 

@@ -19,7 +19,7 @@ snapshot is under way: that has come to this key, as of these revisions.
 
 A session token says what a client has seen, for another client to go on from. It is no secret and
 no proof of anything: who is given one has to ask the partitions whether it can be true
-(`client/tokens.py`).
+(`client/dispatch/tokens.py`).
 
 The checksum tells text that was cut, changed or mixed up, whatever it happens to say.
 """

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, cast
 
 from kvstore.client import AsyncClient
-from kvstore.client.reshaping import ShapeChange
+from kvstore.client.admin.reshaping import ShapeChange
 from kvstore.errors import InvalidArgument
 
 _OF_NODES: Final = ("drain", "undrain")

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.client.status import ClusterStatus, NodeStatus, Shape
+from kvstore.client.admin.status import ClusterStatus, NodeStatus, Shape
 from kvstore.cluster.ids import GroupId, NodeId
 from kvstore.dashboard.observer import View
 from kvstore.dashboard.verdict import Mood, count, halted_partitions

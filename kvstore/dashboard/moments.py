@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvstore.client.node_metrics import NodeMetrics
+from kvstore.client.admin.node_metrics import NodeMetrics
 from kvstore.cluster.ids import NodeId
 from kvstore.system.histogram import Histogram
 

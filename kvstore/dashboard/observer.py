@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.client import AsyncClient
-from kvstore.client.hot_keys import HotBy, HotKey
-from kvstore.client.status import ClusterStatus
+from kvstore.client.admin.hot_keys import HotBy, HotKey
+from kvstore.client.admin.status import ClusterStatus
 from kvstore.dashboard.moments import Answers, Moment, moment_between
 from kvstore.errors import KVStoreError, PermissionDenied, Unauthenticated
 

@@ -9,8 +9,8 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
-from kvstore.client.hot_keys import HotKey
-from kvstore.client.status import ClusterStatus, GroupStatus, NodeStatus
+from kvstore.client.admin.hot_keys import HotKey
+from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
 from kvstore.cluster.ids import NodeId
 from kvstore.codec.text import to_cell
 from kvstore.dashboard.chronicle import Event

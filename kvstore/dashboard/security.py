@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from kvstore.security.requirements import NODES_DIFFER
 
 if TYPE_CHECKING:
-    from kvstore.client.status import ClusterStatus
+    from kvstore.client.admin.status import ClusterStatus
 
 _MEANINGS: Final = {
     "tls": {

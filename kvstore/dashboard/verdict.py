@@ -8,7 +8,7 @@ from enum import StrEnum, unique
 from statistics import mode
 from typing import Final
 
-from kvstore.client.status import ClusterStatus
+from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.ids import NodeId
 from kvstore.dashboard.security import security_of
 

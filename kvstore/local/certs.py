@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from kvstore.client.background import Background
+from kvstore.client.sync.background import Background
 from kvstore.local.state import ClusterState, LocalNode
 from kvstore.security.tls import Tls
 
@@ -41,7 +41,7 @@ def secure(folder: Path, state: ClusterState, nodes: Iterable[LocalNode]) -> Non
 def make_admin(state: ClusterState) -> None:
     """Makes the first user, as a node may do. Can be repeated."""
     from kvstore.client import AsyncClient  # noqa: PLC0415 - for new clusters only
-    from kvstore.client.access import Users  # noqa: PLC0415
+    from kvstore.client.admin.access import Users  # noqa: PLC0415
     from kvstore.security.access import Role  # noqa: PLC0415
 
     node = next(iter(state.nodes.values()))

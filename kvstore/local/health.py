@@ -6,7 +6,7 @@ from typing import Final, Self
 
 from grpc_health.v1 import health_pb2
 
-from kvstore.client.background import Background
+from kvstore.client.sync.background import Background
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.connecting import FAILURES, connect
 from kvstore.net.status import CallFailed

@@ -80,7 +80,7 @@ def read_log(folder: Path, node_id: str, lines: int | None = None) -> str:
 
 def check_settings(folder: Path, state: ClusterState) -> None:
     """Raises ConfigurationError, as each node would, when a setting of the cluster is not valid."""
-    from kvstore.node.settings_sources import load_settings  # noqa: PLC0415 - loads much, for a new cluster only
+    from kvstore.node.settings.settings_sources import load_settings  # noqa: PLC0415 - loads much, for a new cluster only
 
     for node in state.nodes.values():
         own = {**state.shape.settings, **node.settings}

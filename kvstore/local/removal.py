@@ -42,7 +42,7 @@ def remove_node(
 def _wait_until_empty(
     client: Client, node_id: str, timeout_s: float, progress: Callable[[str], None] | None
 ) -> None:
-    from kvstore.client.draining import DrainWatch  # noqa: PLC0415 - see above
+    from kvstore.client.admin.draining import DrainWatch  # noqa: PLC0415 - see above
 
     watch, held, deadline_s = DrainWatch(node_id), -1, 0.0
     while left := watch.left(client.status()):

@@ -17,7 +17,7 @@ from kvstore.local.processes import ProcessState, how_it_ended
 from kvstore.local.state import ClusterState, LocalNode
 
 if TYPE_CHECKING:
-    from kvstore.client.status import ClusterStatus
+    from kvstore.client.admin.status import ClusterStatus
     from kvstore.security.tls import Tls
 
 _POLL_S: Final = 0.05

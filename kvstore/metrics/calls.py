@@ -8,9 +8,9 @@ from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.metrics.report import report
 from kvstore.metrics.sources import Sources
-from kvstore.service.handlers import Context
 from kvstore.service.hot_keys import NAMED_MAX
 from kvstore.service.load import HotBy
+from kvstore.service.rpc.handlers import Context
 
 _MEASURES: Final = {
     pb.HOT_BY_READS: HotBy.READS,

@@ -14,7 +14,7 @@ import structlog
 
 from kvstore.metrics.report import report
 from kvstore.metrics.sources import Sources
-from kvstore.service.listener import bind
+from kvstore.service.rpc.listener import bind
 
 _REQUEST_BYTES_MAX: Final = 16 << 10
 _PATIENCE_S: Final = 10.0

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 
 from kvstore.cluster.ids import GroupId, Term
 from kvstore.commitlog.commit_log import CommitLog
+from kvstore.replica.log.times import TimedApply, TimedLog
 from kvstore.replica.replica import Replica
-from kvstore.replica.times import TimedApply, TimedLog
 from kvstore.service.node_view import NodeView
-from kvstore.storage.engine import Engine
+from kvstore.storage.engine.engine import Engine
 
 
 class Elections:

@@ -13,15 +13,15 @@ from typing import Final
 
 import structlog
 
-from kvstore.client.channel import STATUS, call_once
+from kvstore.client.transport.channel import STATUS, call_once
 from kvstore.cluster.ids import META_GROUP, Index, NodeId, ReplicaId
 from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed
-from kvstore.node.identity import Identity, read_identity
+from kvstore.node.datadir.identity import Identity, read_identity
 from kvstore.node.older_peers import requires_users
 from kvstore.node.seams import Seams
-from kvstore.node.settings import NodeSettings
+from kvstore.node.settings.settings import NodeSettings
 from kvstore.replica.host import Host
 from kvstore.security.access_format import is_access_change
 from kvstore.security.requirements import Requirements, inherited

@@ -7,13 +7,13 @@ from typing import Final
 
 import structlog
 
-from kvstore.client.channel import GET_MAP, OpenChannel, ask_nodes
+from kvstore.client.transport.channel import GET_MAP, OpenChannel, ask_nodes
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
-from kvstore.node.data_directory import DataDirectory
+from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.seams import Seams
-from kvstore.node.settings import NodeSettings
-from kvstore.service.joining import Newcomer, ask_to_join
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.service.admin.joining import Newcomer, ask_to_join
 
 _log: Final = structlog.get_logger("kvstore.node")
 

@@ -18,36 +18,36 @@ from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, member_of
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.commitlog.commit_log import CommitLog
+from kvstore.control.compactor import CompactionPolicy, Compactor
+from kvstore.control.disk_guard import DiskGuard
+from kvstore.control.leader_balancer import Stewardship
+from kvstore.control.membership import Regrouping
+from kvstore.control.moves import Moves
+from kvstore.control.node_recorder import Census
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.metrics.sources import Sources
-from kvstore.node.holdings import Holdings
+from kvstore.node.datadir.rebuilds import RebuildWatch
 from kvstore.node.inheritance import Inheritance
+from kvstore.node.local_member import Standing, find_standing, life_over, record_cluster
 from kvstore.node.older_peers import OlderPeers
 from kvstore.node.peers import KeptLives, Peers
 from kvstore.node.policies import first_map, raft_config, scrub_policy
-from kvstore.node.rebuilds import RebuildWatch
+from kvstore.node.replica_manager import Holdings
 from kvstore.node.seams import Seams
 from kvstore.node.search import AddressSearch
 from kvstore.node.services import Services
-from kvstore.node.settings import NodeSettings
+from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settled import check_alone, has_moved, passed_over
-from kvstore.node.standing import Standing, find_standing, life_over, record_cluster
 from kvstore.node.storage import Storage
 from kvstore.replica.admission import AdmissionLimits
-from kvstore.replica.census import Census
-from kvstore.replica.compactor import CompactionPolicy, Compactor
-from kvstore.replica.disk_guard import DiskGuard
-from kvstore.replica.history import HistoryLimits
+from kvstore.replica.context import HostHooks, Stores
 from kvstore.replica.host import Host
-from kvstore.replica.moves import Moves
-from kvstore.replica.regrouping import Regrouping
-from kvstore.replica.shared import HostHooks, Stores
+from kvstore.replica.log.times import TickTimes
 from kvstore.replica.space import SpaceWatch
-from kvstore.replica.stewardship import Stewardship
-from kvstore.replica.times import TickTimes
 from kvstore.replica.traces import Traces
+from kvstore.replica.watch.history import HistoryLimits
 from kvstore.service.node_view import NodeView
-from kvstore.storage.meta_machine import MetaMachine
+from kvstore.storage.apply.meta_machine import MetaMachine
 
 _DRAIN_S_MAX: Final = 2.0
 _CALLS_GRACE_S: Final = 0.5

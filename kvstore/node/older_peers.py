@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from kvstore.client.channel import STATUS, call_once
+from kvstore.client.transport.channel import STATUS, call_once
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb

@@ -15,10 +15,10 @@ from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ResourceExhausted
 from kvstore.net.wire.peer import Introduction
+from kvstore.node.local_member import Standing
 from kvstore.node.seams import OpenPeerLinks, PeerLinks
-from kvstore.node.standing import Standing
-from kvstore.service.introductions import Introductions
-from kvstore.service.peer_service import PeerService
+from kvstore.service.peer.handshake import Introductions
+from kvstore.service.peer.peer_service import PeerService
 from kvstore.system.environment import GroupMessage, Worker
 
 _log = structlog.get_logger("kvstore.node")

@@ -15,8 +15,8 @@ from kvstore.cluster.partition.placement import initial_map
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.lease import LeaseConfig
 from kvstore.codec.routing import hash64
-from kvstore.node.settings import NodeSettings
-from kvstore.replica.scrubber import ScrubPolicy
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.replica.scrub.scrubber import ScrubPolicy
 
 _SCRUB_FULL_BYTES_PER_S: Final = 8 << 20
 """For what an operator asks for."""

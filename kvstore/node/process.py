@@ -15,24 +15,24 @@ from typing import TYPE_CHECKING, Final, Literal
 
 import structlog
 
-from kvstore.client.channel import DirectChannel
+from kvstore.client.transport.channel import DirectChannel
 from kvstore.errors import CorruptionError
 from kvstore.metrics.endpoint import Endpoint
+from kvstore.node.datadir.privacy import keep_private
 from kvstore.node.inheritance import StricterPeer
 from kvstore.node.logs import configure_logging
 from kvstore.node.node import Node
 from kvstore.node.own_address import find_own_address
-from kvstore.node.privacy import keep_private
 from kvstore.node.seams import Seams
-from kvstore.node.settings import NodeSettings
+from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settled import check_newcomer, has_cluster
 from kvstore.security.login import NO_LOGIN, Login, passed_on_for
 from kvstore.security.tls import Credentials
-from kvstore.service.peer_transport import PeerTransport
+from kvstore.service.peer.peer_transport import PeerTransport
 from kvstore.service.server import NodeServer
 from kvstore.spelling.misspelt import unknown_variables
-from kvstore.storage.engine import EngineStopped
-from kvstore.storage.rocks_engine import RocksEngine
+from kvstore.storage.engine.engine import EngineStopped
+from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.system.environment import Clock
 from kvstore.system.machine import new_event_loop
 from kvstore.system.real import SystemClock, SystemFileSystem, ThreadWorker

@@ -10,14 +10,14 @@ from dataclasses import dataclass
 from random import Random
 from typing import Protocol
 
-from kvstore.client.channel import OpenChannel
+from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.net.http2.served_call import Handler
 from kvstore.net.wire.peer import Introduction
 from kvstore.replica.traces import Spans
-from kvstore.storage.engine import Engine
-from kvstore.storage.sessions import SESSIONS_MAX
+from kvstore.storage.engine.engine import Engine
+from kvstore.storage.state.sessions import SESSIONS_MAX
 from kvstore.system.environment import Clock, FileSystem, GroupMessage, Worker
 
 

@@ -13,7 +13,7 @@ from typing import Final
 
 import structlog
 
-from kvstore.client.channel import GET_MAP, OpenChannel, ask_nodes
+from kvstore.client.transport.channel import GET_MAP, OpenChannel, ask_nodes
 from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import ClusterMap

@@ -7,28 +7,28 @@ from dataclasses import replace
 from typing import Final
 
 from kvstore.client import AsyncClient
-from kvstore.client.channel import OpenChannel
+from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.partition.outlook import PlannerSettings
+from kvstore.control.intent_resolver import OpenTransactions
+from kvstore.control.rebalancer import Planning
 from kvstore.metrics.calls import MetricsCalls
 from kvstore.metrics.sources import Sources
 from kvstore.node.own_address import local_address
 from kvstore.node.peers import Peers
 from kvstore.node.seams import Seams
-from kvstore.node.settings import NodeSettings
-from kvstore.replica.open_transactions import OpenTransactions
-from kvstore.replica.planning import Planning
-from kvstore.service.access_service import AccessService
-from kvstore.service.admin_service import AdminService
-from kvstore.service.backup_service import BackupService
-from kvstore.service.behalf import Behalf
-from kvstore.service.doorkeeper import Doorkeeper
-from kvstore.service.handlers import Methods
-from kvstore.service.joining import JoinService
-from kvstore.service.kv_service import KVService
-from kvstore.service.move_ends import MoveEnds
-from kvstore.service.reports import StatusReports
-from kvstore.service.reshaping import ReshapeService
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.service.admin.access_service import AccessService
+from kvstore.service.admin.admin_service import AdminService
+from kvstore.service.admin.backup_service import BackupService
+from kvstore.service.admin.joining import JoinService
+from kvstore.service.admin.move_ends import MoveEnds
+from kvstore.service.admin.reports import StatusReports
+from kvstore.service.admin.reshaping import ReshapeService
+from kvstore.service.auth.interceptor import Doorkeeper
+from kvstore.service.auth.user_clients import Behalf
+from kvstore.service.kv.kv_service import KVService
+from kvstore.service.rpc.handlers import Methods
 
 
 class Services:

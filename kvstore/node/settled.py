@@ -12,14 +12,14 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
-from kvstore.client.channel import GET_MAP, STATUS, OpenChannel, ask_node, ask_nodes
+from kvstore.client.transport.channel import GET_MAP, STATUS, OpenChannel, ask_node, ask_nodes
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.generated.kvstore.v1 import admin_pb2
-from kvstore.node.identity import read_identity
-from kvstore.node.settings import NodeSettings, too_many_replicas
+from kvstore.node.datadir.identity import read_identity
+from kvstore.node.settings.settings import NodeSettings, too_many_replicas
 from kvstore.system.environment import FileSystem
 
 _PAUSES_S: Final = (0.0, 0.5, 1.0)

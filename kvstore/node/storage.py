@@ -15,16 +15,16 @@ from kvstore.cluster.raft.config import RaftConfig
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.commitlog.options import CommitLogOptions
 from kvstore.errors import CorruptionError, ResourceExhausted
-from kvstore.node.ballast import Ballast
-from kvstore.node.data_directory import DataDirectory
+from kvstore.node.datadir.ballast import Ballast
+from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.seams import Seams
-from kvstore.node.settings import NodeSettings
-from kvstore.node.settings_rules import LOG_BATCH_BYTES_MAX
-from kvstore.replica.log_records import STICKY_KINDS
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.settings.settings_rules import LOG_BATCH_BYTES_MAX
+from kvstore.replica.log.log_records import STICKY_KINDS
+from kvstore.replica.log.times import TimedApply, TimedLog
 from kvstore.replica.recovery import RecoveredLogs, ReplicaMaker
-from kvstore.replica.times import TimedApply, TimedLog
-from kvstore.storage.applier import apply_round
-from kvstore.storage.heads import HeadCache
+from kvstore.storage.apply.applier import apply_round
+from kvstore.storage.apply.header_cache import HeadCache
 
 _BALLAST_BYTES_MAX: Final = 8 << 20
 

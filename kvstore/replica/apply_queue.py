@@ -25,8 +25,8 @@ from kvstore.codec.scrub import is_mark, split_after_marks
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.replica import Replica
 from kvstore.replica.turn_budget import TurnBudget
-from kvstore.storage.applier import RoundWork
-from kvstore.storage.meta_machine import MetaMachine
+from kvstore.storage.apply.applier import RoundWork
+from kvstore.storage.apply.meta_machine import MetaMachine
 
 BUNDLE_BYTES_AIM: Final = 64 << 10
 """About so many bytes of commands make a bundle, which is applied in one go."""

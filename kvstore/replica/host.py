@@ -43,13 +43,7 @@ from kvstore.codec.host_messages import (
 )
 from kvstore.codec.meta import encode_meta_command
 from kvstore.replica.admission import STOPPED, Admission, AdmissionLimits
-from kvstore.replica.history import HistoryLimits
-from kvstore.replica.old_results import OldResults
-from kvstore.replica.replica import Replica
-from kvstore.replica.requests import LevelRead, ReadRequest, WriteRequest
-from kvstore.replica.rounds import Rounds
-from kvstore.replica.scrubber import ScrubPolicy
-from kvstore.replica.shared import (
+from kvstore.replica.context import (
     Agenda,
     HostHooks,
     Outbox,
@@ -58,8 +52,14 @@ from kvstore.replica.shared import (
     Stores,
     has_payload,
 )
+from kvstore.replica.old_results import OldResults
+from kvstore.replica.replica import Replica
+from kvstore.replica.requests import LevelRead, ReadRequest, WriteRequest
+from kvstore.replica.rounds import Rounds
+from kvstore.replica.scrub.scrubber import ScrubPolicy
 from kvstore.replica.space import Space, SpaceWatch
 from kvstore.replica.traces import Traces
+from kvstore.replica.watch.history import HistoryLimits
 from kvstore.security.access import AccessChange
 from kvstore.security.access_format import encode_access_change
 from kvstore.system.environment import GroupMessage, Transport

@@ -11,12 +11,12 @@ from kvstore.cluster.ids import GroupId
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.command import with_rules
 from kvstore.replica.admission import STOPPED
-from kvstore.replica.leadership_checks import LeadershipChecks
-from kvstore.replica.lifetimes import Lifetimes
+from kvstore.replica.context import Shared
+from kvstore.replica.expiry import Lifetimes
+from kvstore.replica.reads.leadership_checks import LeadershipChecks
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Answer, ReadRequest, Status, WriteRequest
 from kvstore.replica.reservations import Reservations
-from kvstore.replica.shared import Shared
 
 
 class Intake:

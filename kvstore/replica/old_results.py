@@ -1,7 +1,8 @@
 """Leaders drop the large results that clients have left behind, by entries of the log.
 
-A partition keeps a client's last results in case the client asks again (storage/sessions.py). Such
-a result may hold values that were deleted long ago. A client that has crashed never releases it.
+A partition keeps a client's last results in case the client asks again (storage/state/sessions.py).
+Such a result may hold values that were deleted long ago. A client that has crashed never releases
+it.
 """
 
 from __future__ import annotations
@@ -13,8 +14,8 @@ from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import GroupId, Index
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.command import OperationKind, encode_command, with_rules
+from kvstore.replica.context import Shared
 from kvstore.replica.replica import Replica
-from kvstore.replica.shared import Shared
 
 IDLE_S: Final = 300.0
 """Large results go when their session has been idle for between one and two times as long."""

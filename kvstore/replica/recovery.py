@@ -14,7 +14,7 @@ from kvstore.cluster.raft.core import Raft
 from kvstore.cluster.raft.ready import HardState
 from kvstore.commitlog.commit_log import CommitLog, Position, Record
 from kvstore.errors import ConfigurationError, CorruptionError
-from kvstore.replica.log_records import (
+from kvstore.replica.log.log_records import (
     Bounds,
     RecordKind,
     Stay,
@@ -22,13 +22,13 @@ from kvstore.replica.log_records import (
     decode_hard_state,
     decode_stay,
 )
-from kvstore.replica.log_store import LogStore
+from kvstore.replica.log.log_store import LogStore
 from kvstore.replica.replica import Replica
-from kvstore.replica.state_installer import drop_other_generations
-from kvstore.storage.engine import Engine
-from kvstore.storage.partition_state import PartitionState
-from kvstore.storage.position import check_not_quarantined, load_generation, load_position
-from kvstore.storage.sessions import SESSIONS_MAX
+from kvstore.replica.snapshot.installer import drop_other_generations
+from kvstore.storage.engine.engine import Engine
+from kvstore.storage.state.partition_state import PartitionState
+from kvstore.storage.state.position import check_not_quarantined, load_generation, load_position
+from kvstore.storage.state.sessions import SESSIONS_MAX
 
 LOG_CACHE_BYTES_PER_GROUP: Final = 128 << 10
 """Applied entries stay in memory up to this size, for followers a little behind. The leader reads

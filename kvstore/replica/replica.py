@@ -10,9 +10,9 @@ from kvstore.cluster.ids import GroupId, Index, MemberId, ReplicaId, Term, repli
 from kvstore.cluster.raft.core import Raft
 from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.raft.ready import ReadState, Ready, Role
-from kvstore.replica.log_store import LogStore
+from kvstore.replica.log.log_store import LogStore
 from kvstore.replica.requests import Answer, LevelRead, ReadRequest, Status, WriteRequest
-from kvstore.storage.partition_state import PartitionState
+from kvstore.storage.state.partition_state import PartitionState
 
 UNSETTLED = Answer(
     Status.UNKNOWN, detail="leadership changed while the write was under way: it may be applied"

@@ -8,7 +8,7 @@ from typing import Final, Protocol
 
 from kvstore.cluster.ids import Index, ReplicaId
 from kvstore.codec.scan import Scan, ViewAction
-from kvstore.storage.partition_view import PartitionView
+from kvstore.storage.state.partition_view import PartitionView
 
 
 @unique

@@ -17,9 +17,9 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.command import SIMPLE_KINDS, OperationKind, decode_command, with_operations
-from kvstore.replica.shared import Shared
-from kvstore.storage.holds import Claims, Holds, claims_in
-from kvstore.storage.partition_state import PartitionState
+from kvstore.replica.context import Shared
+from kvstore.storage.state.intents import Claims, Holds, claims_in
+from kvstore.storage.state.partition_state import PartitionState
 
 RESERVED_S: Final = 0.4
 """A reservation ends this long after the last try of its write. Clients retry sooner."""

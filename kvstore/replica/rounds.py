@@ -21,25 +21,25 @@ from typing import Final
 from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.raft.messages import Entry, Message, SnapshotRequest
 from kvstore.replica.apply_queue import ApplyQueue
-from kvstore.replica.feeds import Feeds
-from kvstore.replica.follower_reads import FollowerReads
-from kvstore.replica.held_reads import HeldReads
-from kvstore.replica.history import Histories, HistoryLimits
+from kvstore.replica.context import Shared
+from kvstore.replica.expiry import Lifetimes
 from kvstore.replica.intake import Intake
-from kvstore.replica.leadership_checks import LeadershipChecks
-from kvstore.replica.lifetimes import Lifetimes
-from kvstore.replica.log_pipeline import LogPipeline, Pending
-from kvstore.replica.read_points import Read
-from kvstore.replica.read_server import TURN_READ_BYTES_MAX, ReadServer, ScanViews
+from kvstore.replica.log.log_pipeline import LogPipeline, Pending
+from kvstore.replica.reads.follower_reads import FollowerReads
+from kvstore.replica.reads.intent_reads import HeldReads
+from kvstore.replica.reads.leadership_checks import LeadershipChecks
+from kvstore.replica.reads.read_index import Read
+from kvstore.replica.reads.read_server import TURN_READ_BYTES_MAX, ReadServer, ScanViews
+from kvstore.replica.reads.write_pauses import WritePauses
 from kvstore.replica.replica import Replica
 from kvstore.replica.reservations import Reservations
-from kvstore.replica.scrubber import Scrubber, ScrubPolicy
-from kvstore.replica.shared import Shared
-from kvstore.replica.state_installer import StateInstaller
-from kvstore.replica.state_receiver import StateReceiver
-from kvstore.replica.state_sender import StateSender
+from kvstore.replica.scrub.scrubber import Scrubber, ScrubPolicy
+from kvstore.replica.snapshot.installer import StateInstaller
+from kvstore.replica.snapshot.receiver import StateReceiver
+from kvstore.replica.snapshot.sender import StateSender
 from kvstore.replica.turn_budget import TurnBudget
-from kvstore.replica.write_pauses import WritePauses
+from kvstore.replica.watch.feeds import Feeds
+from kvstore.replica.watch.history import Histories, HistoryLimits
 from kvstore.system.histogram import Histogram
 
 _SERVING_S_MAX: Final = 0.02

@@ -15,10 +15,10 @@ from typing import Final, Protocol
 from kvstore.cluster.ids import GroupId, Index, Term
 from kvstore.cluster.raft.messages import Entry
 from kvstore.codec.host_messages import TracedEntry
-from kvstore.replica.log_pipeline import Pending
+from kvstore.replica.log.log_pipeline import Pending
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Answer, Request, Status, WriteRequest
-from kvstore.storage.applier import RoundWork
+from kvstore.storage.apply.applier import RoundWork
 
 OPEN_MAX: Final = 1024
 """Requests that are followed at the same time."""

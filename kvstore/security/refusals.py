@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ssl
 
-TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
     from typing import Final
 

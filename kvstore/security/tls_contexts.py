@@ -17,7 +17,7 @@ from contextlib import suppress
 from kvstore.errors import ConfigurationError
 from kvstore.security.refusals import NO_NODE
 
-TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
     from typing import Any, Final, NoReturn
 

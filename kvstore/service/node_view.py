@@ -10,7 +10,7 @@ from kvstore.codec.limits import Limits
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.wire.map import map_to_wire
 from kvstore.replica.host import Host
-from kvstore.replica.times import TickTimes
+from kvstore.replica.log.times import TickTimes
 from kvstore.security.requirements import Requirements
 from kvstore.service.load import Load
 

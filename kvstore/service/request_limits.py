@@ -23,10 +23,10 @@ from kvstore.cluster.partition.ranges import PARTITIONS_MAX
 from kvstore.codec.transaction import OPERATIONS_MAX
 from kvstore.errors import InvalidArgument
 from kvstore.security.access import PREFIXES_MAX
-from kvstore.service.batch import SECTIONS_MAX
-from kvstore.service.events import RANGES_MAX
-from kvstore.service.handlers import Methods, as_status
-from kvstore.service.plain_calls import KEYS_MAX
+from kvstore.service.kv.batch import SECTIONS_MAX
+from kvstore.service.kv.events import RANGES_MAX
+from kvstore.service.kv.gateway import KEYS_MAX
+from kvstore.service.rpc.handlers import Methods, as_status
 
 REQUEST_BYTES_MAX: Final = 2 << 20
 """The size limit of a request whose method sets none."""

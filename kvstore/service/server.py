@@ -20,8 +20,10 @@ from kvstore.net.http2.serving import ServerLink
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.refusals import TLS_ONLY
 from kvstore.security.tls import Credentials
-from kvstore.service.handlers import ADMIN, KV, PEER, Context, Methods, Refusal, service
-from kvstore.service.listener import (
+from kvstore.service.kv.quotas import Shares
+from kvstore.service.request_limits import limited
+from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, Methods, Refusal, service
+from kvstore.service.rpc.listener import (
     Listener,
     Refusals,
     Silent,
@@ -31,8 +33,6 @@ from kvstore.service.listener import (
     has_room_for_peer,
     raise_limit,
 )
-from kvstore.service.request_limits import limited
-from kvstore.service.shares import Shares
 
 REQUESTS_BYTES_MAX: Final = 4 * MESSAGE_BYTES_MAX
 """The most bytes of unanswered requests to a node."""

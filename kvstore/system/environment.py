@@ -21,7 +21,7 @@ GroupMessage = tuple[GroupId, PeerMessage]
 
 class Clock(Protocol):
     """Time, for timers and reports. Two things about data depend on it: how old a replica's state
-    is, by the monotonic clock (replica/follower_reads.py), and leases, by `boot_us`
+    is, by the monotonic clock (replica/reads/follower_reads.py), and leases, by `boot_us`
     (cluster/raft/lease.py)."""
 
     def monotonic_s(self) -> float:

@@ -25,7 +25,7 @@ from typing import Final
 import pytest
 
 from kvstore import AsyncClient, LocalCluster, Unavailable
-from kvstore.client.scrub import ScrubVerdict
+from kvstore.client.admin.scrub import ScrubVerdict
 from kvstore.local.processes import ProcessState
 from tests.support.agreement import all_agree, all_vote, scrubbed
 from tests.support.damage import Kind, Place, damage, last_batch, places

@@ -16,7 +16,7 @@ import pytest
 
 from kvstore import AsyncClient, KVStoreError, LocalCluster, Unavailable
 from kvstore.local.processes import ProcessState
-from kvstore.node.damage_mark import DAMAGED_NAME
+from kvstore.node.datadir.damage_mark import DAMAGED_NAME
 from tests.support.agreement import all_agree
 from tests.support.damage import Kind, Place, damage, last_batch, places
 

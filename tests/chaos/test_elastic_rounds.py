@@ -16,8 +16,8 @@ from random import Random
 import pytest
 
 from kvstore import AsyncClient, InvalidArgument, LocalCluster
-from kvstore.client.channel import DirectChannel
-from kvstore.client.status import Shape
+from kvstore.client.admin.status import Shape
+from kvstore.client.transport.channel import DirectChannel
 from kvstore.proof.chaos.load import Load
 from kvstore.proof.chaos.recorder import HISTORY_FILE, Recorder
 from kvstore.proof.judge.history import History

@@ -15,7 +15,7 @@ from typing import Self
 import pytest
 
 from kvstore import AsyncClient, KVStoreError, LocalCluster
-from kvstore.client.status import ClusterStatus
+from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.ids import GroupId, NodeId
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.mesh import both_ways

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.words import run
+from kvstore.cli.run import run
 from kvstore.errors import ConfigurationError
 from kvstore.node import process
-from kvstore.node.settings import NodeSettings
+from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.chaos.moved_clock import (
     BYTES,
     MILLION,

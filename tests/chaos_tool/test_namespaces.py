@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.chaos_run import choose_target, repeating_command
 from kvstore.cli.commands import parser_of
-from kvstore.cli.session import Options
+from kvstore.cli.options import Options
+from kvstore.cli.proof.chaos_run import choose_target, repeating_command
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.proof.chaos import NetworkKind, commands
 from kvstore.proof.chaos import namespace_mesh as mesh_module

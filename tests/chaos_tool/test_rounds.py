@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from kvstore.client import AsyncClient
-from kvstore.client.status import ClusterStatus, GroupStatus, NodeStatus
+from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
 from kvstore.errors import Unavailable
 from kvstore.proof.chaos.faults.fault import Fault, Round
 from kvstore.proof.chaos.faults.processes import Kill, LeaderPause, Pause, RestartAll

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.chaos_run import choose_target
 from kvstore.cli.commands import parser_of
-from kvstore.cli.session import Options
+from kvstore.cli.options import Options
+from kvstore.cli.proof.chaos_run import choose_target
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.proof.chaos import compose_target
 from kvstore.proof.chaos.compose_target import ComposeTarget

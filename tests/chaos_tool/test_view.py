@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli import chaos_run
+from kvstore.cli.proof import chaos_run
 from kvstore.proof.chaos.faults.processes import Kill
 from kvstore.proof.chaos.run import Plan, Run, fresh_folder
 from tests.chaos_tool.fakes import FakeTarget

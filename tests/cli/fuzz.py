@@ -17,10 +17,10 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 
-from kvstore.cli.packed_file import PackedFile
-from kvstore.cli.row_layout import Dump, Format, Layout
-from kvstore.cli.row_reader import read_rows
-from kvstore.cli.row_writer import row_writer
+from kvstore.cli.files.packed_file import PackedFile
+from kvstore.cli.files.row_layout import Dump, Format, Layout
+from kvstore.cli.files.row_reader import read_rows
+from kvstore.cli.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
 from tests.support.fuzzing import damaged, main
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli.commands import parser_of
-from kvstore.cli.session import Options, options_from_environment
+from kvstore.cli.options import Options, options_from_environment
 from tests.conftest import Command, one_sentence
 
 

@@ -16,7 +16,7 @@ import pytest
 
 from kvstore.cli.commands import COMMANDS, is_group
 from kvstore.cli.exits import ExitCode, exit_code_of
-from kvstore.cli.session import uncollected
+from kvstore.cli.options import uncollected
 from kvstore.errors import (
     BatchFailed,
     ClientClosed,
@@ -271,13 +271,13 @@ def test_simple_commands_load_neither_grpc_nor_rich_nor_the_node(
 def test_common_commands_load_neither_grpc_nor_rich_nor_each_other(verb: tuple[str, ...]) -> None:
     loaded = _modules_after("--endpoints", NOBODY, "--timeout", "0.1", *verb)
     assert "kvstore.client" in loaded
-    assert not loaded & {"grpc", "rich", "pydantic", "kvstore.cli.ranges", "kvstore.cli.shell"}
+    assert not loaded & {"grpc", "rich", "pydantic", "kvstore.cli.keys.ranges", "kvstore.cli.shell"}
 
 
 def test_a_node_loads_neither_rich_nor_the_client() -> None:
     loaded = _modules_after("serve", "--help")
-    assert "kvstore.node.settings" in loaded
-    assert not loaded & {"rich", "kvstore.cli.reads", "kvstore.client.async_client"}
+    assert "kvstore.node.settings.settings" in loaded
+    assert not loaded & {"rich", "kvstore.cli.keys.reads", "kvstore.client.async_client"}
 
 
 def test_a_node_that_starts_loads_neither_rich_nor_grpc(tmp_path: Path) -> None:

@@ -7,8 +7,8 @@ from argparse import Namespace
 
 import pytest
 
-from kvstore.cli.bench import size
 from kvstore.cli.parser import Parser, duration, from_argument, number, whole
+from kvstore.cli.proof.bench import size
 from kvstore.errors import ConfigurationError
 
 

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
+from kvstore.cli.keys.ranges import write_patiently
 from kvstore.cli.printing import say, write, write_json, write_table
-from kvstore.cli.ranges import write_patiently
 from kvstore.security.login import new_token
 
 Capture = pytest.CaptureFixture[str]

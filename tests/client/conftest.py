@@ -5,7 +5,9 @@ from random import Random
 
 import pytest
 
-from kvstore.client import AsyncClient, lane, own_sockets
+from kvstore.client import AsyncClient
+from kvstore.client.dispatch import lane
+from kvstore.client.sync import direct as own_sockets
 from kvstore.net.http2 import calls
 from tests.client.background import Background, in_background
 from tests.client.fake_cluster import FakeCluster, running

@@ -16,7 +16,7 @@ import grpc.aio
 import xxhash
 
 from kvstore.client import AsyncClient
-from kvstore.client.dispatch import Dispatcher
+from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.backup import encode_rows
 from kvstore.codec.byteslist import (
@@ -32,7 +32,7 @@ from kvstore.codec.record import HEADER_BYTES, decode_record, with_time_left
 from kvstore.codec.routing import key_hash
 from kvstore.codec.scan import Page, Scan, ViewAction, decode_scan, encode_page
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2, map_pb2
-from kvstore.service.handlers import ADMIN, KV, service
+from kvstore.service.rpc.handlers import ADMIN, KV, service
 from tests.client.fake_events import OnEvents, honest_events
 from tests.client.fake_sessions import FakeSessions
 from tests.client.fake_state import FakeState

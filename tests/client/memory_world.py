@@ -13,14 +13,14 @@ from random import Random
 from typing import Any
 
 from kvstore.client import AsyncClient
-from kvstore.client.channel import BATCH, GET_MAP
+from kvstore.client.transport.channel import BATCH, GET_MAP
 from kvstore.codec.results import CommandOutcome, encode_refusal
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
-from kvstore.proof.simulation.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.process_loop import ProcessLoop
-from kvstore.proof.simulation.trace import Trace
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
+from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
+from kvstore.proof.simulation.runtime.trace import Trace
 from tests.client.fake_cluster import FakeCluster, FakeNode
 
 WRITE = kv_pb2.SECTION_KIND_WRITE

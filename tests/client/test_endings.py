@@ -7,7 +7,8 @@ import asyncio
 
 import pytest
 
-from kvstore.client import AsyncClient, outbox
+from kvstore.client import AsyncClient
+from kvstore.client.dispatch import outbox
 from kvstore.errors import (
     ClientClosed,
     DeadlineExceeded,
@@ -183,7 +184,7 @@ async def test_close_leaves_no_task_behind(cluster: FakeCluster) -> None:
 async def test_a_full_outbox_refuses_and_takes_more_when_it_has_room(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvstore.client.dispatch.OUTBOX_BYTES_MAX", 10_000)
+    monkeypatch.setattr("kvstore.client.dispatch.dispatcher.OUTBOX_BYTES_MAX", 10_000)
     monkeypatch.setattr(outbox, "OUTBOX_BYTES_MAX", 10_000)
     async with await connected(cluster) as kv:
         held = await hold_lane(kv, cluster)
@@ -205,7 +206,7 @@ async def test_a_full_outbox_refuses_and_takes_more_when_it_has_room(
 async def test_operations_that_nobody_waits_for_make_room(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvstore.client.dispatch.OUTBOX_BYTES_MAX", 10_000)
+    monkeypatch.setattr("kvstore.client.dispatch.dispatcher.OUTBOX_BYTES_MAX", 10_000)
     monkeypatch.setattr(outbox, "OUTBOX_BYTES_MAX", 10_000)
     monkeypatch.setattr(outbox, "COMPACT_INTERVAL_S", 0)
     async with await connected(cluster) as kv:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from kvstore.client import AsyncClient
+from kvstore.client.admin.node_metrics import NodeMetrics, figures_in
 from kvstore.client.metrics import ClientMetrics
-from kvstore.client.node_metrics import NodeMetrics, figures_in
 from kvstore.cluster.ids import NodeId
 from kvstore.system.exposition import Kind, lines_of
 from kvstore.system.histogram import Histogram

@@ -11,10 +11,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.client.deadlines import RESOLUTION_S, Deadlines
-from kvstore.client.operations import OPERATION_COST_BYTES, WriteSection
-from kvstore.client.outbox import Outbox
-from kvstore.client.outcomes import BACKOFF_S_FIRST, BACKOFF_S_MAX, backoff_s
+from kvstore.client.dispatch.deadlines import RESOLUTION_S, Deadlines
+from kvstore.client.dispatch.outbox import Outbox
+from kvstore.client.dispatch.sections import OPERATION_COST_BYTES, WriteSection
+from kvstore.client.transport.retry import BACKOFF_S_FIRST, BACKOFF_S_MAX, backoff_s
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.command import decode_command
 from kvstore.codec.results import encode_results

@@ -27,7 +27,7 @@ from kvstore.codec.read_level import encode_level_read
 from kvstore.codec.record import encode_record
 from kvstore.codec.transaction import Comparison, Operations, Relation, Subject, Transaction
 from kvstore.errors import InvalidArgument
-from kvstore.service.checks import check_command
+from kvstore.service.kv.validate import check_command
 from tests.codec_meta import test_meta_codec as meta
 from tests.security import test_access_format as access
 from tests.support.fuzzing import damaged, main

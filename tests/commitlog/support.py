@@ -9,7 +9,7 @@ from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, Position, 
 from kvstore.commitlog.file_names import segment_name
 from kvstore.commitlog.log_format import FRAME_HEADER_BYTES, SEGMENT_HEADER_BYTES, frame_bytes
 from kvstore.commitlog.sync_mark import MARK_NAME
-from kvstore.proof.simulation.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 
 FOLDER = "/log"
 STICKY = 2

@@ -10,7 +10,7 @@ import pytest
 from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, Position, Record
 from kvstore.commitlog.log_format import FRAME_HEADER_BYTES, frame_bytes
 from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument
-from kvstore.proof.simulation.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.system.real import SystemFileSystem
 from tests.commitlog.support import (
     FOLDER,

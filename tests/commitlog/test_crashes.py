@@ -24,7 +24,7 @@ from kvstore.commitlog.commit_log import (
     Record,
 )
 from kvstore.commitlog.log_format import decode_segment_header
-from kvstore.proof.simulation.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from tests.commitlog.support import FOLDER, STICKY, Visited, bytes_of, path_of, write_without_sync
 
 OPTIONS = CommitLogOptions(

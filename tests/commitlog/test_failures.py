@@ -12,7 +12,7 @@ import pytest
 from kvstore.commitlog.commit_log import CommitLog, CommitLogFailed, CommitLogOptions
 from kvstore.commitlog.log_format import Record
 from kvstore.errors import Outcome, ResourceExhausted
-from kvstore.proof.simulation.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.system.real import SystemFileSystem
 from tests.commitlog.support import (
     FOLDER,

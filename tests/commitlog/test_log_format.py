@@ -26,7 +26,7 @@ from kvstore.commitlog.log_format import (
 )
 from kvstore.commitlog.log_reader import SegmentReader, words_between
 from kvstore.errors import ConfigurationError, CorruptionError
-from kvstore.proof.simulation.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 
 HEADER = SegmentHeader(
     segment=3, oldest_segment=1, first_batch=10, salt=77, payload_bytes_max=1 << 20

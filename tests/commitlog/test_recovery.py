@@ -19,7 +19,7 @@ from kvstore.commitlog.log_format import (
     frame_bytes,
 )
 from kvstore.errors import ConfigurationError, CorruptionError
-from kvstore.proof.simulation.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from tests.commitlog.support import (
     FOLDER,
     HEADER_END,

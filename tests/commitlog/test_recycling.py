@@ -22,7 +22,7 @@ from kvstore.commitlog.log_format import (
     encode_segment_header,
 )
 from kvstore.errors import CorruptionError
-from kvstore.proof.simulation.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from tests.commitlog.support import (
     FOLDER,
     HEADER_END,

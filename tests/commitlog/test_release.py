@@ -17,7 +17,7 @@ from kvstore.errors import (
     Outcome,
     ResourceExhausted,
 )
-from kvstore.proof.simulation.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from tests.commitlog.support import (
     FOLDER,
     OPTIONS,

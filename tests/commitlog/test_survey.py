@@ -11,7 +11,7 @@ from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, Position, 
 from kvstore.commitlog.file_names import spare_name
 from kvstore.commitlog.survey import LogSurvey, LogSurveyor, SegmentState
 from kvstore.errors import ConfigurationError, CorruptionError
-from kvstore.proof.simulation.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from tests.commitlog.support import (
     FOLDER,
     Visited,

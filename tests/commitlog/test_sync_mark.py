@@ -11,7 +11,7 @@ import pytest
 from kvstore.commitlog.commit_log import CommitLog, CommitLogFailed
 from kvstore.commitlog.sync_mark import MARK_NAME, decode_mark, encode_mark, read_mark
 from kvstore.errors import CorruptionError
-from kvstore.proof.simulation.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from tests.commitlog.support import (
     FOLDER,
     OPTIONS,

@@ -1,7 +1,7 @@
 """Applies logs with whichever release is installed, and prints digests of results and state.
 
 `6831d8e8/logs.json.xz` is what this program printed with release 0.2.0, for logs that
-tests/storage/test_model.py drew. It reads the logs as JSON: lists of commands in hex.
+tests/storage/apply/test_model.py drew. It reads the logs as JSON: lists of commands in hex.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ import sys
 from hashlib import sha256
 
 from kvstore.cluster.raft.messages import Entry, EntryKind
-from kvstore.proof.simulation.memory_engine import MemoryEngine
-from kvstore.storage.applier import apply_round
-from kvstore.storage.keys import replica_end, replica_prefix
-from kvstore.storage.partition_state import PartitionState
+from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
+from kvstore.storage.apply.applier import apply_round
+from kvstore.storage.engine.keys import replica_end, replica_prefix
+from kvstore.storage.state.partition_state import PartitionState
 
 
 def digests(log):

@@ -20,7 +20,7 @@ import pytest
 from opentelemetry.sdk.trace import TracerProvider
 
 from kvstore import AsyncClient, ClientTraces, LocalCluster
-from kvstore.client.scrub import ScrubVerdict
+from kvstore.client.admin.scrub import ScrubVerdict
 from kvstore.cluster.levels import LEVEL
 from tests.compat import upgrade_load
 from tests.compat.released import RELEASES

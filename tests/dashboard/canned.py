@@ -11,9 +11,9 @@ from contextlib import contextmanager
 from typing import cast
 
 from kvstore.client import AsyncClient
-from kvstore.client.hot_keys import HotKey
-from kvstore.client.node_metrics import NodeMetrics, figures_in
-from kvstore.client.status import ClusterStatus
+from kvstore.client.admin.hot_keys import HotKey
+from kvstore.client.admin.node_metrics import NodeMetrics, figures_in
+from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.ids import NodeId, PartitionId
 from kvstore.dashboard.server import serving
 from kvstore.errors import Unavailable

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from kvstore.client.status import ClusterStatus, GroupStatus, NodeShape, NodeStatus, Shape
+from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeShape, NodeStatus, Shape
 from kvstore.cluster.ids import META_GROUP, NodeId, PartitionId, ReplicaId, group_of
 
 NODE_SHAPE = NodeShape("", 100, False, True, 0, 0, 0.0, "")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from kvstore.client.status import ClusterStatus
+from kvstore.client.admin.status import ClusterStatus
 from kvstore.dashboard.chronicle import Chronicle
 from kvstore.dashboard.observer import View
 from tests.dashboard.clusters import cluster_of

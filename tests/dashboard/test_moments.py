@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.client.node_metrics import NodeMetrics, figures_in
+from kvstore.client.admin.node_metrics import NodeMetrics, figures_in
 from kvstore.cluster.ids import NodeId
 from kvstore.dashboard.moments import Answers, moment_between
 from kvstore.system.exposition import Kind, lines_of

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from kvstore.client.hot_keys import HotKey
+from kvstore.client.admin.hot_keys import HotKey
 from kvstore.cluster.ids import NodeId, PartitionId
 from kvstore.dashboard.moments import KINDS, Moment, NodeMoment, Pace
 from kvstore.dashboard.observer import View

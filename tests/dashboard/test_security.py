@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from urllib.parse import unquote
 
-from kvstore.client.hot_keys import HotKey
-from kvstore.client.status import ClusterStatus
+from kvstore.client.admin.hot_keys import HotKey
+from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.ids import PartitionId
 from kvstore.dashboard.picture import hot_keys_in
 from kvstore.dashboard.security import Security, security_of

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from kvstore.client.hot_keys import HotSpot
-from kvstore.client.status import ClusterStatus
+from kvstore.client.admin.hot_keys import HotSpot
+from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.ids import NodeId, PartitionId
 from kvstore.dashboard.verdict import Mood, verdict_on
 from tests.dashboard.clusters import NODE_SHAPE, cluster_of

@@ -5,22 +5,26 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from kvstore.client.levels import STALENESS_S_MAX
-from kvstore.client.parts import TRANSACTION_BYTES_MAX
-from kvstore.client.traced import TRACED_MAX
+from kvstore.client.consistency import STALENESS_S_MAX
+from kvstore.client.dispatch.traced import TRACED_MAX
+from kvstore.client.txn.parts import TRANSACTION_BYTES_MAX
 from kvstore.cluster.partition.map import NAME_LENGTH_MAX, NODES_MAX, WEIGHT_MAX
 from kvstore.codec import change, limits, steps, tokens, transaction
 from kvstore.net.http2 import headers, serving
-from kvstore.node.settings import NodeSettings
+from kvstore.node.settings.settings import NodeSettings
 from kvstore.operations.arguments import TIMEOUT_S_MAX
-from kvstore.replica import read_server
 from kvstore.replica.admission import AdmissionLimits
+from kvstore.replica.reads import read_server
 from kvstore.security import access
-from kvstore.service import batch, events, handlers, plain_calls, plain_watch, request_limits
-from kvstore.service.backup_service import BACKUPS_MAX
+from kvstore.service import request_limits
+from kvstore.service.admin.backup_service import BACKUPS_MAX
+from kvstore.service.kv import batch, events
+from kvstore.service.kv import gateway as plain_calls
+from kvstore.service.kv import gateway_watch as plain_watch
+from kvstore.service.rpc import handlers
 from kvstore.service.server import REQUESTS_BYTES_MAX
-from kvstore.storage import partition_view
-from kvstore.storage.changes import WORK_BYTES_MAX
+from kvstore.storage.apply.changes import WORK_BYTES_MAX
+from kvstore.storage.state import partition_view
 
 PAGE = Path(__file__).parents[2] / "docs" / "limits.md"
 UNITS = {"KiB": 1 << 10, "MiB": 1 << 20, "days": 86_400_000}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from kvstore.service.permissions import NEEDS
+from kvstore.service.auth.permissions import NEEDS
 
 PAGE = Path(__file__).parents[2] / "docs" / "security.md"
 

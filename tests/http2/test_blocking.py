@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from kvstore.client.short_wire import opening
+from kvstore.cli.fast.short_wire import opening
 from kvstore.net.http2 import frames
 from kvstore.net.http2.blocking import BlockingConnection
 from kvstore.net.http2.frames import ErrorCode, Setting

@@ -12,11 +12,11 @@ import grpc
 import grpc.aio
 import pytest
 
-from kvstore.client.channel import GET_MAP, STATUS, DirectChannel
-from kvstore.client.scrub import SCRUB
+from kvstore.client.admin.scrub import SCRUB
+from kvstore.client.transport.channel import GET_MAP, STATUS, DirectChannel
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.status import CallFailed, Code
-from kvstore.service.handlers import ADMIN, service
+from kvstore.service.rpc.handlers import ADMIN, service
 from kvstore.service.server import NodeServer
 from tests.http2.support import OPTIONS, generic, until, unused_port
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.client.outcomes import Verdict, judge
+from kvstore.client.transport.retry import Verdict, judge
 from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import ErrorCode, FrameType
 from kvstore.net.http2.headers import encode

@@ -9,19 +9,19 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvstore.proof.judge.counterexample import find_counterexample
-from kvstore.proof.judge.decide import (
+from kvstore.proof.judge.history import History
+from kvstore.proof.judge.judge import judge
+from kvstore.proof.judge.judgement import Ruling
+from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt
+from kvstore.proof.judge.registers.counterexample import find_counterexample
+from kvstore.proof.judge.registers.decide import (
     Limits,
     decide,
     is_decided_by_zones,
     is_refuted_by_zones,
 )
-from kvstore.proof.judge.history import History
-from kvstore.proof.judge.judge import judge
-from kvstore.proof.judge.judgement import Ruling
-from kvstore.proof.judge.operation import Ending, Kind, Operation, Receipt
-from kvstore.proof.judge.register import make_steps
-from kvstore.proof.judge.search import Search, Verdict
+from kvstore.proof.judge.registers.register import make_steps
+from kvstore.proof.judge.registers.search import Search, Verdict
 from tests.judge.brute_force import is_linearizable, is_valid_order
 from tests.judge.histories import PLANTS, Shape, bad_history, good_history
 

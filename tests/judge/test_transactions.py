@@ -11,7 +11,7 @@ from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import judge
 from kvstore.proof.judge.judgement import Promise, Ruling
 from kvstore.proof.judge.operation import Ending, Kind, Operation
-from kvstore.proof.judge.transactions import judge_transactions
+from kvstore.proof.judge.serializability.transactions import judge_transactions
 from tests.judge.transactional import (
     Load,
     has_order,

@@ -10,7 +10,7 @@ from random import Random
 from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.lists import elements_of
 from kvstore.proof.judge.operation import Ending, Kind, Operation, Step
-from kvstore.proof.judge.transactions import judge_transactions
+from kvstore.proof.judge.serializability.transactions import judge_transactions
 
 SIGNS = {"+": Kind.APPEND, ":": Kind.PUT, "=": Kind.GET}
 

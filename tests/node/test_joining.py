@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 from structlog.testing import capture_logs
 
-from kvstore.client.channel import GET_MAP, Channel
+from kvstore.client.transport.channel import GET_MAP, Channel
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.errors import ConfigurationError
@@ -19,12 +19,12 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed, Code
 from kvstore.node import own_address
-from kvstore.node.data_directory import DataDirectory
+from kvstore.node.datadir.data_directory import DataDirectory
+from kvstore.node.local_member import Standing, find_standing
 from kvstore.node.own_address import find_own_address, local_address
 from kvstore.node.seams import Seams
-from kvstore.node.settings_sources import load_settings
-from kvstore.node.standing import Standing, find_standing
-from kvstore.proof.simulation.disk import MemoryFileSystem
+from kvstore.node.settings.settings_sources import load_settings
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 
 OWN = {"node_id": "n4", "listen": "d:1", "data_dir": "/data", "join": "a:1, b:1"}
 MEMBERS = {ReplicaId(1): "a:1", ReplicaId(4): "d:1"}

@@ -7,17 +7,17 @@ from typing import Any, cast
 
 import pytest
 
-from kvstore.client.channel import Channel
+from kvstore.client.transport.channel import Channel
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed, Code
-from kvstore.node.data_directory import DataDirectory
-from kvstore.node.settings import NodeSettings
-from kvstore.node.settings_sources import load_settings
+from kvstore.node.datadir.data_directory import DataDirectory
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.settings.settings_sources import load_settings
 from kvstore.node.settled import check_newcomer, has_cluster
-from kvstore.proof.simulation.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 
 N2 = NodeId("n2")
 

@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 
-from kvstore.client.channel import GET_MAP, Channel
+from kvstore.client.transport.channel import GET_MAP, Channel
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.errors import ConfigurationError
@@ -18,8 +18,8 @@ from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
 from kvstore.node import settled
-from kvstore.node.settings import NodeSettings
-from kvstore.node.settings_sources import load_settings
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.settings.settings_sources import load_settings
 from kvstore.node.settled import check_alone, has_moved, passed_over
 from tests.partition.maps import map_of
 

@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvstore import PermissionDenied
-from kvstore.client.access import Users
+from kvstore.client.admin.access import Users
 from kvstore.security.access import Role
 from tests.support.guarded import guarded
 

@@ -17,8 +17,8 @@ from kvstore.codec.host_messages import StateChunk
 from kvstore.local.plan import free_ports
 from kvstore.node.node import Node
 from kvstore.node.process import real_seams
-from kvstore.node.settings import NodeSettings
-from kvstore.replica.state_receiver import StateReceiver
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.replica.snapshot.receiver import StateReceiver
 from kvstore.system.machine import COMPILED, installed_form
 from kvstore.system.real import SystemClock
 from tests.support.turns import settled

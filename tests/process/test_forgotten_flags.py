@@ -13,15 +13,15 @@ from typing import Any
 import pytest
 
 from kvstore import Client, LocalCluster, Unauthenticated
-from kvstore.client.channel import STATUS, DirectChannel, call_once
+from kvstore.client.transport.channel import STATUS, DirectChannel, call_once
 from kvstore.cluster.levels import ELASTIC
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed
-from kvstore.node.identity import IDENTITY_NAME, decode_identity, encode_identity
+from kvstore.node.datadir.identity import IDENTITY_NAME, decode_identity, encode_identity
 from kvstore.security.requirements import Requirements
 from kvstore.security.tls import Credentials
-from kvstore.service.admin_service import AdminService
+from kvstore.service.admin.admin_service import AdminService
 from tests.support.certs import Certs
 from tests.support.guarded import NAMES, Guarded, guarded
 
@@ -33,7 +33,7 @@ NO_CERTIFICATES: dict[str, Any] = dict.fromkeys(("auth", "tls_ca", "tls_cert", "
 @pytest.fixture(autouse=True)
 def long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nodes that share the test's event loop may take seconds to answer on a busy machine."""
-    monkeypatch.setattr("kvstore.client.channel.CONNECT_TIMEOUT_S", 20.0)
+    monkeypatch.setattr("kvstore.client.transport.channel.CONNECT_TIMEOUT_S", 20.0)
     monkeypatch.setattr("kvstore.node.inheritance._TIMEOUT_S", 20.0)
     monkeypatch.setattr("kvstore.node.older_peers._TIMEOUT_S", 20.0)
 

@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 from kvstore import AsyncClient, KVStoreError, LocalCluster, OutcomeUnknown, ResourceExhausted
-from kvstore.client.status import ClusterStatus, NodeStatus
+from kvstore.client.admin.status import ClusterStatus, NodeStatus
 
 DISK_MIB = 64
 ROOMY_MIB = 512

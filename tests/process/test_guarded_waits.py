@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvstore import Fenced, Unauthenticated
-from kvstore.client.access import Users
+from kvstore.client.admin.access import Users
 from kvstore.security import slowdown
 from kvstore.security.access import Role
 from tests.support.guarded import Guarded, guarded

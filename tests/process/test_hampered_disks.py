@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from kvstore import AsyncClient, KVStoreError, LocalCluster
-from kvstore.client.status import GroupStatus
+from kvstore.client.admin.status import GroupStatus
 
 DISK_BYTES = 96 << 20
 SETTINGS = {"commit_log_segment_bytes": 8 << 20, "disk_reserve_bytes": 16 << 20}

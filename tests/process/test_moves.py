@@ -13,11 +13,11 @@ from kvstore import AsyncClient
 from kvstore.cluster.ids import META_GROUP, MemberId, NodeId, ReplicaId, group_of, replica_of
 from kvstore.cluster.partition.map import ClusterMap, PartitionInfo
 from kvstore.cluster.partition.meta import MetaCommand, Move, PauseBalance
+from kvstore.control.replica_gc import has_state
 from kvstore.local.plan import free_ports
 from kvstore.node.node import Node
 from kvstore.node.process import real_seams
-from kvstore.node.settings import NodeSettings
-from kvstore.replica.departures import has_state
+from kvstore.node.settings.settings import NodeSettings
 from kvstore.system.real import SystemClock
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from kvstore import AsyncClient, Client, LocalCluster, Put, Receipt
-from kvstore.client.two_phase import TwoPhase
-from tests.client.test_near_cache import cached
+from kvstore.client.txn.two_phase import TwoPhase
+from tests.client.cache.test_near_cache import cached
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]
 

@@ -18,7 +18,7 @@ import grpc.aio
 import pytest
 from google.protobuf.message_factory import GetMessageClass
 
-from kvstore.client.access import Users
+from kvstore.client.admin.access import Users
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.byteslist import encode_list
@@ -31,9 +31,9 @@ from kvstore.security import certificates
 from kvstore.security.access import Role
 from kvstore.security.login import Headers, new_token, passed_on_for, with_token
 from kvstore.security.tls import Credentials, Tls
-from kvstore.service import doorkeeper
-from kvstore.service.handlers import ADMIN, KV, PEER
-from kvstore.service.permissions import NEEDS, Need
+from kvstore.service.auth import interceptor as doorkeeper
+from kvstore.service.auth.permissions import NEEDS, Need
+from kvstore.service.rpc.handlers import ADMIN, KV, PEER
 from tests.support.guarded import PARTITIONS, Guarded, guarded
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]

@@ -22,8 +22,8 @@ from kvstore import (
     Put,
     Unauthenticated,
 )
-from kvstore.client.access import Users
-from kvstore.client.steps import holder_of
+from kvstore.client.admin.access import Users
+from kvstore.client.txn.resolve import holder_of
 from kvstore.codec.command import OperationKind
 from kvstore.codec.steps import Prepare, encode_prepare
 from kvstore.codec.transaction import Operations, Transaction

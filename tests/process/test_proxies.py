@@ -17,8 +17,8 @@ import grpc
 import pytest
 
 from kvstore import AsyncClient, Client, Tls
-from kvstore.cli.short_settings import door_of
-from kvstore.client import short_call
+from kvstore.cli.fast import short_call
+from kvstore.cli.fast.short_settings import door_of
 from kvstore.generated.kvstore.v1 import kv_pb2, kv_pb2_grpc
 from kvstore.local.plan import free_ports
 from kvstore.security import certificates

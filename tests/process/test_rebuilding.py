@@ -13,8 +13,8 @@ import pytest
 
 from kvstore import AsyncClient, LocalCluster, Unavailable
 from kvstore.cluster.ids import NodeId
-from kvstore.node.damage_mark import DAMAGED_NAME
-from kvstore.node.directory_layout import SET_ASIDE_FOLDER
+from kvstore.node.datadir.damage_mark import DAMAGED_NAME
+from kvstore.node.datadir.directory_layout import SET_ASIDE_FOLDER
 from tests.support.damage import last_batch
 from tests.support.registers import Workload
 

@@ -38,11 +38,10 @@ from kvstore.codec.tokens import CURSOR_CHARACTERS_MAX
 from kvstore.codec.transaction import OPERATIONS_MAX, Operations, Transaction, encode_transaction
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.operations import Put
-from kvstore.replica.read_server import VIEWS_MAX
+from kvstore.replica.reads.read_server import VIEWS_MAX
 from kvstore.security.access import Role
-from kvstore.service.batch import SECTIONS_MAX
-from kvstore.service.handlers import ADMIN, KV
-from kvstore.service.permissions import NEEDS, Need
+from kvstore.service.auth.permissions import NEEDS, Need
+from kvstore.service.kv.batch import SECTIONS_MAX
 from kvstore.service.request_limits import (
     DATA_FIELDS,
     ENTRIES_MAX,
@@ -50,6 +49,7 @@ from kvstore.service.request_limits import (
     REQUEST_BYTES_MAX,
     TEXT_BYTES_MAX,
 )
+from kvstore.service.rpc.handlers import ADMIN, KV
 from tests.support.guarded import PARTITIONS
 from tests.support.watched_loop import WatchedLoop, watched_loop
 

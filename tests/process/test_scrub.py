@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 
 from kvstore import AsyncClient
-from kvstore.client.channel import DirectChannel
-from kvstore.client.connection import Connections
-from kvstore.client.scrub import ScrubRun, ScrubVerdict
+from kvstore.client.admin.scrub import ScrubRun, ScrubVerdict
+from kvstore.client.transport.channel import DirectChannel
+from kvstore.client.transport.connection import Connections
 from kvstore.cluster.ids import GroupId, ReplicaId, group_of
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.record import HEADER_BYTES
 from kvstore.local import LocalCluster
-from kvstore.storage.keys import Section, section_end, section_prefix
-from kvstore.storage.rocks_engine import RocksEngine
+from kvstore.storage.engine.keys import Section, section_end, section_prefix
+from kvstore.storage.engine.rocks_engine import RocksEngine
 from tests.conftest import Command
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]

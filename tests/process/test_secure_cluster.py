@@ -15,9 +15,9 @@ from typing import Self
 import pytest
 
 from kvstore import Client, LocalCluster, Unavailable
-from kvstore.cli import words as cli_words
-from kvstore.client.channel import DirectChannel, call_once
-from kvstore.client.node_metrics import METRICS
+from kvstore.cli import run as cli_words
+from kvstore.client.admin.node_metrics import METRICS
+from kvstore.client.transport.channel import DirectChannel, call_once
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1.admin_pb2 import MetricsRequest
 from kvstore.local.plan import free_ports

@@ -20,8 +20,8 @@ from kvstore import (
     ResourceExhausted,
     TransactionResult,
 )
-from kvstore.client import transaction
-from kvstore.client.two_phase import TwoPhase
+from kvstore.client.txn import transaction
+from kvstore.client.txn.two_phase import TwoPhase
 
 pytestmark = pytest.mark.process
 

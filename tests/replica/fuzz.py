@@ -31,12 +31,12 @@ from kvstore.codec.host_messages import StateAck, StateChunk
 from kvstore.codec.state_transfer import RECORD_BYTES_MAX, encode_records
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
 from kvstore.net.wire.peer import Introduction, decode_round, encode_round
-from kvstore.proof.simulation.memory_engine import MemoryEngine
+from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.replica.replica import Replica
+from kvstore.replica.snapshot.receiver import STREAMS_MAX, StateReceiver
 from kvstore.replica.space import SpaceWatch
-from kvstore.replica.state_receiver import STREAMS_MAX, StateReceiver
-from kvstore.storage.keys import Section, replica_end, replica_prefix, section_prefix
-from kvstore.storage.position import encode_position
+from kvstore.storage.engine.keys import Section, replica_end, replica_prefix, section_prefix
+from kvstore.storage.state.position import encode_position
 from kvstore.system.environment import GroupMessage
 
 ME, LEADER = ReplicaId(1), ReplicaId(2)

@@ -18,7 +18,7 @@ from kvstore.codec.steps import (
 from kvstore.codec.transaction import Operations, Transaction
 from kvstore.replica.requests import Status
 from tests.replica.world import LONG_TICKS, RAFT, Answers, World
-from tests.storage.test_changes import operations
+from tests.storage.apply.test_changes import operations
 
 GROUP = group_of(PartitionId(0))
 

@@ -19,8 +19,8 @@ from kvstore.replica.apply_queue import (
     ApplyQueue,
 )
 from kvstore.replica.replica import Replica
-from kvstore.storage.applier import RoundWork
-from kvstore.storage.meta_machine import MetaMachine
+from kvstore.storage.apply.applier import RoundWork
+from kvstore.storage.apply.meta_machine import MetaMachine
 
 PARTITION = GroupId(1)
 

@@ -19,7 +19,7 @@ from kvstore.codec.command import ORDER, OperationKind, encode_command
 from kvstore.codec.history import HistoryOrder, encode_order
 from kvstore.commitlog.commit_log import Position, Record
 from kvstore.net.wire.peer import Introduction, encode_round
-from kvstore.replica.log_pipeline import AppendLog
+from kvstore.replica.log.log_pipeline import AppendLog
 from kvstore.replica.requests import ReadRequest, Status
 from tests.replica.world import LONG_TICKS, Answers, World
 

@@ -12,10 +12,10 @@ from kvstore.cluster.partition.placement import gathered_leaders, spread_leaders
 from kvstore.cluster.raft.messages import AppendRequest
 from kvstore.commitlog.commit_log import CommitLogFailed
 from kvstore.proof.simulation.fingerprint import fingerprint
-from kvstore.proof.simulation.memory_engine import MemoryEngine
+from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.replica.admission import AdmissionLimits
 from kvstore.replica.requests import Status
-from kvstore.storage.applier import RoundWork
+from kvstore.storage.apply.applier import RoundWork
 from kvstore.system.environment import GroupMessage
 from tests.replica.world import LONG_TICKS, RAFT, World, value_of
 

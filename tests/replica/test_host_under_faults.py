@@ -9,8 +9,8 @@ from random import Random
 import pytest
 
 from kvstore.cluster.ids import GroupId, ReplicaId, group_of
+from kvstore.control.compactor import CompactionPolicy
 from kvstore.proof.simulation.checkers import all_checkers
-from kvstore.replica.compactor import CompactionPolicy
 from kvstore.replica.requests import Status
 from tests.raft.reigns import DISK_TICKS_MAX
 from tests.replica.reigns import WorldReigns

@@ -22,11 +22,12 @@ from kvstore.codec.transaction import (
     encode_transaction,
     number_operand,
 )
-from kvstore.replica import lifetimes, read_server
-from kvstore.replica.lifetimes import LATE_MS
+from kvstore.replica import expiry as lifetimes
+from kvstore.replica.expiry import LATE_MS
+from kvstore.replica.reads import read_server
 from kvstore.replica.requests import ReadRequest, Status
-from kvstore.storage import partition_view
-from kvstore.storage.partition_state import PartitionState
+from kvstore.storage.state import partition_view
+from kvstore.storage.state.partition_state import PartitionState
 from tests.replica.world import LONG_TICKS, RAFT, TICK_MS, TICK_S, Answers, World, value_of
 
 GROUP = group_of(PartitionId(0))

@@ -13,9 +13,9 @@ from kvstore.codec.change import Action, Change, encode_change
 from kvstore.codec.command import OperationKind, Stamp, encode_command, with_rules
 from kvstore.codec.results import LARGE_BYTES, CommandOutcome, Refusal, decode_results
 from kvstore.proof.simulation.fingerprint import fingerprint
-from kvstore.proof.simulation.memory_engine import MemoryEngine
+from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.replica import old_results
-from kvstore.storage.partition_state import PartitionState
+from kvstore.storage.state.partition_state import PartitionState
 from tests.replica.world import World
 from tests.storage.commands import apply_commands
 

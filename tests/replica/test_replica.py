@@ -7,7 +7,7 @@ from __future__ import annotations
 from kvstore.cluster.ids import GroupId, MemberId, group_of
 from kvstore.cluster.raft.messages import Message
 from kvstore.cluster.raft.ready import Ready
-from kvstore.replica.log_store import LogStore
+from kvstore.replica.log.log_store import LogStore
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, Status, WriteRequest
 from tests.raft.solo import THREE, TWO, Solo

@@ -13,7 +13,7 @@ from kvstore.codec.steps import StepStatus, decode_step_answer
 from kvstore.replica.reservations import RESERVED_S
 from tests.replica.participant import GROUP, Participant, command_of, prepare, resolve
 from tests.replica.world import TICK_MS, TICK_S, Wire, value_of
-from tests.storage.test_changes import K, change, get, increment, put, transaction
+from tests.storage.apply.test_changes import K, change, get, increment, put, transaction
 
 DONE, HELD = StepStatus.DONE, StepStatus.HELD
 

@@ -8,10 +8,10 @@ from kvstore.cluster.ids import GroupId, Index, MemberId, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.host_messages import TracedEntry
 from kvstore.replica import traces as module
-from kvstore.replica.log_pipeline import Pending
+from kvstore.replica.log.log_pipeline import Pending
 from kvstore.replica.requests import Answer, Status, WriteRequest
 from kvstore.replica.traces import Traces
-from kvstore.service.batch import BatchReply
+from kvstore.service.kv.batch import BatchReply
 
 GROUP = GroupId(3)
 UNDER = bytes(24)

@@ -9,7 +9,7 @@ import pytest
 from kvstore.cluster.ids import ReplicaId, group_of
 from kvstore.replica.apply_queue import LEFT_TICKS, TURN_BYTES_MAX
 from kvstore.replica.host import Host
-from kvstore.replica.read_server import TURN_READ_BYTES_MAX
+from kvstore.replica.reads.read_server import TURN_READ_BYTES_MAX
 from kvstore.replica.requests import Status
 from kvstore.replica.turn_budget import PAUSE_ROUNDS
 from tests.replica.world import World, value_of

@@ -8,9 +8,9 @@ from kvstore.cluster.ids import ReplicaId, group_of
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.events import decode_events
 from kvstore.codec.history import HistoryOrder, encode_order
-from kvstore.replica.events_call import EventsCall, FoundEvents
-from kvstore.replica.key_ranges import KeyRanges
 from kvstore.replica.requests import Status
+from kvstore.replica.watch.events_call import EventsCall, FoundEvents
+from kvstore.replica.watch.key_ranges import KeyRanges
 from tests.replica.world import LONG_TICKS, World
 
 KEY = b"key"

@@ -38,17 +38,18 @@ from kvstore.codec.record import record_value
 from kvstore.codec.routing import key_hash
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.commitlog.options import CommitLogOptions
-from kvstore.node.holdings import Holdings
-from kvstore.node.standing import Standing
+from kvstore.control.compactor import CompactionPolicy, Compactor
+from kvstore.control.disk_guard import DiskGuard
+from kvstore.control.leader_balancer import Stewardship
+from kvstore.node.local_member import Standing
+from kvstore.node.replica_manager import Holdings
 from kvstore.proof.simulation.checkers import Checker
-from kvstore.proof.simulation.disk import MemoryFileSystem
-from kvstore.proof.simulation.memory_engine import MemoryEngine
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.replica.admission import AdmissionLimits
-from kvstore.replica.compactor import CompactionPolicy, Compactor
-from kvstore.replica.disk_guard import DiskGuard
-from kvstore.replica.history import HistoryLimits
+from kvstore.replica.context import HostHooks, Stores
 from kvstore.replica.host import Host
-from kvstore.replica.log_records import STICKY_KINDS
+from kvstore.replica.log.log_records import STICKY_KINDS
 from kvstore.replica.recovery import RecoveredLogs, ReplicaMaker
 from kvstore.replica.requests import (
     Answer,
@@ -58,12 +59,11 @@ from kvstore.replica.requests import (
     Status,
     WriteRequest,
 )
-from kvstore.replica.scrubber import ScrubPolicy
-from kvstore.replica.shared import HostHooks, Stores
+from kvstore.replica.scrub.scrubber import ScrubPolicy
 from kvstore.replica.space import SpaceWatch
-from kvstore.replica.stewardship import Stewardship
-from kvstore.storage.applier import apply_round
-from kvstore.storage.meta_machine import MetaMachine
+from kvstore.replica.watch.history import HistoryLimits
+from kvstore.storage.apply.applier import apply_round
+from kvstore.storage.apply.meta_machine import MetaMachine
 from kvstore.system.environment import GroupMessage, PeerMessage
 
 T = TypeVar("T")

@@ -21,8 +21,8 @@ from kvstore.net.http2.served_call import Handler
 from kvstore.security import certificates
 from kvstore.security.caller import Caller
 from kvstore.security.tls import Credentials, Tls
-from kvstore.service import listener
-from kvstore.service.peer_service import ROUNDS
+from kvstore.service.peer.peer_service import ROUNDS
+from kvstore.service.rpc import listener
 from tests.http2.support import OPTIONS, path, until
 from tests.service.door import Door, ends, link_of, visit
 from tests.support.certs import Certs

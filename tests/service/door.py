@@ -11,7 +11,7 @@ import grpc.aio
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.dialer import Dialer
 from kvstore.security.tls import Credentials
-from kvstore.service.handlers import Methods
+from kvstore.service.rpc.handlers import Methods
 from kvstore.service.server import NodeServer
 from tests.http2.support import OPTIONS, Service, unused_port
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any, cast
 
-from kvstore.client.channel import Channel
+from kvstore.client.transport.channel import Channel
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import MetaCommand, apply
@@ -14,9 +14,9 @@ from kvstore.codec.limits import Limits
 from kvstore.net.status import CallFailed
 from kvstore.net.wire.map import map_to_wire
 from kvstore.replica.requests import Answer, ReadRequest, Status
-from kvstore.service.handlers import with_status
-from kvstore.service.meta_calls import MetaCalls
+from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.node_view import NodeView
+from kvstore.service.rpc.handlers import with_status
 
 
 class MetaLeader:

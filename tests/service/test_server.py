@@ -14,13 +14,13 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
-from kvstore.client.outcomes import Verdict, judge
+from kvstore.client.transport.retry import Verdict, judge
 from kvstore.errors import ConfigurationError
 from kvstore.net.http2 import frames, serving
 from kvstore.net.http2.frames import FrameType
 from kvstore.net.status import CallFailed
 from kvstore.service import server
-from kvstore.service.listener import bind
+from kvstore.service.rpc.listener import bind
 from tests.http2.support import SETTINGS, frames_of, path, until
 from tests.service.door import Door, ends, link_of, visit
 

@@ -12,14 +12,14 @@ import pytest
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
-from kvstore.proof.simulation.channel import SimulatedChannel
-from kvstore.proof.simulation.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.network import STREAM_PATIENCE_S, Conditions, Network
-from kvstore.proof.simulation.process_loop import ProcessLoop
-from kvstore.proof.simulation.rpc import Shown, SimulatedServer
-from kvstore.proof.simulation.trace import Trace
+from kvstore.proof.simulation.runtime.channel import SimulatedChannel
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
+from kvstore.proof.simulation.runtime.network import STREAM_PATIENCE_S, Conditions, Network
+from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
+from kvstore.proof.simulation.runtime.rpc import Shown, SimulatedServer
+from kvstore.proof.simulation.runtime.trace import Trace
 from kvstore.security.caller import Caller
-from kvstore.service.handlers import KV, service
+from kvstore.service.rpc.handlers import KV, service
 
 Handler = Callable[[kv_pb2.GetRequest, Any], Awaitable[kv_pb2.GetResponse]]
 GET = Method(kv_pb2.GetRequest, kv_pb2.GetResponse)

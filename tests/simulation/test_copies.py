@@ -6,10 +6,10 @@ import pytest
 
 from kvstore.cluster.levels import ELASTIC
 from kvstore.proof.simulation.faults import profile_named
-from kvstore.proof.simulation.kernel import NS_PER_S
-from kvstore.proof.simulation.machine import State
 from kvstore.proof.simulation.run import Run
-from kvstore.proof.simulation.trace import Trace
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S
+from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.runtime.trace import Trace
 
 
 @pytest.mark.parametrize("is_clone", [False, True], ids=["another address", "the same settings"])

@@ -7,11 +7,12 @@ from typing import Any
 
 import pytest
 
-from kvstore.client import AsyncClient, tokens
-from kvstore.client.dispatch import Dispatcher
-from kvstore.client.lock import Lock
-from kvstore.client.reads import SessionReads
-from kvstore.client.scan import AsyncScan
+from kvstore.client import AsyncClient
+from kvstore.client.dispatch import tokens
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.read_sections import SessionReads
+from kvstore.client.lock.lock import Lock
+from kvstore.client.scan.scan import AsyncScan
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.change import Fence
 from kvstore.codec.read_level import encode_level_read

@@ -12,7 +12,7 @@ from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import judge
 from kvstore.proof.judge.judgement import Ruling
 from kvstore.proof.judge.operation import Ending, Kind, Operation
-from kvstore.proof.simulation.journal import Levels, Lifetime, ends_of
+from kvstore.proof.simulation.clients.journal import Levels, Lifetime, ends_of
 
 S = 1_000_000_000
 KEY = b"key"

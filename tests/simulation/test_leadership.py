@@ -7,8 +7,8 @@ import pytest
 from kvstore.cluster.raft.replication import Replication
 from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.proof.simulation.run import run_seed
+from kvstore.proof.simulation.runtime.trace import Report
 from kvstore.proof.simulation.shape import Profile
-from kvstore.proof.simulation.trace import Report
 from kvstore.replica.admission import Admission
 
 

@@ -11,9 +11,9 @@ import pytest
 
 from kvstore.proof.simulation.cluster import Cluster
 from kvstore.proof.simulation.faults.scene import both_ways
-from kvstore.proof.simulation.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.machine import Machine
-from kvstore.proof.simulation.trace import Trace
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
+from kvstore.proof.simulation.runtime.machine import Machine
+from kvstore.proof.simulation.runtime.trace import Trace
 from tests.simulation.test_smooth_moves import a_cluster
 
 KEY = "key"

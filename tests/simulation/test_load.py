@@ -6,10 +6,10 @@ from dataclasses import replace
 
 from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.proof.simulation.faults import PROFILES
-from kvstore.proof.simulation.kernel import Kernel
 from kvstore.proof.simulation.run import run_seed
+from kvstore.proof.simulation.runtime.kernel import Kernel
+from kvstore.proof.simulation.runtime.trace import Trace
 from kvstore.proof.simulation.shape import Profile, Shape, draw_shape
-from kvstore.proof.simulation.trace import Trace
 
 SEEDS = 300
 

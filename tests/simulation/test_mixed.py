@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from kvstore.client.lock_wait import Waiter
-from kvstore.client.routing import Routing
-from kvstore.client.transaction import AsyncTransaction
+from kvstore.client.dispatch.routing import Routing
+from kvstore.client.lock.lock_wait import Waiter
+from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.cluster import levels
 from kvstore.proof.judge.call import Feature
 from kvstore.proof.judge.mixed.meetings import PAIRS
@@ -20,15 +20,15 @@ from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.proof.simulation.cluster import Cluster
 from kvstore.proof.simulation.faults import PROFILES
 from kvstore.proof.simulation.run import Run, run_seed
+from kvstore.proof.simulation.runtime.trace import Report, Trace
 from kvstore.proof.simulation.shape import Profile, Shape
-from kvstore.proof.simulation.trace import Report, Trace
 from kvstore.proof.workloads.mixed import workload
-from kvstore.replica.read_server import ScanViews
+from kvstore.replica.reads.read_server import ScanViews
 from kvstore.replica.requests import Answer, ReadRequest
 from kvstore.replica.reservations import Reservations
-from kvstore.storage.changes import PartitionChanges
-from kvstore.storage.holds import Holds
-from kvstore.storage.steps import Pass
+from kvstore.storage.apply.changes import PartitionChanges
+from kvstore.storage.apply.two_phase import Pass
+from kvstore.storage.state.intents import Holds
 
 WITHOUT_FAULTS = replace(PROFILES["mixed"], kinds=(), drifting_clocks=False)
 SEEDS_MAX = 60

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
-from kvstore.proof.simulation.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.network import DELAY_S_MAX, STREAM_PATIENCE_S, Conditions, Network
-from kvstore.proof.simulation.trace import Trace
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
+from kvstore.proof.simulation.runtime.network import (
+    DELAY_S_MAX,
+    STREAM_PATIENCE_S,
+    Conditions,
+    Network,
+)
+from kvstore.proof.simulation.runtime.trace import Trace
 
 A, B = "a", "b"
 MANY = 500

@@ -1,4 +1,5 @@
-"""Simulated links between nodes try addresses as the real ones do (service/peer_transport.py)."""
+"""Simulated links between nodes try addresses as the real ones do
+(service/peer/peer_transport.py)."""
 
 from __future__ import annotations
 
@@ -9,8 +10,8 @@ from typing import Any, cast
 
 from kvstore.cluster.ids import ReplicaId
 from kvstore.net.wire.peer import Introduction
-from kvstore.proof.simulation.peers import SimulatedLinks
-from kvstore.service.peer_transport import ANSWER_S
+from kvstore.proof.simulation.runtime.peers import SimulatedLinks
+from kvstore.service.peer.peer_transport import ANSWER_S
 
 PEER = ReplicaId(2)
 

@@ -14,16 +14,16 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.messages import Entry
 from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.proof.simulation.checkers import Violation, all_checkers, states
-from kvstore.proof.simulation.disk import MemoryFile
-from kvstore.proof.simulation.engine import SilentDamage
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.run import Run
-from kvstore.proof.simulation.trace import Failure
-from kvstore.replica import scrub_rounds
+from kvstore.proof.simulation.runtime.disk import MemoryFile
+from kvstore.proof.simulation.runtime.engine import SilentDamage
+from kvstore.proof.simulation.runtime.trace import Failure
 from kvstore.replica.host import Host
 from kvstore.replica.intake import Intake
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Answer, ReadRequest, Status
+from kvstore.replica.scrub import scrub_rounds
 from tests.replica.world import World
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from kvstore.cluster.partition import planner
 from kvstore.cluster.partition.moves import Move
+from kvstore.control import moves
 from kvstore.proof.simulation import run
-from kvstore.replica import moves
 from tests.simulation.test_planted_faults import failure_of
 
 

@@ -8,9 +8,9 @@ from collections.abc import Callable
 import pytest
 
 from kvstore.proof.simulation.checkers import Violation
-from kvstore.proof.simulation.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.process_loop import ProcessLoop
-from kvstore.proof.simulation.trace import Trace
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
+from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
+from kvstore.proof.simulation.runtime.trace import Trace
 
 
 def kernel() -> Kernel:

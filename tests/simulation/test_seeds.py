@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.proof.simulation.campaign import Task, run_task
-from kvstore.proof.simulation.trace import Report
+from kvstore.proof.simulation.runtime.trace import Report
 
 # Quick ones. test_profiles.py has more, and `make simulate` runs thousands.
 SEEDS = [("everything", 0), ("everything", 1), ("elastic", 1)]

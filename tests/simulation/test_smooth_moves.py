@@ -13,14 +13,14 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.client import AsyncClient
-from kvstore.node.settings import NodeSettings
+from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.simulation.cluster import Cluster
-from kvstore.proof.simulation.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.machine import Machine
-from kvstore.proof.simulation.network import Conditions
 from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
+from kvstore.proof.simulation.runtime.machine import Machine
+from kvstore.proof.simulation.runtime.network import Conditions
+from kvstore.proof.simulation.runtime.trace import Trace
 from kvstore.proof.simulation.shape import PORT, Load, Shape, node_names
-from kvstore.proof.simulation.trace import Trace
 
 PARTITIONS = 4
 DISK_S = 0.002

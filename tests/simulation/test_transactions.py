@@ -7,10 +7,10 @@ from collections.abc import Callable
 import pytest
 
 from kvstore.codec.steps import Fate, FateKind
-from kvstore.proof.simulation import guest
 from kvstore.proof.simulation.campaign import Task, run_task
-from kvstore.replica.held_reads import HeldReads
-from kvstore.storage.holds import Fates
+from kvstore.proof.simulation.clients import guest
+from kvstore.replica.reads.intent_reads import HeldReads
+from kvstore.storage.state.intents import Fates
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 

@@ -9,9 +9,9 @@ import pytest
 from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.security.access import Access
 from kvstore.security.login import TOKEN_HEADER, USER_HEADER
-from kvstore.service.doorkeeper import Doorkeeper
-from kvstore.service.handlers import Context
-from kvstore.service.visit import Visit
+from kvstore.service.auth.caller_context import Visit
+from kvstore.service.auth.interceptor import Doorkeeper
+from kvstore.service.rpc.handlers import Context
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 

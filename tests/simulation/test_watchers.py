@@ -6,14 +6,14 @@ from collections.abc import Callable
 
 import pytest
 
-from kvstore.client.watch_run import WatchRun
+from kvstore.client.watch.watch_run import WatchRun
 from kvstore.cluster.ids import Index
 from kvstore.codec.tokens import WatchCursor
 from kvstore.errors import HistoryGone
 from kvstore.proof.simulation.campaign import Task, run_task
-from kvstore.replica.events_call import EventsCall, FoundEvents
 from kvstore.replica.replica import Replica
-from kvstore.storage.history import History, HistoryPage
+from kvstore.replica.watch.events_call import EventsCall, FoundEvents
+from kvstore.storage.state.history import History, HistoryPage
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 

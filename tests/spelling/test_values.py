@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.client.core import parsed_endpoints
+from kvstore.client.dispatch.core import parsed_endpoints
 from kvstore.errors import InvalidArgument
 from kvstore.spelling.values import checked_address, parse_size
 

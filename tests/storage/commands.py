@@ -11,10 +11,10 @@ from kvstore.cluster.ids import GroupId, Index, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.record import Record
-from kvstore.storage.applier import apply_round
-from kvstore.storage.engine import Engine
-from kvstore.storage.heads import HeadCache
-from kvstore.storage.partition_state import PartitionState
+from kvstore.storage.apply.applier import apply_round
+from kvstore.storage.apply.header_cache import HeadCache
+from kvstore.storage.engine.engine import Engine
+from kvstore.storage.state.partition_state import PartitionState
 
 PUT, DELETE = OperationKind.PUT, OperationKind.DELETE
 

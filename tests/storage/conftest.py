@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.proof.simulation.memory_engine import MemoryEngine
-from kvstore.storage.engine import Engine
-from kvstore.storage.rocks_engine import RocksEngine
+from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
+from kvstore.storage.engine.engine import Engine
+from kvstore.storage.engine.rocks_engine import RocksEngine
 
 EngineMaker = Callable[[], Engine]
 

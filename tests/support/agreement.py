@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Mapping
 
 from kvstore import AsyncClient, KVStoreError
-from kvstore.client.channel import STATUS, DirectChannel
-from kvstore.client.scrub import GroupScrub, ScrubVerdict
+from kvstore.client.admin.scrub import GroupScrub, ScrubVerdict
+from kvstore.client.transport.channel import STATUS, DirectChannel
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.status import CallFailed
 

@@ -12,7 +12,7 @@ from random import Random
 from typing import Any
 
 from kvstore import AsyncClient, KVStoreError, Outcome
-from kvstore.client.channel import BATCH, DirectChannel
+from kvstore.client.transport.channel import BATCH, DirectChannel
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code

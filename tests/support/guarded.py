@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvstore import AsyncClient, Tls
-from kvstore.client.access import Users
+from kvstore.client.admin.access import Users
 from kvstore.cluster.ids import META_GROUP, PartitionId, group_of
 from kvstore.cluster.levels import LEVEL
 from kvstore.local.plan import free_ports
 from kvstore.node.node import Node
 from kvstore.node.process import real_seams
-from kvstore.node.settings import NodeSettings
+from kvstore.node.settings.settings import NodeSettings
 from kvstore.security import certificates
 from kvstore.security.access import Role
 from kvstore.security.tls import Credentials

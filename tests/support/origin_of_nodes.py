@@ -43,8 +43,8 @@ def bury(*_signal: object) -> None:
 def load() -> None:
     """Imports what `kvstore serve` does, and like it without `rich`."""
     sys.modules["rich"] = None  # type: ignore[assignment]
-    import kvstore.cli.serve
-    import kvstore.cli.words
+    import kvstore.cli.process.serve
+    import kvstore.cli.run
     import kvstore.node.process  # noqa: F401
 
     del sys.modules["rich"]

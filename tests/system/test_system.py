@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.proof.simulation.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.system.environment import Clock, File, FileSystem, Worker
 from kvstore.system.real import SystemClock, SystemFileSystem, ThreadWorker
 

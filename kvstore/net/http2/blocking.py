@@ -14,7 +14,7 @@ from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import FrameType, Setting
 from kvstore.net.http2.names import ascii_name, authority, server_name
 
-TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
     from typing import Final
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from enum import IntEnum, unique
 from struct import Struct
 
-TYPE_CHECKING = False  # see kvstore/cli/at_once.py
+TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
     from typing import Final
 

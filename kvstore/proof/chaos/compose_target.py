@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvstore.errors import ConfigurationError, Unavailable
-from kvstore.node.settings import parse_nodes
+from kvstore.node.settings.settings import parse_nodes
 from kvstore.proof.chaos.commands import in_thread, output_of
 from kvstore.proof.chaos.target import Part, Target
 

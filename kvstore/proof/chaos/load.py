@@ -8,7 +8,7 @@ from pathlib import Path
 from random import Random
 
 from kvstore.client import AsyncClient
-from kvstore.client.channel import OpenChannel
+from kvstore.client.transport.channel import OpenChannel
 from kvstore.errors import KVStoreError
 from kvstore.proof.chaos.recorder import Recorder
 from kvstore.proof.judge.finding import Violation

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from kvstore.client.channel import Channel, DirectChannel, OpenChannel
-from kvstore.client.draining import DrainWatch
+from kvstore.client.admin.draining import DrainWatch
+from kvstore.client.transport.channel import Channel, DirectChannel, OpenChannel
 from kvstore.cluster.partition.outlook import SILENT_AFTER_S
 from kvstore.errors import Unavailable
 from kvstore.local import LocalCluster

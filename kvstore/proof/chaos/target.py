@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Final, NoReturn
 
 from kvstore.client import AsyncClient
-from kvstore.client.channel import DirectChannel, OpenChannel
+from kvstore.client.transport.channel import DirectChannel, OpenChannel
 from kvstore.errors import InvariantViolation
 from kvstore.proof.chaos.mesh import Mesh
 from kvstore.security.tls import Tls

@@ -16,7 +16,7 @@ from random import Random
 from typing import Any, Final
 
 from kvstore.client import AsyncClient
-from kvstore.client.access import Users
+from kvstore.client.admin.access import Users
 from kvstore.proof.chaos.recorder import Recorder
 from kvstore.proof.chaos.target import Target
 from kvstore.proof.judge.finding import Violation

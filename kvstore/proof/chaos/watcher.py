@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from kvstore.client import AsyncClient
-from kvstore.client.status import ClusterStatus, GroupStatus
+from kvstore.client.admin.status import ClusterStatus, GroupStatus
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash
 from kvstore.errors import KVStoreError

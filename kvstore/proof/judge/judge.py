@@ -14,9 +14,7 @@ from functools import partial
 from typing import Final
 
 from kvstore.proof.judge.banks import judge_bank, usual_total
-from kvstore.proof.judge.counterexample import find_counterexample
 from kvstore.proof.judge.counters import judge_counter
-from kvstore.proof.judge.decide import Limits, OutOfTime, decide
 from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.history import History, before, horizon_ns
 from kvstore.proof.judge.judgement import Judgement, Promise, PromiseJudgement, Undecided
@@ -26,12 +24,14 @@ from kvstore.proof.judge.mixed.progress import judge_progress
 from kvstore.proof.judge.mixed.writes import EarliestExpiry
 from kvstore.proof.judge.operation import REGISTER_KINDS, Kind, Operation
 from kvstore.proof.judge.receipts import judge_revisions, judge_sessions
+from kvstore.proof.judge.registers.counterexample import find_counterexample
+from kvstore.proof.judge.registers.decide import Limits, OutOfTime, decide
+from kvstore.proof.judge.registers.search import Verdict
 from kvstore.proof.judge.scans import gets_of_scans, judge_scans
-from kvstore.proof.judge.search import Verdict
+from kvstore.proof.judge.serializability.shared_keys import join_shared
+from kvstore.proof.judge.serializability.transactions import judge_transactions
 from kvstore.proof.judge.sets import judge_set
-from kvstore.proof.judge.shared_keys import join_shared
 from kvstore.proof.judge.streams import judge_streams
-from kvstore.proof.judge.transactions import judge_transactions
 
 __all__ = ["Limits", "judge"]
 

@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
 
 from kvstore.codec.text import to_cell
-from kvstore.proof.judge.decide import in_time, never
 from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.operation import Kind, Operation
+from kvstore.proof.judge.registers.decide import in_time, never
 
 Time = tuple[int, int]
 """From when an operation was invoked until it returned."""

@@ -24,9 +24,9 @@ from itertools import accumulate
 from typing import Final
 
 from kvstore.codec.text import to_cell
-from kvstore.proof.judge.decide import in_time, never
 from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.operation import Ending, Kind, Operation
+from kvstore.proof.judge.registers.decide import in_time, never
 
 _NEVER_NS: Final = 1 << 80
 

@@ -16,9 +16,9 @@ from math import inf
 from typing import Final
 
 from kvstore.codec.text import to_cell
-from kvstore.proof.judge.decide import in_time, never
 from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.operation import Ending, Kind, Operation
+from kvstore.proof.judge.registers.decide import in_time, never
 from kvstore.proof.judge.revisions import Revisions
 from kvstore.proof.judge.stream import Change, ChangeKind
 

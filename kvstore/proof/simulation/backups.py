@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.client import backup
+from kvstore.client.admin import backup
 from kvstore.codec.byteslist import decode_list
-from kvstore.proof.simulation.machine import Machine
+from kvstore.proof.simulation.runtime.machine import Machine
 
 if TYPE_CHECKING:
     from kvstore.proof.simulation.cluster import Cluster

@@ -13,7 +13,7 @@ from pathlib import Path
 from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.proof.simulation.faults import profile_named
 from kvstore.proof.simulation.run import run_seed
-from kvstore.proof.simulation.trace import Report
+from kvstore.proof.simulation.runtime.trace import Report
 
 
 @dataclass(slots=True)

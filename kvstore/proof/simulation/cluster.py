@@ -13,16 +13,16 @@ from kvstore.cluster.ids import (
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.proof.simulation.checkers.checker import Observers
 from kvstore.proof.simulation.copied import CopiedNode
-from kvstore.proof.simulation.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.machine import State
-from kvstore.proof.simulation.network import Network
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.operator import Operator
 from kvstore.proof.simulation.reasons import Leadership
-from kvstore.proof.simulation.rpc import SimulatedServer
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
+from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.runtime.network import Network
+from kvstore.proof.simulation.runtime.rpc import SimulatedServer
 from kvstore.proof.simulation.shape import PORT, Shape
 from kvstore.proof.simulation.soundness import Soundness
-from kvstore.storage.sessions import SESSIONS_MAX
+from kvstore.storage.state.sessions import SESSIONS_MAX
 
 _NOBODY: Final = "nobody"
 """The machine at an address that no node has."""

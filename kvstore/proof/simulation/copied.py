@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.errors import KVStoreError
 from kvstore.node.node import Node
-from kvstore.proof.simulation.machine import State
 from kvstore.proof.simulation.node import SimulatedNode
-from kvstore.proof.simulation.process_loop import ProcessLoop
+from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 
 if TYPE_CHECKING:
     from kvstore.proof.simulation.cluster import Cluster

@@ -13,9 +13,13 @@ from random import Random
 from types import ModuleType
 from typing import Any, Final
 
-from kvstore.client import inbox, snapshot, two_phase
-from kvstore.replica import feeds, open_transactions
-from kvstore.storage import history, steps
+from kvstore.client.txn import two_phase
+from kvstore.client.watch import inbox
+from kvstore.client.watch import initial_scan as snapshot
+from kvstore.control import intent_resolver as open_transactions
+from kvstore.replica.watch import feeds
+from kvstore.storage.apply import two_phase as steps
+from kvstore.storage.state import history
 
 _SMALLER: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
     (inbox, "BYTES_MAX", (600, 2000)),

@@ -12,17 +12,17 @@ from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.node.node import Node
-from kvstore.node.settings import NodeSettings
-from kvstore.proof.simulation.disk import MemoryFileSystem
-from kvstore.proof.simulation.engine import SilentDamage, SimulatedEngine
-from kvstore.proof.simulation.kernel import NS_PER_S
-from kvstore.proof.simulation.machine import Machine, State
+from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.simulation.node_life import Life
 from kvstore.proof.simulation.node_world import World
-from kvstore.proof.simulation.process_loop import ProcessLoop
-from kvstore.proof.simulation.rpc import SimulatedServer
-from kvstore.proof.simulation.trace import Field
-from kvstore.proof.simulation.workers import DiskSpeed
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.engine import SilentDamage, SimulatedEngine
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S
+from kvstore.proof.simulation.runtime.machine import Machine, State
+from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
+from kvstore.proof.simulation.runtime.rpc import SimulatedServer
+from kvstore.proof.simulation.runtime.trace import Field
+from kvstore.proof.simulation.runtime.workers import DiskSpeed
 from kvstore.replica.admission import Admission
 from kvstore.replica.host import Host
 from kvstore.security.caller import Caller

@@ -12,8 +12,8 @@ from kvstore.errors import (
 )
 from kvstore.node.node import Node
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.process_loop import ProcessLoop
 from kvstore.proof.simulation.reasons import is_want_of_room, may_stop, was_named
+from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 
 if TYPE_CHECKING:
     from kvstore.proof.simulation.cluster import Cluster

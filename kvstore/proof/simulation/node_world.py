@@ -10,7 +10,7 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from kvstore.client.channel import OpenChannel
+from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.map import ClusterMap
@@ -19,14 +19,14 @@ from kvstore.net.wire.peer import Introduction
 from kvstore.node.node import Node
 from kvstore.node.seams import Seams
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.engine import SimulatedEngine
-from kvstore.proof.simulation.machine import State
 from kvstore.proof.simulation.older import OlderServer
-from kvstore.proof.simulation.peers import SimulatedLinks
-from kvstore.proof.simulation.process_loop import ProcessLoop
 from kvstore.proof.simulation.reasons import watch_reads
-from kvstore.proof.simulation.rpc import SimulatedServer
-from kvstore.proof.simulation.workers import FlushWorker, LogWorker
+from kvstore.proof.simulation.runtime.engine import SimulatedEngine
+from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.runtime.peers import SimulatedLinks
+from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
+from kvstore.proof.simulation.runtime.rpc import SimulatedServer
+from kvstore.proof.simulation.runtime.workers import FlushWorker, LogWorker
 from kvstore.replica.host import Host
 from kvstore.security.login import passed_on_for
 from kvstore.system.environment import GroupMessage

@@ -17,8 +17,8 @@ from kvstore.generated.cluster.v1 import peer_pb2 as pb
 from kvstore.net.status import CallFailed
 from kvstore.net.wire.peer import decode_round
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.process_loop import ProcessLoop
-from kvstore.proof.simulation.rpc import SimulatedServer, StreamKey
+from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
+from kvstore.proof.simulation.runtime.rpc import SimulatedServer, StreamKey
 
 _KINDS: Final = frozenset({*range(1, 13), *range(15, 20)})
 _COMMANDS: Final = frozenset(

@@ -9,10 +9,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvstore.client import AsyncClient
-from kvstore.client.reshaping import ShapeChange
-from kvstore.client.status import ClusterStatus
+from kvstore.client.admin.reshaping import ShapeChange
+from kvstore.client.admin.status import ClusterStatus
 from kvstore.errors import InvalidArgument, KVStoreError
-from kvstore.proof.simulation.machine import Machine
+from kvstore.proof.simulation.runtime.machine import Machine
 from kvstore.security.caller import Caller
 
 if TYPE_CHECKING:

@@ -13,16 +13,16 @@ from kvstore.cluster.raft.quorum import is_majority
 from kvstore.commitlog.commit_log import CommitLogFailed
 from kvstore.errors import CorruptionError, KVStoreError, ResourceExhausted
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.engine import SilentDamage
-from kvstore.proof.simulation.kernel import NS_PER_S
-from kvstore.proof.simulation.machine import State
-from kvstore.proof.simulation.network import DELAY_S_MAX
+from kvstore.proof.simulation.runtime.engine import SilentDamage
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S
+from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.runtime.network import DELAY_S_MAX
 from kvstore.system.environment import GroupMessage
 
 if TYPE_CHECKING:
     from kvstore.proof.simulation.cluster import Cluster
-    from kvstore.proof.simulation.engine import SimulatedEngine
     from kvstore.proof.simulation.node import SimulatedNode
+    from kvstore.proof.simulation.runtime.engine import SimulatedEngine
 
 _AFTERMATH_TIMEOUTS: Final = 2.0
 """Of elections, the longest: so long a leader may fall for what happened."""

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from kvstore.client.status import ClusterStatus, Shape
+from kvstore.client.admin.status import ClusterStatus, Shape
 from kvstore.cluster.ids import META_GROUP, group_of, replica_of
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.node.identity import read_identity
+from kvstore.control.replica_gc import has_state
+from kvstore.node.datadir.identity import read_identity
 from kvstore.proof.simulation.cluster import Cluster
-from kvstore.proof.simulation.machine import State
-from kvstore.replica.departures import has_state
+from kvstore.proof.simulation.runtime.machine import State
 
 _STABLE_S: Final = 8.0
 """What waits for longer than the planner takes to look again will go on to wait."""

@@ -12,22 +12,23 @@ import structlog
 
 from kvstore.cluster.ids import GroupId, replica_of
 from kvstore.cluster.raft.quorum import is_majority
-from kvstore.proof.judge.decide import Limits
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.judge import judge
 from kvstore.proof.judge.mixed.meetings import meetings
+from kvstore.proof.judge.registers.decide import Limits
 from kvstore.proof.simulation.backups import simulated_backups
-from kvstore.proof.simulation.client import SimulatedClient
+from kvstore.proof.simulation.clients.client import SimulatedClient
+from kvstore.proof.simulation.clients.guest import draw_guests
+from kvstore.proof.simulation.clients.journal import Levels, RunJournal, earliest_expiry_ns
+from kvstore.proof.simulation.clients.keeper import Keeper
+from kvstore.proof.simulation.clients.prober import Prober
 from kvstore.proof.simulation.cluster import Cluster
 from kvstore.proof.simulation.faults.injector import Injector
-from kvstore.proof.simulation.guest import draw_guests
-from kvstore.proof.simulation.journal import Levels, RunJournal, earliest_expiry_ns
-from kvstore.proof.simulation.keeper import Keeper
-from kvstore.proof.simulation.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.limits import late_resolves, smaller_limits
-from kvstore.proof.simulation.prober import Prober
-from kvstore.proof.simulation.process_loop import endings_unheard
 from kvstore.proof.simulation.rest import Rest
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
+from kvstore.proof.simulation.runtime.process_loop import endings_unheard
+from kvstore.proof.simulation.runtime.trace import Failure, Report, Trace
 from kvstore.proof.simulation.shape import (
     Guests,
     Profile,
@@ -36,7 +37,6 @@ from kvstore.proof.simulation.shape import (
     with_guards,
     with_leases,
 )
-from kvstore.proof.simulation.trace import Failure, Report, Trace
 from kvstore.proof.simulation.upgrade import Upgrade
 
 LIVENESS_TIMEOUTS: Final = 10

@@ -11,8 +11,8 @@ from random import Random
 from typing import Final
 
 from kvstore.cluster.partition.outlook import SILENT_AFTER_S
-from kvstore.node.settings import NodeSettings
-from kvstore.proof.simulation.network import Conditions, Link
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.proof.simulation.runtime.network import Conditions, Link
 
 PORT: Final = 7001
 DRIFT_PPM: Final = 250_000

@@ -16,10 +16,10 @@ from kvstore.cluster.ids import (
 )
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import ClusterMap, PartitionInfo
-from kvstore.proof.simulation.machine import State
 from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.runtime.machine import State
 from kvstore.replica.replica import Replica
-from kvstore.storage.meta_machine import MetaMachine
+from kvstore.storage.apply.meta_machine import MetaMachine
 
 if TYPE_CHECKING:
     from kvstore.proof.simulation.cluster import Cluster

@@ -7,8 +7,8 @@ from typing import Final
 
 from kvstore.cluster.levels import ELASTIC, LEVEL
 from kvstore.proof.simulation.cluster import Cluster
-from kvstore.proof.simulation.machine import State
 from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.runtime.machine import State
 from kvstore.proof.simulation.shape import Guests, Profile
 
 _ALL: Final = 0.7

@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 from random import Random
 from typing import Final
 
-from kvstore.client.transaction import AsyncTransaction
+from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.errors import TransactionConflict
 from kvstore.proof.judge.operation import SEPARATOR, Kind, Step
 from kvstore.proof.workloads.session import Session

@@ -15,7 +15,7 @@ from random import Random
 from typing import Any, Final
 
 from kvstore.client import AsyncClient, Consistency, Receipt, Stale
-from kvstore.client.levels import Level
+from kvstore.client.consistency import Level
 from kvstore.codec.record import Record
 from kvstore.errors import ConditionFailed, InvalidArgument, KVStoreError, Outcome
 from kvstore.proof.judge.call import Call

@@ -8,7 +8,7 @@ from __future__ import annotations
 from random import Random
 from typing import Final
 
-from kvstore.client.transaction import AsyncTransaction
+from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.operation import Kind
 from kvstore.proof.workloads.session import Session

@@ -15,7 +15,7 @@ from random import Random
 from typing import Final
 
 from kvstore.client import AsyncClient, Consistency, Receipt
-from kvstore.client.access import Users
+from kvstore.client.admin.access import Users
 from kvstore.errors import (
     InvalidArgument,
     KVStoreError,

@@ -12,8 +12,8 @@ from random import Random
 from typing import Final
 
 from kvstore.client import AsyncClient
-from kvstore.client.change import Change, ChangeKind
-from kvstore.client.watch import AsyncWatch
+from kvstore.client.watch.change import Change, ChangeKind
+from kvstore.client.watch.watch import AsyncWatch
 from kvstore.cluster import levels
 from kvstore.codec.tokens import decode_watch_cursor
 from kvstore.errors import HistoryGone, KVStoreError, OutcomeUnknown

@@ -17,9 +17,9 @@ from kvstore.cluster.raft.status import PeerStatus, Status
 from kvstore.commitlog.commit_log import Position, Record
 from kvstore.proof.simulation.checkers.checker import Change, View
 from kvstore.replica.admission import Admission, AdmissionLimits
-from kvstore.replica.log_pipeline import LogPipeline
-from kvstore.replica.log_records import RecordKind, encode_hard_state
-from kvstore.storage.sessions import SessionTable
+from kvstore.replica.log.log_pipeline import LogPipeline
+from kvstore.replica.log.log_records import RecordKind, encode_hard_state
+from kvstore.storage.state.sessions import SessionTable
 
 T = TypeVar("T")
 GROUP = GroupId(1)

@@ -15,7 +15,7 @@ from kvstore.cluster.raft.messages import Message
 from kvstore.cluster.raft.progress import Progress
 from kvstore.cluster.raft.state import ReplicaState
 from kvstore.proof.simulation.checkers import Violation, all_checkers
-from kvstore.proof.simulation.memory_engine import MemoryEngine
+from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from tests.replica.world import Member, World
 
 KEYS = [b"%d" % number for number in range(100)]

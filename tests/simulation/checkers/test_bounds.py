@@ -11,9 +11,9 @@ from kvstore.cluster.raft.ready import Role
 from kvstore.codec.command import CLIENT_ID_BYTES, Stamp
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.bounds import BoundedHosts, BoundedReplicas, BoundedSessions
-from kvstore.proof.simulation.memory_engine import MemoryEngine
-from kvstore.replica.scrubber import READINGS_MAX
-from kvstore.storage.sessions import WINDOW, SessionTable
+from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
+from kvstore.replica.scrub.scrubber import READINGS_MAX
+from kvstore.storage.state.sessions import WINDOW, SessionTable
 from tests.simulation.checkers.observations import (
     GROUP,
     FakeCluster,

@@ -13,7 +13,7 @@ from kvstore.proof.simulation.checkers.disks import (
     DiskRecord,
     PersistedBeforeApplied,
 )
-from kvstore.replica.log_records import RecordKind, encode_entries
+from kvstore.replica.log.log_records import RecordKind, encode_entries
 from tests.simulation.checkers.observations import GROUP, ONE, THREE, TWO, FakeNode, entry
 
 LOG = [entry(1, 1), entry(2, 2)]

@@ -16,7 +16,7 @@ from kvstore.cluster.raft.messages import (
 from kvstore.commitlog.commit_log import Record
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.disks import DiskRecord, PersistedBeforeSent
-from kvstore.replica.log_records import RecordKind, encode_entries
+from kvstore.replica.log.log_records import RecordKind, encode_entries
 from tests.simulation.checkers.observations import GROUP, ONE, THREE, TWO, FakeNode, entry
 
 

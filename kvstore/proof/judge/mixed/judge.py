@@ -18,7 +18,6 @@ from math import inf
 from typing import Final
 
 from kvstore.proof.judge.call import Call, Refusal
-from kvstore.proof.judge.decide import OutOfTime
 from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.mixed.anonymous import is_anonymous, match_anonymous
 from kvstore.proof.judge.mixed.authors import described
@@ -29,6 +28,7 @@ from kvstore.proof.judge.mixed.schedule import Contradiction, Moment, Schedule
 from kvstore.proof.judge.mixed.sessions import check_sessions
 from kvstore.proof.judge.mixed.writes import EarliestExpiry, Writes
 from kvstore.proof.judge.operation import Operation
+from kvstore.proof.judge.registers.decide import OutOfTime
 from kvstore.proof.judge.stream import Stream
 
 _ROUNDS_MAX: Final = 3

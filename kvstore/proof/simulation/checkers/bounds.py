@@ -9,9 +9,9 @@ from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.status import PeerStatus, Status
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.checker import Change, Checker, Cluster, Node, ReplicaChecker
-from kvstore.replica.log_pipeline import RECORD_BYTES_AIM
-from kvstore.replica.scrubber import READINGS_MAX
-from kvstore.storage.sessions import WINDOW
+from kvstore.replica.log.log_pipeline import RECORD_BYTES_AIM
+from kvstore.replica.scrub.scrubber import READINGS_MAX
+from kvstore.storage.state.sessions import WINDOW
 
 _INVARIANT: Final = "bounded hosts"
 _BATCH_BYTES_MAX: Final = 64 << 20

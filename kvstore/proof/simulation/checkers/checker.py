@@ -13,9 +13,9 @@ from kvstore.cluster.raft.ready import Role
 from kvstore.cluster.raft.status import Status
 from kvstore.codec.host_messages import ROW, LeadershipAnswer, LeadershipQuestion
 from kvstore.commitlog.commit_log import CommitLog
-from kvstore.proof.simulation.kernel import Kernel
+from kvstore.proof.simulation.runtime.kernel import Kernel
 from kvstore.replica.host import Host
-from kvstore.replica.log_store import LogStore
+from kvstore.replica.log.log_store import LogStore
 from kvstore.replica.replica import Replica
 from kvstore.system.environment import GroupMessage
 

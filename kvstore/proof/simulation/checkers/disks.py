@@ -28,9 +28,9 @@ from kvstore.proof.simulation.checkers.checker import (
     electorate,
     rows_of,
 )
-from kvstore.replica.log_pipeline import AppendLog
-from kvstore.replica.log_records import RecordKind, decode_entry_heads, decode_hard_state
-from kvstore.replica.log_store import LogStore
+from kvstore.replica.log.log_pipeline import AppendLog
+from kvstore.replica.log.log_records import RecordKind, decode_entry_heads, decode_hard_state
+from kvstore.replica.log.log_store import LogStore
 from kvstore.replica.replica import Replica
 from kvstore.system.environment import GroupMessage, PeerMessage
 

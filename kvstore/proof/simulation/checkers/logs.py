@@ -14,7 +14,7 @@ from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term
 from kvstore.cluster.raft.messages import AppendRequest, Entry
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.checker import Change, Node, ReplicaChecker, is_alone
-from kvstore.replica.log_store import LogStore
+from kvstore.replica.log.log_store import LogStore
 from kvstore.system.environment import GroupMessage
 
 _INVARIANT: Final = "leader completeness"

@@ -15,7 +15,7 @@ from kvstore.codec.steps import transaction_in
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.checker import Change, Cluster, Node, ReplicaChecker
 from kvstore.proof.simulation.fingerprint import fingerprint
-from kvstore.storage.partition_state import PartitionState
+from kvstore.storage.state.partition_state import PartitionState
 
 _ALL_BYTES: Final = 1 << 62
 _FINGERPRINTS_KEPT: Final = 64

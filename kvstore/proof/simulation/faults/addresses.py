@@ -8,8 +8,8 @@ from typing import Final
 
 from kvstore.cluster.levels import ELASTIC
 from kvstore.proof.simulation.faults.scene import Scene, Undo, fault
-from kvstore.proof.simulation.machine import State
 from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.runtime.machine import State
 
 _PORTS: Final = (8000, 9000)
 

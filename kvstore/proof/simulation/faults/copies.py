@@ -6,8 +6,8 @@ from typing import Final
 
 from kvstore.cluster.levels import ELASTIC
 from kvstore.proof.simulation.faults.scene import Scene, Undo, fault
-from kvstore.proof.simulation.machine import State
 from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.runtime.machine import State
 
 _CLONED: Final = 0.5
 """Share of copies that have the settings of the original, too."""

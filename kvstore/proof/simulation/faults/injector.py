@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from kvstore.proof.simulation.client import SimulatedClient
+from kvstore.proof.simulation.clients.client import SimulatedClient
 from kvstore.proof.simulation.cluster import Cluster
 from kvstore.proof.simulation.faults.scene import KINDS, Scene, Undo
-from kvstore.proof.simulation.kernel import Timer
-from kvstore.proof.simulation.machine import State
-from kvstore.proof.simulation.network import Conditions
 from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.runtime.kernel import Timer
+from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.runtime.network import Conditions
 from kvstore.proof.simulation.shape import Guests, Profile
 
 _QUIET_S: Final = 1.0

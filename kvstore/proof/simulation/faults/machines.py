@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvstore.proof.simulation.engine import SilentDamage
 from kvstore.proof.simulation.faults.scene import Scene, Undo, fault, no_end
-from kvstore.proof.simulation.machine import State
 from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.runtime.engine import SilentDamage
+from kvstore.proof.simulation.runtime.machine import State
 
 _DISK_OPERATIONS: Final = ("write", "sync", "sync", "read", "create", "allocate", "sync_folder")
 _IN_ENGINE: Final = 0.5

@@ -10,7 +10,7 @@ from kvstore.cluster.ids import META_GROUP, MemberId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap, PartitionInfo
 from kvstore.cluster.partition.meta import CancelMove, MetaCommand, Move
 from kvstore.proof.simulation.faults.scene import Scene, Undo, fault, no_end
-from kvstore.proof.simulation.machine import State
+from kvstore.proof.simulation.runtime.machine import State
 
 _CANCELLED = 0.1
 """Share of moves under way that are called back, when one of them is drawn."""

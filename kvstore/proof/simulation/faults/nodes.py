@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvstore.proof.simulation.faults.scene import Scene, Undo, both_ways, cut, fault, no_end
-from kvstore.proof.simulation.machine import State
+from kvstore.proof.simulation.runtime.machine import State
 
 _GONE_FOR_GOOD: Final = 0.2
 _PLAIN: Final = 0.5

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from kvstore.proof.simulation.faults.scene import Scene, Undo, fault, no_end
-from kvstore.proof.simulation.machine import State
 from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.runtime.machine import State
 
 _NODES_MAX: Final = 8
 _FOR_GOOD: Final = 0.5

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
-from kvstore.proof.simulation.client import SimulatedClient
+from kvstore.proof.simulation.clients.client import SimulatedClient
 from kvstore.proof.simulation.cluster import Cluster
-from kvstore.proof.simulation.machine import State
-from kvstore.proof.simulation.network import Link
 from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.runtime.network import Link
 
 _AT_LEADERS: Final = 0.5
 

@@ -7,7 +7,7 @@ from contextlib import aclosing
 from typing import Final
 
 from kvstore.client import Consistency, Stale
-from kvstore.client.levels import Level
+from kvstore.client.consistency import Level
 from kvstore.codec.backup import SectionStart, decode_rows
 from kvstore.codec.record import Record, decode_record
 from kvstore.proof.judge.call import Access, Action, Call, Feature, Scope

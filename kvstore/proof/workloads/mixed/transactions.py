@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from kvstore.client.transaction import AsyncTransaction
+from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.codec.record import Record
 from kvstore.errors import ConditionFailed, InvalidArgument, NotANumber, TransactionConflict
 from kvstore.operations import Compare, Get

@@ -7,8 +7,8 @@ from contextlib import aclosing
 from typing import Final
 
 from kvstore.client import Receipt
-from kvstore.client.change import Change
-from kvstore.client.watch import AsyncWatch
+from kvstore.client.watch.change import Change
+from kvstore.client.watch.watch import AsyncWatch
 from kvstore.errors import HistoryGone
 from kvstore.proof.judge.call import Access, Action, Call, Feature, Scope
 from kvstore.proof.judge.operation import Kind

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
-from kvstore.client.lock import Lock
+from kvstore.client.lock.lock import Lock
 from kvstore.codec.change import Fence
 from kvstore.operations import Append, Delete, Increment, Put, Touch
 from kvstore.operations.operation import Write

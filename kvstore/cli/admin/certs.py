@@ -1,0 +1,61 @@
+"""certs: a CA, and certificates of nodes and users."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kvstore.cli.parser import Parser, whole
+from kvstore.cli.printing import say
+from kvstore.errors import ConfigurationError
+from kvstore.spelling.values import split_list
+from kvstore.system.machine import with_home
+
+if TYPE_CHECKING:
+    from kvstore.cli.options import Options
+
+_DAYS_MAX = 3650
+
+
+def add_create(parser: Parser) -> None:
+    """Make certificates of nodes and users, and a CA that signs them.
+
+    DIR gets ca.pem, ca.key, and two files for each name: n1.pem and n1.key. If it has a CA already,
+    that one signs, and the files of the names given here are replaced. Nodes take replaced files
+    into use within seconds.
+
+    Give each node ca.pem and its own two files. Clients need ca.pem. Keep ca.key away from both:
+    whoever has it can pass for any node and any user.
+
+    examples:
+      kvstore certs create certs --nodes n1,n2,n3 --hosts 10.0.0.1,10.0.0.2,10.0.0.3
+      kvstore certs create certs --users ada
+    """
+    parser.add_argument("folder", metavar="DIR", type=Path, help="The folder of the certificates.")
+    parser.option("--nodes NAME,…", "Names of nodes, as in --node-id.")
+    parser.option("--users NAME,…", "Names of users.")
+    text = (
+        "Host names and addresses by which clients of other makers reach the nodes. Clients of"
+        " kvstore do not need them."
+    )
+    parser.option("--hosts HOST,…", text)
+    text = "How long the certificates are valid. The CA's is for ten years. [default: 365]"
+    parser.option("--days N", text, whole(1, _DAYS_MAX))
+    parser.set_defaults(run=_create)
+
+
+def _create(_options: Options, typed: Namespace) -> None:
+    from kvstore.security.certificates import DAYS_DEFAULT, create  # noqa: PLC0415 - not for --help
+
+    nodes, users, hosts = (
+        split_list(each or "") for each in (typed.nodes, typed.users, typed.hosts)
+    )
+    if not nodes and not users:
+        raise ConfigurationError("nobody is named: give --nodes n1,n2,n3 or --users NAME")
+    folder = with_home(typed.folder)
+    is_new = create(folder, nodes, users, hosts, typed.days or DAYS_DEFAULT)
+    if is_new:
+        say(f"made a CA; keep {folder / 'ca.key'} away from nodes and clients")
+    names = ", ".join((*nodes, *users))
+    say(f"made certificates and keys of {names} in {folder}")

@@ -1,0 +1,321 @@
+"""status, health, scrub and leaders: what the cluster says of itself, and who leads."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final
+
+from kvstore.cli.admin.hot import spot_line, spot_record
+from kvstore.cli.admin.nodes import waiting_reasons
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.options import (
+    DEFAULT_ENDPOINTS,
+    Options,
+    Output,
+    as_record,
+    partition_name,
+    write_rows,
+)
+from kvstore.cli.parser import Parser, whole
+from kvstore.cli.printing import reporting_change, say, write_json, write_line, write_table
+from kvstore.cli.progress import progress
+from kvstore.dashboard.security import security_of
+from kvstore.errors import ConfigurationError
+from kvstore.spelling.values import checked_address, split_list
+
+if TYPE_CHECKING:
+    from kvstore.client import AsyncClient, GroupScrub, LeaderPlacement
+    from kvstore.client.admin.status import GroupStatus, NodeStatus
+
+
+def add_status(parser: Parser) -> None:
+    """Show nodes, partitions, leaders and lag.
+
+    The command asks every node. It shows a node as down that does not answer within a second, and
+    as full if its disk is too full for writes.
+
+      leads       partitions that the node leads, meta included
+      write ms    the slowest write to its commit log in the last minute
+      lag ms      the longest delay of its event loop in the last minute
+      round ms    the longest round in the last minute; a round handles all that has arrived
+      scrubs      comparisons of replicas since its start
+      mismatches  comparisons in which replicas differed
+      rebuilds    how often in a row it replaced damaged data with a copy from its peers
+      tls, auth   whether the node encrypts connections, and whether it requires users
+      lag         log entries that each follower of a partition still misses
+
+    The feature level in the first line rises by itself when all nodes run a release that knows the
+    next one. Until then the command names the nodes with an older release.
+
+    examples:
+      kvstore status --output table
+      kvstore status --output json | jq '.partitions[] | select(.leader == null)'
+    """
+    parser.set_defaults(run=_status)
+
+
+def _status(options: Options, _typed: Namespace) -> None:
+    found = options.run(lambda client: client.status())
+    security = security_of(found)
+    if options.output is Output.JSON:
+        write_json(
+            {
+                "cluster_id": found.cluster_id,
+                "epoch": found.epoch,
+                "level": found.level,
+                "healthy": found.is_healthy,
+                "security": as_record(security),
+                "waiting": waiting_reasons(found.shape),
+                "hot_spots": [spot_record(each) for each in found.hot_spots],
+                "nodes": [_node(node) for node in found.nodes],
+                "meta": _group(found.meta),
+                "partitions": [
+                    {"partition": number, **_group(group)}
+                    for number, group in enumerate(found.partitions)
+                ],
+            }
+        )
+        return
+    health = "healthy" if found.is_healthy else "not all nodes answer or not all partitions serve"
+    write_line(
+        f"cluster {found.cluster_id}, map epoch {found.epoch}, level {found.level}: {health}"
+    )
+    nodes = [[cell(node) for cell in _NODE_CELLS.values()] for node in found.nodes]
+    write_rows(options.output, "node", tuple(_NODE_CELLS), nodes, names=3)
+    if security.tls != "off":
+        write_line(f"security: {security.summary}")
+    for sentence in security.warnings:
+        write_line(f"note: {sentence}")
+    for node in found.nodes:
+        if node.problem:
+            write_line(f"note: node {node.node_id} did not answer: {node.problem}")
+        if node.unfit_reason:
+            write_line(f"note: node {node.node_id} should not lead: {node.unfit_reason}")
+        for sentence in node.warnings or ():
+            if sentence not in security.warnings:
+                write_line(f"note: node {node.node_id}: {sentence}")
+        if node.open_transactions:
+            count = node.open_transactions
+            write_line(
+                f"note: node {node.node_id}: {count} transactions hold keys (kvstore explain KEY)"
+            )
+    if found.older_nodes:
+        older = ", ".join(found.older_nodes)
+        write_line(f"note: the upgrade is not complete, for these run an older release: {older}")
+    for reason in waiting_reasons(found.shape):
+        write_line(f"note: waiting: {reason}")
+    for spot in found.hot_spots:
+        write_line(f"note: {spot_line(spot, len(found.partitions))}")
+    groups = map(_group_cells, (found.meta, *found.partitions))
+    write_rows(options.output, "partition", _GROUP_COLUMNS, groups)
+
+
+def add_health(parser: Parser) -> None:
+    """Ask one node whether it serves.
+
+    A node serves if it knows a leader for every partition. The exit code is 3 if it does not serve
+    or does not answer within --timeout, 2 seconds by default. Made for the health checks of service
+    managers and containers.
+
+    examples:
+      kvstore health
+      kvstore health 10.0.0.1:7001
+    """
+    parser.add_argument(
+        "address",
+        metavar="HOST:PORT",
+        nargs="?",
+        help="The node's address. [default: the first of --endpoints]",
+    )
+    parser.set_defaults(run=_health)
+
+
+def _health(options: Options, typed: Namespace) -> int:
+    from kvstore.local.health import HealthProbe  # noqa: PLC0415 - not for --help
+
+    first = (split_list(options.endpoints or "") or [DEFAULT_ENDPOINTS])[0]
+    try:
+        address = checked_address(typed.address or first)
+    except ValueError as problem:
+        raise ConfigurationError(f"endpoint {problem}") from None
+    with HealthProbe(options.tls) as probe:
+        serves = probe.serves(address, options.timeout_s or 2.0)
+    say(f"{address} {'serves' if serves else 'does not serve'}")
+    return ExitCode.DONE if serves else ExitCode.UNAVAILABLE
+
+
+def add_gather(parser: Parser) -> None:
+    """Have one node lead all partitions that it holds.
+
+    The cluster map keeps this preference, also over restarts, until kvstore leaders spread ends it.
+    Other nodes lead while NODE cannot. The command waits until all leaders have moved, or until
+    --timeout. In that case the exit code is 3, and the rest move later.
+
+    examples:
+      kvstore leaders gather n1
+      kvstore leaders gather n1 --timeout 30s
+    """
+    parser.add_argument("node", metavar="NODE", help="The node's name.")
+    parser.set_defaults(run=_gather)
+
+
+def _gather(options: Options, typed: Namespace) -> int:
+    return _report_leaders(options, options.run(lambda client: client.gather_leaders(typed.node)))
+
+
+def add_spread(parser: Parser) -> None:
+    """Have all nodes lead about the same number of partitions.
+
+    A new cluster begins like this. The command waits as kvstore leaders gather does.
+
+    examples:
+      kvstore leaders spread
+      kvstore leaders spread --output table
+    """
+    parser.set_defaults(run=_spread)
+
+
+def _spread(options: Options, _typed: Namespace) -> int:
+    return _report_leaders(options, options.run(lambda client: client.spread_leaders()))
+
+
+def _report_leaders(options: Options, found: LeaderPlacement) -> int:
+    led = Counter(leader for leader in found.leaders if leader is not None)
+    preferred = Counter(found.preferred)
+    rows = [(node, led[node], preferred[node]) for node in sorted(preferred | led)]
+    with reporting_change():
+        if options.output is Output.JSON:
+            nodes = {node: {"leads": now, "preferred": meant} for node, now, meant in rows}
+            unsettled = list(found.unsettled)
+            write_json({"settled": not unsettled, "nodes": nodes, "unsettled": unsettled})
+        else:
+            write_rows(options.output, "node", ("node", "leads", "preferred"), rows)
+    if not found.unsettled:
+        return ExitCode.DONE
+    say(f"{len(found.unsettled)} leaders have not moved yet; they will")
+    return ExitCode.UNAVAILABLE
+
+
+def _rounded(value: float | None, unit: str = "") -> str | None:
+    return None if value is None else f"{value:.0f}{unit}"
+
+
+def _mib(size: int | None) -> int | None:
+    return None if size is None else size >> 20
+
+
+_NODE_CELLS: Final[dict[str, Callable[[NodeStatus], object]]] = {
+    "node": lambda node: node.node_id,
+    "address": lambda node: node.address,
+    "state": lambda node: "down" if node.problem else "full" if node.short_of_space else "up",
+    "leads": lambda node: node.leads,
+    "uptime": lambda node: _rounded(node.uptime_s, "s"),
+    "log MiB": lambda node: _mib(node.log_bytes),
+    "free MiB": lambda node: _mib(node.free_bytes),
+    "write ms": lambda node: _rounded(node.log_write_ms_max),
+    "lag ms": lambda node: _rounded(node.loop_lag_ms_max),
+    "round ms": lambda node: _rounded(node.round_ms_max),
+    "scrubs": lambda node: node.scrubs,
+    "mismatches": lambda node: node.scrub_mismatches,
+    "last scrub": lambda node: _rounded(node.scrub_age_s, "s"),
+    "rebuilds": lambda node: node.rebuilds,
+    "form": lambda node: node.form or None,
+    "tls": lambda node: node.tls or None,
+    "auth": lambda node: node.auth or None,
+}
+"""The columns of a node. What a node did not say is a dash."""
+_GROUP_COLUMNS: Final = ("partition", "leader", "replicas", "applied", "lag")
+
+
+def _node(node: NodeStatus) -> dict[str, object]:
+    return {**as_record(node, node_id="node"), "reachable": node.is_reachable}
+
+
+def _group(group: GroupStatus) -> dict[str, object]:
+    record = as_record(group)
+    del record["group"]
+    return record
+
+
+def _group_cells(group: GroupStatus) -> tuple[object, ...]:
+    lag = " ".join(f"{node}:{entries}" for node, entries in (group.lag or {}).items())
+    replicas = " ".join(group.replicas)
+    return (partition_name(group.group), group.leader, replicas, group.applied_index, lag or None)
+
+
+def add_scrub(parser: Parser) -> None:
+    """Compare the replicas of every partition.
+
+    All replicas of a partition hash their data as of the same log entry. The command names each
+    replica that differs from the majority or cannot read its data. Its node stops using these data
+    at once, and copies them anew from the others. --timeout limits how long a partition may be
+    without a leader, not how long the comparison takes.
+
+    The exit code is 0 if all replicas agree, 1 if some differ, and 3 if some did not answer.
+
+    examples:
+      kvstore scrub
+      kvstore scrub --partition 3 --partition 4 --output table
+      kvstore scrub --output json | jq '.partitions[] | select(.verdict != "agreed")'
+    """
+    text = "Compare only this partition; may be repeated."
+    parser.option("--partition N", text, whole(), action="append")
+    parser.surplus = "--partition {}"
+    parser.set_defaults(run=_scrub)
+
+
+def _scrub(options: Options, typed: Namespace) -> int:
+    async def compare(client: AsyncClient) -> Sequence[GroupScrub]:
+        groups = len(typed.partition or (await client.cluster_map()).partitions)
+        with progress(groups, lines="comparing", unit="partitions") as advance:
+            return await client.scrub(
+                typed.partition, progress=lambda done, _of: advance(done, done)
+            )
+
+    found = options.run(compare)
+    _print_scrubs(options, found)
+    verdicts = {str(each.verdict) for each in found}
+    if verdicts & {"diverged", "undecided"}:
+        return ExitCode.NO
+    return ExitCode.DONE if verdicts <= {"agreed"} else ExitCode.UNAVAILABLE
+
+
+def _print_scrubs(options: Options, found: Sequence[GroupScrub]) -> None:
+    agreed = sum(each.verdict == "agreed" for each in found)
+    if options.output is Output.JSON:
+        write_json(
+            {"agreed": agreed == len(found), "partitions": [_scrub_record(each) for each in found]}
+        )
+    elif options.output is Output.TABLE:
+        summary = f"{agreed} of {len(found)} partitions: all replicas agree"
+        write_table(
+            ("partition", "index", "replicas", "verdict"), map(_scrub_cells, found), summary
+        )
+    else:
+        for each in found:
+            name, index, replicas, verdict = _scrub_cells(each)
+            write_line(f"partition {name} index={index} {replicas} {verdict}")
+
+
+def _scrub_cells(each: GroupScrub) -> tuple[str, str, str, str]:
+    replicas = " ".join(
+        f"{one.node or f'replica {one.replica}'}={one.finding}" for one in each.replicas
+    )
+    verdict = f"{each.verdict}: {each.problem}" if each.problem else str(each.verdict)
+    index = "-" if each.index is None else str(each.index)
+    return (str(partition_name(each.group)), index, replicas or "-", verdict)
+
+
+def _scrub_record(each: GroupScrub) -> dict[str, object]:
+    return {
+        "partition": partition_name(each.group),
+        "index": each.index,
+        "verdict": str(each.verdict),
+        "problem": each.problem or None,
+        "replicas": [
+            {**as_record(one), "hash": None if one.hash is None else f"{one.hash:016x}"}
+            for one in each.replicas
+        ],
+    }

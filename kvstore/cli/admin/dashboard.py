@@ -1,0 +1,78 @@
+"""dashboard: a web page that shows what the cluster does."""
+
+from __future__ import annotations
+
+import os
+import sys
+from argparse import Namespace
+from typing import TYPE_CHECKING, Final
+
+from kvstore.cli.options import Options
+from kvstore.cli.parser import Parser
+from kvstore.cli.printing import say
+
+if TYPE_CHECKING:
+    from kvstore.client import AsyncClient
+
+
+_HERE: Final = ("//127.", "//localhost:", "//[::1]:")
+
+
+def add_dashboard(parser: Parser) -> None:
+    """Show the cluster on a web page, until Ctrl-C.
+
+    The page shows whether all is well, partitions and their leaders, throughput, durations, disks,
+    hot keys, and where a key goes. Whoever reaches its port sees it. It only reads, unless it is
+    started with --allow-changes.
+
+    examples:
+      kvstore dashboard
+      kvstore dashboard --endpoints 10.0.0.1:7001 --listen 127.0.0.1:8080
+      kvstore dashboard --allow-changes
+    """
+    text = "Where to serve the page. [default: 127.0.0.1:7070, or the next free port]"
+    parser.option("--listen HOST:PORT", text)
+    parser.switch("--no-browser", "Only print the address, and open no browser.")
+    text = "Let the page drain nodes, pause balance and spread leaders."
+    parser.switch("--allow-changes", text)
+    parser.set_defaults(run=_dashboard)
+
+
+def _dashboard(options: Options, typed: Namespace) -> None:
+    from secrets import token_urlsafe  # noqa: PLC0415 - not for --help
+
+    from kvstore.dashboard.server import DEFAULT_LISTEN, serving  # noqa: PLC0415
+
+    secret = token_urlsafe(16) if typed.allow_changes else None
+
+    async def serve(client: AsyncClient) -> None:
+        import asyncio  # noqa: PLC0415 - not for --help
+
+        async with serving(client, typed.listen, secret) as address:
+            whole = f"{address}#changes={secret}" if secret else address
+            options.show({"address": whole}, whole)
+            sys.stdout.flush()
+            if typed.listen is None and DEFAULT_LISTEN not in address:
+                say(f"{DEFAULT_LISTEN} is taken: the page has the next free port")
+            if not any(here in address for here in _HERE):
+                say("whoever reaches this address sees the page")
+            say("the dashboard runs until Ctrl-C")
+            if not typed.no_browser and _has_screen():
+                await asyncio.to_thread(_open, whole)
+            await asyncio.Event().wait()
+
+    try:
+        options.run(serve)
+    except KeyboardInterrupt:
+        say("the dashboard has ended")
+
+
+def _has_screen() -> bool:
+    """Elsewhere a browser would take over the terminal."""
+    return sys.platform != "linux" or any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY")))
+
+
+def _open(address: str) -> None:
+    import webbrowser  # noqa: PLC0415 - only now
+
+    webbrowser.open(address)

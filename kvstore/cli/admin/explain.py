@@ -1,0 +1,101 @@
+"""locate and explain: where a key goes, who has it, and what a read of it would do now."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from typing import Any
+
+from kvstore.cli.options import Options, Output, as_record, write_rows
+from kvstore.cli.parser import Parser, duration, from_argument
+from kvstore.cli.printing import write_json, write_line, write_table
+from kvstore.codec.tags import routing_key
+from kvstore.codec.text import to_cell, to_json
+
+
+def add_locate(parser: Parser) -> None:
+    """Show where a key lives.
+
+    Prints the key's partition, the node that leads it, and the nodes that hold it. The key need not
+    exist.
+
+    examples:
+      kvstore locate greeting
+      kvstore locate greeting --output json
+    """
+    parser.add_argument("key", metavar="KEY", type=from_argument, help="Which key.")
+    parser.set_defaults(run=_locate)
+
+
+def _locate(options: Options, typed: Namespace) -> None:
+    place = options.run(lambda client: client.locate(typed.key))
+    leader, replicas = place.leader or "-", " ".join(place.replicas)
+    if options.output is Output.JSON:
+        write_json({**as_record(place), "key": to_json(place.key)})
+    elif options.output is Output.TABLE:
+        row = (to_cell(place.key), place.partition, leader, replicas)
+        write_table(("key", "partition", "leader", "replicas"), [row])
+    else:
+        write_line(f"partition {place.partition}, leader {leader}, replicas {replicas}")
+
+
+def add_explain(parser: Parser) -> None:
+    """Explain where a key goes and how it would be read.
+
+    Prints the key's hash and partition, what each replica of that partition has applied, and for
+    each level of consistency the nodes that could answer a read now. The command does not read the
+    key, which need not exist. It shows a node as down that does not answer within a second.
+
+    examples:
+      kvstore explain greeting
+      kvstore explain 'user/{42}/name' --output table
+      kvstore explain greeting --token "$TOKEN" --max-staleness 5s --output json
+    """
+    parser.add_argument("key", metavar="KEY", type=from_argument, help="Which key.")
+    text = "For session reads: the session token of a receipt, which says what was seen."
+    parser.option("--token TOKEN", text)
+    text = "For stale reads: how old an answer may be, such as 5 or 500ms."
+    parser.option("--max-staleness TIME", text, duration(or_zero=True))
+    parser.set_defaults(run=_explain)
+
+
+def _explain(options: Options, typed: Namespace) -> None:
+    from kvstore.client.admin.explanation import explain  # noqa: PLC0415 - not for --help
+
+    found = options.run(lambda client: explain(client, typed.key, typed.token, typed.max_staleness))
+    if options.output is Output.JSON:
+        write_json(found)
+    else:
+        _print(typed.key, found, options.output)
+
+
+def _print(key: bytes, found: dict[str, Any], output: Output | None) -> None:
+    tag = "" if found["tag"] is None else f"tag {to_cell(routing_key(key))}, "
+    write_line(f"key {to_cell(key)}: {tag}hash {found['hash']}")
+    leader = "no leader" if found["leader"] is None else f"leader {found['leader']}"
+    write_line(
+        f"partition {found['partition']} of {found['partitions']}: hashes"
+        f" {found['range']['first']} to {found['range']['last']}, {leader},"
+        f" term {found['term'] or '-'}, committed {found['commit_index'] or '-'}"
+    )
+    replicas = [tuple(each.values())[:-1] for each in found["replicas"]]
+    columns = ("replica", "address", "role", "applied", "lag")
+    write_rows(output, "replica", columns, replicas, names=3)
+    if found["held_by"]:
+        held = found["held_by"]
+        write_line(
+            f"held for {held['since_s']:.1f} s by transaction {held['transaction']}, which"
+            f" partition {held['home']} decides"
+        )
+    for each in found["replicas"]:
+        if each["problem"]:
+            write_line(f"note: {each['node']} did not answer: {each['problem']}")
+    answered = {True: "now", False: "not now", None: "perhaps"}
+    reads = [
+        (level, " or ".join(each["asks"]) or "nobody", answered[each["ready"]], each["why"])
+        for level, each in found["reads"].items()
+    ]
+    if output is Output.TABLE:
+        write_table(("read", "asks", "answered", "why"), reads)
+        return
+    for level, asks, when, why in reads:
+        write_line(f"read {level}: {asks} ({when}): {why}")

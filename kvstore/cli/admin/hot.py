@@ -1,0 +1,74 @@
+"""hot: which keys are asked for most."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from typing import TYPE_CHECKING
+
+from kvstore.cli.options import Options, Output, as_record, write_rows
+from kvstore.cli.parser import Parser, whole
+from kvstore.cli.printing import say, write_json
+from kvstore.codec.text import to_cell, to_json
+
+if TYPE_CHECKING:
+    from kvstore.client.admin.hot_keys import HotKey, HotSpot
+
+
+def add_hot(parser: Parser) -> None:
+    """Show the keys that are asked for most.
+
+    The figures are estimates of the last minute or two: nodes look at some operations only.
+
+      per s  reads, writes or bytes per second
+      share  part of all that the cluster reads or writes
+
+    examples:
+      kvstore hot
+      kvstore hot --by writes --limit 20 --output table
+      kvstore hot --by bytes --output json
+    """
+    add_measure(parser, "What counts.")
+    parser.option("--limit N", "How many keys: up to 64.", whole(), default=10)
+    parser.set_defaults(run=_hot)
+
+
+def add_measure(parser: Parser, text: str) -> None:
+    """Adds --by: by what keys are hot."""
+    measures = ("reads", "writes", "bytes")
+    name = f"--by {'|'.join(measures)}"
+    parser.option(name, text, choices=measures, default="reads")
+
+
+def _hot(options: Options, typed: Namespace) -> None:
+    found = options.run(lambda client: client.hot_keys(typed.by, limit=typed.limit))
+    if options.output is Output.JSON:
+        write_json({"by": typed.by, "keys": [key_record(each) for each in found]})
+        return
+    if not found:
+        say("no key was read or written in the last minutes")
+        return
+    rows = [
+        (to_cell(each.key), f"{each.per_s:.1f}", f"{each.share:.1%}", each.partition)
+        for each in found
+    ]
+    write_rows(options.output, "key", ("key", "per s", "share", "partition"), rows)
+
+
+def key_record(key: HotKey) -> dict[str, object]:
+    """A hot key, for JSON."""
+    return {**as_record(key), "key": to_json(key.key)}
+
+
+def spot_record(spot: HotSpot) -> dict[str, object]:
+    """A hot partition, for `kvstore status --output json`."""
+    return {**as_record(spot), "keys": [key_record(each) for each in spot.keys]}
+
+
+def spot_line(spot: HotSpot, partitions: int) -> str:
+    """A hot partition, for people."""
+    keys = ", ".join(f"{to_cell(each.key)} ({each.per_s:.0f}/s)" for each in spot.keys)
+    hottest = f"; hottest keys: {keys}" if keys else ""
+    return (
+        f"partition {spot.partition} does {spot.share:.0%} of all operations, and its share is"
+        f" {1 / partitions:.0%}{hottest}; what helps: {spot.advice}"
+    )

@@ -1,0 +1,100 @@
+"""role: what the users of a cluster may do, where nodes run with --auth on."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from typing import TYPE_CHECKING
+
+from kvstore.cli.admin.users import add_name, change, users_of
+from kvstore.cli.options import Options, Output, write_rows
+from kvstore.cli.parser import Parser, from_argument
+from kvstore.cli.printing import write_json
+from kvstore.codec.text import to_cell, to_json
+
+if TYPE_CHECKING:
+    from kvstore.security.access import Role
+
+_ROLES = ("role", "read", "write", "admin")
+
+
+def add_set(parser: Parser) -> None:
+    """Say what the users of a role may do. It takes the place of what was said before.
+
+    --read and --write take the beginning of keys, and may be given several times. An empty one
+    means all keys.
+
+    examples:
+      kvstore role set app --read app/ --write app/
+      kvstore role set reports --read app/ --read web/
+      kvstore role set root --read '' --write '' --admin
+    """
+    add_name(parser, "role", "A name, as of users.")
+    text = "They may read keys that begin so."
+    parser.option("--read PREFIX", text, from_argument, action="append", default=[])
+    text = "They may write keys that begin so."
+    parser.option("--write PREFIX", text, from_argument, action="append", default=[])
+    parser.switch("--admin", "They may manage the cluster, users included.")
+    parser.set_defaults(run=_set)
+
+
+def _set(options: Options, typed: Namespace) -> None:
+    from kvstore.security.access import Role  # noqa: PLC0415 - not for --help
+
+    role = Role(typed.role, tuple(typed.read), tuple(typed.write), typed.admin)
+    change(options, lambda users: users.set_role(role), _described(role), role=role.name)
+
+
+def add_remove(parser: Parser) -> None:
+    """Remove a role, also from the users that have it.
+
+    examples:
+      kvstore role remove app
+    """
+    add_name(parser, "role", "Which role.")
+    parser.set_defaults(run=_remove)
+
+
+def _remove(options: Options, typed: Namespace) -> None:
+    role = typed.role
+    change(options, lambda users: users.remove_role(role), f"role {role} is removed", role=role)
+
+
+def add_list(parser: Parser) -> None:
+    """List all roles, and what they allow.
+
+    examples:
+      kvstore role list
+      kvstore role list --output json
+    """
+    parser.set_defaults(run=_list)
+
+
+def _list(options: Options, _typed: Namespace) -> None:
+    _users, found = options.run(lambda client: users_of(client).list())
+    if options.output is Output.JSON:
+        roles = [
+            {
+                "role": role.name,
+                "read": [to_json(each) for each in role.read],
+                "write": [to_json(each) for each in role.write],
+                "admin": role.is_admin,
+            }
+            for role in found
+        ]
+        write_json({"roles": roles})
+        return
+    rows = [
+        (role.name, _prefixes(role.read), _prefixes(role.write), "yes" if role.is_admin else "no")
+        for role in found
+    ]
+    write_rows(options.output, "", _ROLES, rows)
+
+
+def _described(role: Role) -> str:
+    read, write = _prefixes(role.read) or "nothing", _prefixes(role.write) or "nothing"
+    admin = ", and may manage the cluster" if role.is_admin else ""
+    return f"role {role.name} may read {read} and write {write}{admin}"
+
+
+def _prefixes(prefixes: tuple[bytes, ...]) -> str | None:
+    return " ".join("(all)" if not each else f"{to_cell(each)}…" for each in prefixes) or None

@@ -1,0 +1,190 @@
+"""user: who may use the cluster, where nodes run with --auth on."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from typing import TYPE_CHECKING
+
+from kvstore.cli.options import Options, Output, write_rows
+from kvstore.cli.parser import Parser
+from kvstore.cli.printing import OutputLost, reporting_change, say, write_json, write_line
+from kvstore.errors import InvalidArgument
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from kvstore.client import AsyncClient
+    from kvstore.client.admin.access import Users
+
+_USERS = ("user", "roles", "tokens")
+
+
+def add_add(parser: Parser) -> None:
+    """Make a user, which has no roles and no tokens yet.
+
+    examples:
+      kvstore user add alice
+    """
+    add_name(parser, "user", "A name of letters, digits, '.', '_', '@' and '-'.")
+    parser.set_defaults(run=_add)
+
+
+def _add(options: Options, typed: Namespace) -> None:
+    user = typed.user
+    change(options, lambda users: users.add(user), f"there is a user {user}", user=user)
+
+
+def add_remove(parser: Parser) -> None:
+    """Remove a user with its tokens. Its calls under way end within a second.
+
+    examples:
+      kvstore user remove alice
+    """
+    add_name(parser, "user", "Which user.")
+    parser.set_defaults(run=_remove)
+
+
+def _remove(options: Options, typed: Namespace) -> None:
+    user = typed.user
+    change(options, lambda users: users.remove(user), f"user {user} is removed", user=user)
+
+
+def add_list(parser: Parser) -> None:
+    """List all users with their roles, and the ids of their tokens.
+
+    The id of a token is the part between its two underscores. It is no secret.
+
+    examples:
+      kvstore user list
+      kvstore user list --output table
+    """
+    parser.set_defaults(run=_list)
+
+
+def _list(options: Options, _typed: Namespace) -> None:
+    found, _roles = options.run(lambda client: users_of(client).list(omit_prefixes=True))
+    if options.output is Output.JSON:
+        users = [
+            {"user": each.name, "roles": list(each.roles), "tokens": list(each.token_ids)}
+            for each in found
+        ]
+        write_json({"users": users})
+        return
+    rows = [
+        (each.name, " ".join(each.roles) or None, " ".join(each.token_ids) or None)
+        for each in found
+    ]
+    write_rows(options.output, "", _USERS, rows)
+
+
+def add_token(parser: Parser) -> None:
+    """Make a token for a user, and print it. The cluster keeps a hash only: save the token now.
+
+    Programs show it by KVSTORE_TOKEN, or from a file by --token-file. Earlier tokens stay valid, so
+    that programs can change over one by one. Never redirect into the token file that this command
+    itself uses: the shell empties it first.
+
+    examples:
+      kvstore user token alice > new.token && mv new.token alice.token
+      kvstore user token alice --revoke-others > new.token && mv new.token alice.token
+      kvstore user token alice --revoke 0123456789abcdef
+    """
+    add_name(parser, "user", "Which user.")
+    parser.switch("--revoke-others", "All earlier tokens of the user end.")
+    text = "Make no token, but revoke one, given by its id or in full; all: every one."
+    parser.option("--revoke ID", text)
+    parser.set_defaults(run=_token)
+
+
+def _token(options: Options, typed: Namespace) -> None:
+    user, others = typed.user, typed.revoke_others
+    if typed.revoke is not None:
+        if others:
+            raise InvalidArgument("give either --revoke or --revoke-others")
+        _revoke_token(options, user, typed.revoke)
+        return
+    try:
+        token = options.run(lambda client: users_of(client).new_token(user, revoke_others=others))
+    except KeyboardInterrupt:
+        say(f"if {user} has a new token now, nobody knows it: kvstore user list shows its id")
+        raise
+    try:
+        with reporting_change():
+            if options.output is Output.JSON:
+                write_json({"user": user, "token": token})
+            else:
+                write_line(token)
+    except OutputLost as lost:
+        token_id = token.split("_")[1]
+        options.run(lambda client: users_of(client).revoke_token(user, token_id))
+        say("the token could not be written, and was ended again")
+        raise OutputLost(lost.cause) from lost
+
+
+def _revoke_token(options: Options, user: str, given: str) -> None:
+    from kvstore.security.access import token_id_in  # noqa: PLC0415 - not for --help
+
+    token_id = "" if given == "all" else token_id_in(given)
+    said = f"{f'token {token_id}' if token_id else 'all tokens'} of {user} ended"
+    change(options, lambda users: users.revoke_token(user, token_id), said, user=user)
+
+
+def add_grant(parser: Parser) -> None:
+    """Give a user a role.
+
+    examples:
+      kvstore user grant alice app
+    """
+    _add_user_and_role(parser)
+    parser.set_defaults(run=_grant)
+
+
+def _grant(options: Options, typed: Namespace) -> None:
+    user, role = typed.user, typed.role
+    said = f"{user} has role {role}"
+    change(options, lambda users: users.grant(user, role), said, user=user, role=role)
+
+
+def add_revoke(parser: Parser) -> None:
+    """Take a role from a user.
+
+    examples:
+      kvstore user revoke alice app
+    """
+    _add_user_and_role(parser)
+    parser.set_defaults(run=_revoke)
+
+
+def _revoke(options: Options, typed: Namespace) -> None:
+    user, role = typed.user, typed.role
+    said = f"{user} does not have role {role}"
+    change(options, lambda users: users.revoke(user, role), said, user=user, role=role)
+
+
+def add_name(parser: Parser, name: str, text: str) -> None:
+    """Adds the argument that names a user or role."""
+    parser.add_argument(name, metavar=name.upper(), help=text)
+
+
+def _add_user_and_role(parser: Parser) -> None:
+    add_name(parser, "user", "Which user.")
+    add_name(parser, "role", "Which role.")
+
+
+def change(
+    options: Options, work: Callable[[Users], Awaitable[None]], said: str, **record: object
+) -> None:
+    """Makes a change, and says how it is now."""
+    options.run(lambda client: work(users_of(client)))
+    with reporting_change():
+        if options.output is Output.JSON:
+            write_json(record)
+        else:
+            say(said)
+
+
+def users_of(client: AsyncClient) -> Users:
+    """The users and roles of its cluster."""
+    from kvstore.client.admin.access import Users  # noqa: PLC0415 - not for --help
+
+    return Users(client, is_strict=True)

@@ -1,0 +1,1 @@
+"""Short commands, which start fast because they do not load the client."""

@@ -1,0 +1,167 @@
+"""`kvstore get`, `put`, `delete` and `health`, without loading the client.
+
+That takes a fifth of the time. All that is out of the ordinary goes the usual way: other options,
+tables, large values, a mistake, or a node that does not answer at once.
+
+Nearly all of the time goes into imports. So the modules on this way are not compiled (the library
+of compiled code is large), and they import `typing` for type checkers only.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import re
+import sys
+from collections.abc import Sequence
+
+from kvstore.cli.exits import ExitCode, no_such_key
+from kvstore.cli.fast import short_call
+from kvstore.cli.fast.short_call import Door, NotDone
+from kvstore.cli.fast.short_settings import SHARED, door_of, read_shared
+from kvstore.cli.fast.short_wire import DELETE, PUT, Change, Found
+from kvstore.cli.printing import reporting_change, say, write, write_json, write_line, write_value
+from kvstore.codec.text import to_json
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Final
+
+_KEYS_MAX: Final = 64
+_COMMANDS: Final = {
+    "get": (range(1, _KEYS_MAX + 1), ()),
+    "put": (range(2, 3), ("ttl", "if-absent", "if-revision", "if-value", "previous")),
+    "delete": (range(1, 2), ("if-revision", "if-value", "previous")),
+    "health": (range(2), ()),
+}
+"""How many arguments each takes, and which options of its own."""
+_SWITCHES: Final = ("if-absent", "previous")
+_UNITS_MS: Final = {"": 1000, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+_KEY_BYTES_MAX: Final = 4096
+_VALUE_BYTES_MAX: Final = 1 << 20
+"""The client asks for the cluster's own limits, and says what breaks them."""
+INPUT_BYTES_MAX: Final = 16 << 20
+"""No cluster takes larger values, so reading more from standard input is pointless."""
+_HISTORY: Final = ("version", "create_revision", "mod_revision", "expiry_ms")
+
+
+def run_at_once(argv: Sequence[str]) -> int:
+    """Runs the command in `argv`, and returns its exit code. Raises NotDone if it has to go the
+    usual way."""
+    (command, *arguments), options = _read(argv)
+    shared = read_shared({name: options[name] for name in SHARED if name in options})
+    if command == "health":
+        address = arguments[0] if arguments else shared["endpoints"].split(",")[0].strip()
+        return _health(door_of(shared | {"endpoints": address}), address)
+    keys = [os.fsencode(each) for each in (arguments if command == "get" else arguments[:1])]
+    if not all(1 <= len(key) <= _KEY_BYTES_MAX for key in keys):
+        raise NotDone("it may be refused")
+    door, in_json = door_of(shared), shared["output"] == "json"
+    if command == "get":
+        return _get(door, keys, in_json=in_json)
+    change = _change(PUT if command == "put" else DELETE, options)
+    if command == "put":
+        change.value = _standard_input() if arguments[1] == "-" else os.fsencode(arguments[1])
+    return _write(door, keys[0], change, in_json=in_json)
+
+
+def _read(argv: Sequence[str]) -> tuple[list[str], dict[str, str]]:
+    """The command with its arguments, and the options by name. Raises NotDone for others."""
+    words: list[str] = []
+    options: dict[str, str] = {}
+    own: Sequence[str] = ()
+    rest = iter(argv)
+    for word in rest:
+        if not word.startswith("-") or (word == "-" and words[:1] == ["put"] and len(words) == 2):
+            words.append(word)
+            if words[0] not in _COMMANDS:
+                break
+            own = _COMMANDS[words[0]][1]
+            continue
+        name, equals, text = word.removeprefix("--").partition("=")
+        if name in options or name not in (*SHARED, *own):
+            break
+        if name in _SWITCHES:
+            options[name] = ""
+            if equals:
+                break
+        else:
+            options[name] = text = text if equals else next(rest, "")
+            if not text or text.startswith("-"):
+                break
+    else:
+        if words and len(words) - 1 in _COMMANDS[words[0]][0]:
+            return words, options
+    raise NotDone("it is another command")
+
+
+def _health(door: Door, address: str) -> int:
+    if len(door.nodes) > 1 or not short_call.serves(door):
+        raise NotDone("the usual way says what is wrong")
+    say(f"{address} serves")
+    return ExitCode.DONE
+
+
+def _get(door: Door, keys: Sequence[bytes], *, in_json: bool) -> int:
+    wanted = list(dict.fromkeys(keys))
+    records = short_call.get(door, wanted)
+    for key, found in records.items():
+        if in_json:
+            write_json(_as_json(key, found))
+        elif len(keys) == 1:
+            write_value(found[0])
+        else:
+            write(b"%b\t%b\n" % (key, found[0]))
+    missing = [no_such_key(key) for key in wanted if key not in records]
+    return ExitCode.NO if missing else ExitCode.DONE
+
+
+def _write(door: Door, key: bytes, change: Change, *, in_json: bool) -> int:
+    if len(change.value) > _VALUE_BYTES_MAX:
+        raise NotDone("it may be refused")
+    revision, previous = short_call.write(door, key, change)
+    shown: dict[str, object] = {"key": to_json(key)}
+    shown |= {"revision": revision} if change.action == PUT else {"deleted": revision > 0}
+    if change.returns_previous:
+        shown["previous"] = previous and _as_json(key, previous)
+    with reporting_change():
+        if in_json:
+            write_json(shown)
+        elif previous is not None:
+            write_value(previous[0])
+        elif change.action == PUT and not change.returns_previous:
+            write_line(str(revision))
+    return ExitCode.DONE if revision else no_such_key(key)
+
+
+def _as_json(key: bytes, found: Found) -> dict[str, object]:
+    value, *history = found
+    numbers = dict(zip(_HISTORY, history, strict=True))
+    return {"key": to_json(key), "value": to_json(value), **numbers}
+
+
+def _change(action: int, options: dict[str, str]) -> Change:
+    """The write that the options ask for. Raises NotDone unless they have their usual forms."""
+    change = Change(action)
+    change.if_absent, change.returns_previous = "if-absent" in options, "previous" in options
+    if change.if_absent and options.keys() & {"if-revision", "if-value"}:
+        raise NotDone("the conditions exclude each other")
+    if "if-revision" in options:
+        if not re.fullmatch("[0-9]{1,18}", options["if-revision"]):
+            raise NotDone("the usual way reads this revision")
+        change.if_revision = int(options["if-revision"])
+    if "if-value" in options:
+        change.if_value = os.fsencode(options["if-value"])
+    if "ttl" in options:
+        found = re.fullmatch("([0-9]{1,9})([smhd]?)", options["ttl"])
+        change.lifetime_ms = int(found[1]) * _UNITS_MS[found[2]] if found else 0
+        if not 0 < change.lifetime_ms <= 365 * _UNITS_MS["d"]:
+            raise NotDone("the usual way reads this lifetime")
+    return change
+
+
+def _standard_input() -> bytes:
+    """Reads a value. If the command goes the usual way after all, that reads the same one."""
+    data = sys.stdin.buffer.read(INPUT_BYTES_MAX + 1)
+    sys.stdin = io.TextIOWrapper(io.BytesIO(data))
+    return data

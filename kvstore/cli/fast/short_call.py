@@ -1,0 +1,220 @@
+"""A few reads or one write over blocking sockets, for programs that do nothing else.
+
+`kvstore get KEY` would take most of its time to load asyncio, Protocol Buffers and the client. This
+module needs none of them: it asks a node for the cluster map, and the leader of the key's partition
+for the operation, as the client does. It only knows the usual case. In all others it raises
+`NotDone`, and the client takes over.
+
+A write has a stamp (docs/exactly-once.md). If no answer comes, the client sends the write again
+under the same one, so that it takes effect once.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from contextlib import closing
+from struct import error
+
+from xxhash import xxh3_64_intdigest
+
+from kvstore.cli.fast import short_wire as wire
+from kvstore.cli.fast.short_wire import Change, Found, field, fields, list_of, varint
+from kvstore.codec.tags import routing_key
+from kvstore.errors import condition_failed
+from kvstore.net.http2.blocking import BlockingConnection, Encrypt, NoAnswer
+
+TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
+if TYPE_CHECKING:
+    from typing import Final
+
+PATIENCE_S: Final = 1.0
+"""A node that takes longer may be paused or cut off. The client asks others, too."""
+_MAP_PATIENCE_S: Final = 0.25
+
+_CHECK: Final = "/grpc.health.v1.Health/Check"
+_SERVING: Final = b"\x08\x01"
+_GET_MAP: Final = "/kvstore.v1.Admin/GetMap"
+_BATCH: Final = "/kvstore.v1.KV/Batch"
+_WRITE: Final = 1
+_READ: Final = 2
+_OK: Final = b"\x01"
+
+Node = tuple[str, int]
+"""Host and port."""
+
+
+class Door:
+    """The way into a cluster: nodes to ask first, what encrypts a connection, and who calls."""
+
+    def __init__(
+        self, nodes: Sequence[Node], secure: Encrypt | None = None, token: str = ""
+    ) -> None:
+        self.nodes = nodes
+        self.secure = secure
+        self.token = token
+
+
+class NotDone(Exception):
+    """The usual way is open, and this one is not."""
+
+    def __init__(self, reason: str, identity: bytes | None = None) -> None:
+        super().__init__(reason)
+        self.identity = identity
+        """Under which a write may have been applied; None: nothing was."""
+
+
+_FAILURES: Final = (NotDone, NoAnswer, OSError, ValueError, LookupError, StopIteration, error)
+"""What may come of a node that is down, or speaks otherwise than expected."""
+
+
+def get(door: Door, keys: Sequence[bytes]) -> dict[bytes, Found]:
+    """The records of those of `keys` that exist. Raises NotDone."""
+    try:
+        with closing(_Calls(door)) as calls:
+            return calls.get(keys)
+    except _FAILURES as problem:
+        raise NotDone(str(problem)) from problem
+
+
+def write(door: Door, key: bytes, change: Change) -> tuple[int, Found | None]:
+    """Writes `key`. Raises ConditionFailed or NotDone.
+
+    Returns the revision, which is 0 if there was no key to delete, and the previous record if
+    `change` asks for it.
+    """
+    identity: bytes | None = None
+    try:
+        with closing(_Calls(door)) as calls:
+            partition = calls.partition_of(key)
+            calls.leader_of(partition)  # if this fails, nothing was sent
+            identity = os.urandom(16)
+            return _outcome(key, calls.write(partition, identity, key, change))
+    except _FAILURES as problem:
+        raise NotDone(str(problem), identity) from problem
+
+
+def serves(door: Door) -> bool:
+    """Whether the first node says that it serves. Raises NotDone if it does not answer."""
+    try:
+        with closing(BlockingConnection(door.nodes[0], _MAP_PATIENCE_S, door.secure)) as connection:
+            return _call(connection, _CHECK, "", b"", PATIENCE_S) == _SERVING
+    except _FAILURES as problem:
+        raise NotDone(str(problem)) from problem
+
+
+def _call(
+    connection: BlockingConnection, method: str, token: str, request: bytes, patience_s: float
+) -> bytes:
+    opening = wire.opening(method, connection.scheme, connection.authority, token)
+    return connection.call(opening, request, patience_s)
+
+
+def _outcome(key: bytes, result: bytes) -> tuple[int, Found | None]:
+    # This raises for a refusal, which is shorter.
+    _format, _done, has_extras, _count, revision = wire.RESULT.unpack_from(result)
+    if not has_extras:
+        return revision, None
+    answer = next(wire.strings_in(result[wire.RESULT.size :])) or b""
+    status, number, has_record = wire.ANSWER.unpack_from(answer)
+    if status == wire.CONDITION_FAILED:
+        raise condition_failed(f"key {key!r}", number)
+    if status not in (wire.DONE, wire.ABSENT):
+        raise NotDone("a transaction may hold the key")
+    return revision, wire.found_in(answer[wire.ANSWER.size :]) if has_record else None
+
+
+class _Calls:
+    """The calls of one command, by the map of the first node that runs."""
+
+    def __init__(self, door: Door) -> None:
+        self._door = door
+        self._connections: dict[Node, BlockingConnection] = {}
+        try:
+            answer = _call(self._first(), _GET_MAP, door.token, b"", _MAP_PATIENCE_S)
+            self._map = next(fields(answer, 1))
+            self._partitions = list(fields(self._map, 4))
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        """Ends all connections."""
+        for connection in self._connections.values():
+            connection.close()
+
+    def partition_of(self, key: bytes) -> int:
+        """Where `key` lives, as in kvstore/codec/routing.py."""
+        return xxh3_64_intdigest(routing_key(key)) * len(self._partitions) >> 64
+
+    def leader_of(self, partition: int) -> BlockingConnection:
+        """A connection to the leader."""
+        leader = next(fields(self._partitions[partition], 3), 0)
+        for node in fields(self._map, 3):
+            if leader and next(fields(node, 1), 0) == leader:
+                host, _colon, port = next(fields(node, 3)).decode().rpartition(":")
+                is_known = any(host == each for each, _port in self._door.nodes)
+                if not (host[0].isdecimal() or host[0] == "[" or is_known):
+                    raise NotDone("it may take long to look the leader's name up")
+                return self._connection_to((host.strip("[]"), int(port)))
+        raise NotDone("no leader is known")
+
+    def get(self, keys: Sequence[bytes]) -> dict[bytes, Found]:
+        """See the function. One call reads all keys of a partition."""
+        together: dict[int, list[bytes]] = {}
+        for key in keys:
+            together.setdefault(self.partition_of(key), []).append(key)
+        records: dict[bytes, bytes | None] = {}
+        for partition, some in together.items():
+            answer = self._ask(partition, _READ, list_of(some))
+            # This raises if the answer has no room for all values.
+            records.update(zip(some, wire.strings_in(answer), strict=True))
+        return {key: wire.found_in(record) for key in keys if (record := records[key])}
+
+    def write(self, partition: int, identity: bytes, key: bytes, change: Change) -> bytes:
+        """The result of a command with one operation."""
+        opened_after = 0
+        flags = wire.KNOWS_HOLDS if next(fields(self._map, 8), 0) else 0
+        flags |= wire.TIMED if change.lifetime_ms else 0
+        kind, argument = change.encoded()
+        operation = bytes((kind,)) + list_of([key]) + list_of([argument])
+        for _ in range(2):
+            head = wire.COMMAND.pack(3, flags, 0, 1, identity, 1, 1, opened_after, 0)
+            result = self._ask(partition, _WRITE, head + operation)
+            if result[:2] != b"\x02\x01":
+                return result
+            # The partition has forgotten older sessions than that.
+            opened_after = wire.REFUSAL.unpack(result)[2]
+        raise NotDone("the partition does not take it")
+
+    def _ask(self, partition: int, kind: int, body: bytes) -> bytes:
+        """The result of a section."""
+        cluster_id, epoch = next(fields(self._map, 1)), next(fields(self._map, 2))
+        request = b"".join(
+            (
+                field(1, cluster_id),
+                b"\x10" + varint(epoch),
+                field(3, varint(partition)),
+                field(4, varint(kind)),
+                field(5, body),
+            )
+        )
+        answer = _call(self.leader_of(partition), _BATCH, self._door.token, request, PATIENCE_S)
+        if next(fields(answer, 1)) != _OK:
+            raise NotDone("the node does not do it now")
+        return next(fields(answer, 2), b"")
+
+    def _first(self) -> BlockingConnection:
+        """A connection to the first node that is not down."""
+        *others, last = self._door.nodes
+        for node in others:
+            try:
+                return self._connection_to(node)
+            except ConnectionRefusedError:
+                continue
+        return self._connection_to(last)
+
+    def _connection_to(self, node: Node) -> BlockingConnection:
+        if node not in self._connections:
+            self._connections[node] = BlockingConnection(node, _MAP_PATIENCE_S, self._door.secure)
+        return self._connections[node]

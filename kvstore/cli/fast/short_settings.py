@@ -1,0 +1,148 @@
+"""The shared options of a short command (run.py): typed, from variables, from the user's file.
+
+This module reads only their usual forms. For all others it raises NotDone, and `options.py` reads
+them or says what is wrong.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from functools import partial
+
+from kvstore.cli.fast.short_call import Door, Node, NotDone
+from kvstore.errors import ConfigurationError
+from kvstore.net.http2.blocking import Encrypt
+
+TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
+if TYPE_CHECKING:
+    from typing import Final
+
+VARIABLE: Final = "KVSTORE_CLIENT_CONFIG"
+"""Names the user's file."""
+SHARED: Final = ("endpoints", "timeout", "output", "tls-ca", "tls-cert", "tls-key", "token-file")
+_VARIABLES: Final = {
+    f"KVSTORE_{name.upper().replace('-', '_')}": name for name in (*SHARED, "token")
+}
+_PASSED_OVER: Final = frozenset(
+    f"KVSTORE_{name}"
+    for name in ("NODE_ID", "LISTEN", "DATA_DIR", "INITIAL_NODES", "JOIN", "ZONE", "WEIGHT")
+) | {VARIABLE}
+"""Variables that are no options. Containers of nodes have most of them."""
+_ENDPOINT: Final = r"\s*\[?([^\s\[\]]+)\]?:(\d{1,5})\s*"
+_LINE: Final = r'[ \t]*(?:([a-z_-]+) *= *(?:"([^"\\\0-\37]+)"|([1-9][0-9]*)) *)?(?:#[ -~]*)?'
+_TOKEN: Final = r"kvstore_[0-9a-f]{16}_[A-Za-z0-9_-]{43}"  # noqa: S105 - its form
+_FILE_CHARACTERS_MAX: Final = 1 << 16
+
+
+def read_shared(typed: Mapping[str, str]) -> dict[str, str]:
+    """The shared options by name. Typed ones override variables, and these override the file."""
+    found = {"endpoints": "127.0.0.1:7001", "output": "simple", "timeout": "5"}
+    for given in (_from_file(), _from_variables(), typed):
+        if ("tls-cert" in given) != ("tls-key" in given):
+            raise NotDone("a certificate and its key come from one place")
+        if "token" in given:
+            found.pop("token-file", None)
+        found.update(given)
+    # Any timeout of a second or more is more than a short command takes.
+    is_patient = re.fullmatch(r"[1-9][0-9]{0,2}s?|([1-9]|[1-5][0-9])m", found["timeout"])
+    if not is_patient or found["output"] not in ("simple", "json"):
+        raise NotDone("there are other settings")
+    return found
+
+
+def door_of(shared: Mapping[str, str]) -> Door:
+    """The way into the cluster that these options name."""
+    nodes = [_node_at(each) for each in shared["endpoints"].split(",")]
+    if "tls-ca" not in shared:
+        if shared.keys() & {"tls-cert", "token", "token-file"}:
+            raise NotDone("there are other settings")
+        return Door(nodes)
+    return Door(nodes, _encryption(shared), _token(shared))
+
+
+def client_file() -> str:
+    """The path of the user's file with shared options, if there is one (XDG)."""
+    base = os.environ.get("XDG_CONFIG_HOME", "")
+    folder = base if base.startswith("/") else os.path.join(os.path.expanduser("~"), ".config")
+    return os.path.join(folder, "kvstore", "client.toml")
+
+
+def _from_variables() -> dict[str, str]:
+    given = {
+        name: text
+        for name, text in os.environ.items()
+        if name.startswith("KVSTORE_") and text and name not in _PASSED_OVER
+    }
+    if given.keys() - _VARIABLES.keys():
+        raise NotDone("there are other settings")
+    return {_VARIABLES[name]: text for name, text in given.items()}
+
+
+def _from_file() -> dict[str, str]:
+    """The options in a file whose lines are comments, or of the form `name = "value"`."""
+    named = os.environ.get(VARIABLE)
+    if not named and not os.path.exists(client_file()):
+        return {}
+    given: dict[str, str] = {}
+    for line in _text_in(named or client_file()).split("\n"):
+        found = re.fullmatch(_LINE, line)
+        if found is None:
+            raise NotDone("the client file takes a parser of TOML")
+        if found[1]:
+            name = found[1].replace("_", "-")
+            if name in given or name not in SHARED:
+                raise NotDone("there are other settings")
+            given[name] = found[2] or found[3]
+    return given
+
+
+def _node_at(endpoint: str) -> Node:
+    found = re.fullmatch(_ENDPOINT, endpoint)
+    if found is None:
+        raise NotDone("there are other settings")
+    return found[1], int(found[2])
+
+
+def _encryption(shared: Mapping[str, str]) -> Encrypt:
+    from kvstore.security import tls_contexts  # noqa: PLC0415 - OpenSSL takes long to load
+
+    cert, key = (
+        _regular_file(shared[name]) if name in shared else None for name in ("tls-cert", "tls-key")
+    )
+    try:
+        context = tls_contexts.calling_context(_regular_file(shared["tls-ca"]), cert, key)
+    except ConfigurationError as problem:
+        raise NotDone(str(problem)) from problem
+    return partial(tls_contexts.encrypted_to_node, context)
+
+
+def _token(shared: Mapping[str, str]) -> str:
+    text = _text_in(shared["token-file"]) if "token-file" in shared else shared.get("token")
+    if text is None:
+        return ""
+    if not re.fullmatch(_TOKEN, text.strip()):
+        raise NotDone("this is no token, and must not be sent")
+    return text.strip()
+
+
+def _text_in(path: str) -> str:
+    try:
+        with open(_regular_file(path), encoding="utf-8") as file:
+            text = file.read(_FILE_CHARACTERS_MAX)
+    except (OSError, ValueError) as problem:
+        raise NotDone("a file cannot be read") from problem
+    if len(text) == _FILE_CHARACTERS_MAX:
+        raise NotDone("a file is very long")
+    return text
+
+
+def _regular_file(path: str) -> str:
+    """`path`, with the home directory for a leading ~. A pipe could not be read a second time by
+    the usual way, so it raises NotDone."""
+    if not os.path.exists(path):
+        path = os.path.expanduser(path)
+    if not os.path.isfile(path):
+        raise NotDone("there are other settings")
+    return path

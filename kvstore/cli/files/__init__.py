@@ -1,0 +1,1 @@
+"""Commands that import, export, back up and restore."""

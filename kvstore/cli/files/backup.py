@@ -1,0 +1,76 @@
+"""backup and restore: what they take. `backup_jobs` does the work."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from pathlib import Path
+
+from kvstore.backup.places import STANDARD
+from kvstore.cli.options import Options, need_standard_input
+from kvstore.cli.parser import Parser
+from kvstore.errors import ConfigurationError
+
+
+def add_backup(parser: Parser) -> None:
+    """Write all keys and values of a running cluster to a file.
+
+    The cluster goes on serving. The backup holds every write that was acknowledged before it began.
+    It shows each partition as it was at one moment, and different partitions at different moments.
+    If the node that sends a partition goes away, another one sends that partition from its start.
+    Users, roles and login tokens are not in a backup.
+
+    The file is called FILE.partial until it is complete, checked and synced. An existing FILE stays
+    as it is, unless you give --force. If FILE is a device, a pipe, or - for standard output, each
+    partition goes there when it is complete.
+
+    examples:
+      kvstore backup monday.backup
+      kvstore backup monday.backup --compress && kvstore restore --check monday.backup
+      kvstore backup latest.backup --force --output json
+      kvstore backup - | ssh archive 'cat > monday.backup'
+    """
+    parser.add_argument("file", metavar="FILE", type=Path)
+    parser.switch("--force", "Replace FILE if it exists.")
+    parser.switch("--compress", "Compress with zlib: smaller, and slower.")
+    parser.set_defaults(run=_backup)
+
+
+def _backup(options: Options, typed: Namespace) -> None:
+    from kvstore.cli.files.backup_jobs import back_up  # noqa: PLC0415 - not for --help
+
+    back_up(options, typed)
+
+
+def add_restore(parser: Parser) -> None:
+    """Load a backup into an empty cluster.
+
+    The cluster may have any number of nodes and partitions. Before anything is written, the command
+    checks the whole FILE, that the cluster is empty, and that it takes keys and values as large as
+    those of FILE. Versions and revisions start again.
+
+    Nobody else should write meanwhile. If a restore is interrupted, --resume continues it, after
+    making sure that the cluster holds nothing but a part of FILE.
+
+    With --check, the exit code is 1 if FILE is damaged.
+
+    examples:
+      kvstore restore --check monday.backup
+      kvstore restore monday.backup --verify
+      kvstore restore monday.backup --resume
+      ssh archive 'cat monday.backup' | kvstore restore -
+    """
+    parser.add_argument("file", metavar="FILE", type=Path)
+    parser.switch("--check", "Only check FILE; no cluster is needed.")
+    parser.switch("--resume", "Continue a restore of FILE that was interrupted.")
+    parser.switch("--verify", "Read everything back at the end and compare.")
+    parser.set_defaults(run=_restore)
+
+
+def _restore(options: Options, typed: Namespace) -> int:
+    from kvstore.cli.files.backup_jobs import restore  # noqa: PLC0415 - not for --help
+
+    if typed.check and (typed.resume or typed.verify):
+        raise ConfigurationError("--check writes nothing: it goes with neither of the others")
+    if typed.file == STANDARD:
+        need_standard_input(options)
+    return restore(options, typed)

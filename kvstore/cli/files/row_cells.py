@@ -1,0 +1,200 @@
+"""Reads the rows of CSV and TSV."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import chain
+from typing import Final
+
+from kvstore.cli.files.row_formulas import unescaped
+from kvstore.cli.files.row_json import LineError, Record, from_text
+from kvstore.cli.files.row_layout import COLUMNS_MAX, PACKED, TTL, Format, Layout, Shape, shown
+
+ROW_CHARACTERS_MAX: Final = 34 << 20
+"""A largest value (16 MiB) that consists of double quotes, its key and the framing."""
+_SNIFFED_CHARACTERS: Final = 1 << 20
+_TOLD: Final = re.compile(r'"?sep=([^"])"?\s*', re.IGNORECASE)
+"""A first line that tells Excel the delimiter."""
+_QUOTED: Final = re.compile(r'"[^"]*"?')
+_PACKED: Final = re.compile(re.escape(PACKED) + r'\s*+"[^"]*+"\s*+\}\s*+')
+_NO_QUOTES: Final = "give --no-quotes if double quotes are ordinary characters in this file"
+_APOSTROPHES: Final = (
+    "some cells have an apostrophe before a formula, which is stored; if `export --spreadsheet`"
+    " wrote this file, import it with --spreadsheet"
+)
+
+
+def cell_rows(
+    lines: Iterator[str], kind: Format, layout: Layout, shape: Shape, warn: Callable[[str], None]
+) -> Iterator[Record]:
+    """Yields the rows of CSV or TSV, as cells by the names of their columns."""
+    rows = _without_apostrophes(_cells(lines, kind, layout), layout, warn)
+    line, first = next(rows, (1, []))
+    if not first:
+        return
+    if layout.header:
+        names = _names(first, line, shape)
+    else:
+        # A third column may be anything: taken for lifetimes, it would delete keys.
+        names = ["key", "value"] if shape.is_own else [str(n) for n, _ in enumerate(first, 1)]
+        rows = chain([(line, first)], rows)
+    for line, row in rows:
+        if len(row) < len(names) or any(row[len(names) :]):
+            hint = "put a cell that holds the delimiter or a line break in double quotes"
+            if shape.is_own and not layout.header:
+                hint = "choose columns by --key 1 and --value 2"
+            elif layout.quotes is False:
+                hint = "with --no-quotes, no cell can hold the delimiter or a line break"
+            raise LineError(line, f"{len(row)} cells for {len(names)} columns: {hint}")
+        yield line, dict(zip(names, map(_unpacked, row), strict=False))
+
+
+def _without_apostrophes(
+    rows: Iterator[tuple[int, list[str]]], layout: Layout, warn: Callable[[str], None]
+) -> Iterator[tuple[int, list[str]]]:
+    """Undoes `export --spreadsheet` if the layout says so, and else warns if that seems meant."""
+    for line, row in rows:
+        original = [unescaped(cell) if "'" in cell else cell for cell in row]
+        if original != row and not layout.spreadsheet:
+            warn(_APOSTROPHES)
+        yield line, original if layout.spreadsheet else row
+
+
+def _cells(lines: Iterator[str], kind: Format, layout: Layout) -> Iterator[tuple[int, list[str]]]:
+    """Yields the rows that are not empty, each with its line."""
+    before, first = -1, ""
+    while not first.strip("\ufeff\r\n\t ,;|"):
+        before, first = before + 1, next(lines, "")
+        if not first:
+            return
+    first = first.removeprefix("\ufeff")
+    delimiter = layout.delimiter or ("\t" if kind is Format.TSV else None)
+    if told := _TOLD.fullmatch(first):
+        before, first, delimiter = before + 1, next(lines, ""), told[1]
+    delimiter = delimiter or _delimiter(first, before + 1)
+    reader = _RowReader(chain([first], lines), before, delimiter, quotes=layout.quotes is not False)
+    # Many programs write TSV without any quoting. An export, which names a column TTL, does quote.
+    is_export = first.rstrip().endswith(f"\t{TTL}")
+    may_be_plain = layout.quotes is None and delimiter == "\t" and not is_export
+    while (row := reader.next_row()) is not None:
+        if may_be_plain and reader.has_joined_rows(len(row)):
+            raise LineError(
+                reader.line,
+                f"double quotes join lines that look like rows of their own; {_NO_QUOTES}, or"
+                " --quotes if they enclose cells",
+            )
+        if any(row):
+            yield reader.line, row
+
+
+class _RowReader:
+    """Splits lines into cells, and refuses a row before it takes too much memory."""
+
+    def __init__(self, lines: Iterator[str], before: int, delimiter: str, *, quotes: bool) -> None:
+        """`before` is the number of lines that precede `lines` in the file."""
+        self.line = before
+        """The line in which the current row begins."""
+        self._before = before
+        self._delimiter = delimiter
+        self._characters = self._delimiters = self._cells = self._lines = 0
+        self._delimiter_counts: set[int] = set()
+        """How many delimiters the lines of the current row have, except for empty lines."""
+        skips = quotes and delimiter not in "\t "  # the blank in "a", "b"
+        end, opening = re.escape(delimiter), ' *+"' if skips else '"'
+        cell = f'{opening}(?:[^"]++|"")*+"|(?!{opening})[^{end}]*+' if quotes else f"[^{end}]*+"
+        self._cell = re.compile(f"(?:{cell}){end}")
+        csv.field_size_limit(ROW_CHARACTERS_MAX)
+        self._rows = csv.reader(
+            map(self._measured, lines),
+            delimiter=delimiter,
+            strict=True,
+            skipinitialspace=skips,
+            quoting=csv.QUOTE_MINIMAL if quotes else csv.QUOTE_NONE,
+        )
+
+    def next_row(self) -> list[str] | None:
+        """Returns the cells of the next row, or None at the end. Raises LineError."""
+        self.line = self._before + self._rows.line_num + 1
+        self._characters = self._delimiters = self._cells = self._lines = 0
+        self._delimiter_counts.clear()
+        try:
+            return next(self._rows, None)
+        except csv.Error as problem:
+            is_open = "expected after" not in str(problem)
+            what = "a cell begins with a double quote and does not end" if is_open else str(problem)
+            raise LineError(
+                self.line,
+                f"{what}; write double quotes within a quoted cell twice, or {_NO_QUOTES}",
+            ) from None
+
+    def has_joined_rows(self, cells: int) -> bool:
+        """Whether the current row, of so many cells, has several lines that all could be rows."""
+        counts = self._delimiter_counts
+        return self._lines > 1 and len(counts) == 1 and min(counts) >= cells - 1
+
+    def _measured(self, text: str) -> str:
+        self._characters += len(text)
+        if self._characters > ROW_CHARACTERS_MAX:
+            raise LineError(
+                self.line,
+                f"the row has more than {ROW_CHARACTERS_MAX} characters; look for a double quote"
+                " that is not closed",
+            )
+        delimiters = text.count(self._delimiter)
+        self._delimiters += delimiters
+        if self._delimiters >= COLUMNS_MAX:  # most of them may be within quoted cells
+            # Every line of a row but the first begins within a quoted cell.
+            self._count_cells(f'"{text}' if self._lines else text)
+        self._lines += 1
+        if delimiters or text.strip():
+            self._delimiter_counts.add(delimiters)
+        return text
+
+    def _count_cells(self, text: str) -> None:
+        at = 0
+        while found := self._cell.match(text, at):
+            at, self._cells = found.end(), self._cells + 1
+            if self._cells >= COLUMNS_MAX:
+                raise LineError(self.line, f"the row has more than {COLUMNS_MAX} cells")
+
+
+def _delimiter(first: str, line: int) -> str:
+    """Finds the delimiter in the first line. A tab is one for sure, because no name has tabs."""
+    bare = _QUOTED.sub("", first[:_SNIFFED_CHARACTERS])
+    found = "\t" if "\t" in bare else "".join(each for each in ",;|" if each in bare)
+    if len(found) > 1:
+        choices = " or ".join(f"--delimiter '{each}'" for each in found)
+        raise LineError(line, f"several characters may be the delimiter: give {choices}")
+    return found or ","
+
+
+def _names(row: list[str], line: int, shape: Shape) -> list[str]:
+    """The names of the columns in `row`. Raises LineError if a column is missing."""
+    names = [name.strip() for name in row]
+    while names and not names[-1]:
+        names.pop()
+    if shape.is_own:
+        names = [own if (own := name.lower()) in ("key", "value", TTL) else name for name in names]
+    for name, times in Counter(names).items():
+        if times > 1:
+            raise LineError(
+                line, f"{times} columns have the name {shown(name)!r}: give each its own"
+            )
+    try:
+        shape.row(dict.fromkeys(names, "1"))
+    except ValueError as problem:
+        hint = "if this line does not name the columns, delete it or give --no-header"
+        raise LineError(line, f"{problem}; {hint}") from problem
+    return names
+
+
+def _unpacked(cell: str) -> object:
+    """Reads the form in which `row_writer` writes bytes that are not UTF-8."""
+    if cell.startswith(PACKED) and _PACKED.fullmatch(cell):
+        with suppress(ValueError):
+            return from_text(cell)
+    return cell

@@ -1,0 +1,300 @@
+"""Describes files of rows: the format, and the fields that hold the key and the value."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum, unique
+from itertools import islice
+from pathlib import Path
+from string import Formatter
+from typing import Final
+
+from kvstore.cli.files.row_json import Digits, as_json, from_text
+from kvstore.cli.parser import DURATION_S_MAX
+from kvstore.codec.text import from_json, to_json
+from kvstore.errors import ConfigurationError
+
+TTL: Final = "ttl_ms"
+PACKED: Final = '{"base64":'
+"""The start of a cell that holds bytes which are not UTF-8."""
+COLUMNS_MAX: Final = 65_536
+_SHOWN_CHARACTERS_MAX: Final = 100
+_LISTED_MAX: Final = 50
+_OWN: Final = ("key", "value", TTL)
+_TTL_MS_MAX: Final = int(DURATION_S_MAX * 1000)
+
+
+@unique
+class Format(StrEnum):
+    """The format of a file."""
+
+    JSONL = "jsonl"
+    JSON = "json"
+    CSV = "csv"
+    TSV = "tsv"
+
+    @property
+    def is_json(self) -> bool:
+        """Whether rows are objects. Otherwise they are lines of cells."""
+        return self in (Format.JSON, Format.JSONL)
+
+
+@unique
+class Dump(StrEnum):
+    """A store whose dumps an import decodes."""
+
+    ETCD = "etcd"
+    CONSUL = "consul"
+
+
+_SUFFIXES: Final = {f".{each}": each for each in Format} | {".ndjson": Format.JSONL}
+
+
+def format_of(path: Path) -> Format | None:
+    """The format that the name of `path` tells, or None."""
+    name = path.name.lower().removesuffix(".gz").removesuffix(".xz")
+    return _SUFFIXES.get(Path(name).suffix)
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """What the user says about a file. Its name and its content tell the rest."""
+
+    format: Format | None = None
+    key: str | None = None
+    """The field that holds the key, or text with fields in braces."""
+    value: str | None = None
+    """The field that holds the value. None: if `key` is given, the whole row is the value."""
+    encoding: str | None = None
+    delimiter: str | None = None
+    header: bool = True
+    quotes: bool | None = None
+    """Whether double quotes enclose cells. None: they do, unless that is in doubt."""
+    spreadsheet: bool = False
+    """Cells that look like formulas have an apostrophe in front."""
+    dump: Dump | None = None
+
+    def __post_init__(self) -> None:
+        if self.delimiter is not None and (len(self.delimiter) != 1 or self.delimiter in '"\r\n'):
+            raise ConfigurationError(f"the delimiter is {self.delimiter!r}; it must be 1 character")
+        try:
+            "a".encode(self.encoding or "utf-8")
+        except (LookupError, ValueError):
+            raise ConfigurationError(
+                f"there is no encoding {self.encoding!r}; try utf-8, utf-16 or windows-1252"
+            ) from None
+
+    def check(self, kind: Format) -> None:
+        """Raises ConfigurationError for an option that does not fit a file of `kind`."""
+        if kind.is_json and (self.delimiter is not None or not self.header):
+            raise ConfigurationError(
+                "a file of JSON has neither a header nor a delimiter; --format csv reads cells"
+            )
+        if kind.is_json and (self.spreadsheet or self.quotes is not None):
+            option = (
+                "--spreadsheet" if self.spreadsheet else f"--{'' if self.quotes else 'no-'}quotes"
+            )
+            raise ConfigurationError(f"{option} is for CSV and TSV, not for JSON")
+
+
+class Shape:
+    """Turns the fields of a row into a key, a value and a lifetime, and back."""
+
+    def __init__(self, layout: Layout) -> None:
+        self.is_own = layout.key is None and layout.value is None and layout.dump is None
+        """Whether rows have only the fields key, value and ttl_ms."""
+        self._has_header: Final = layout.header
+        self._key: Final = layout.key or "key"
+        is_whole_row = layout.key is not None and layout.dump is None
+        self._value: Final = layout.value or (None if is_whole_row else "value")
+        self._parts: Final = _parts(self._key)
+        self._pattern: Final = _pattern(self._parts)
+
+    @property
+    def columns(self) -> Sequence[str] | None:
+        """The columns of CSV and TSV; None: the first row tells them. Raises ConfigurationError if
+        there is no header, and a column has a name instead of a number."""
+        if self._value is None:
+            return None
+        names = dict.fromkeys((*(name for _text, name in self._parts if name), self._value))
+        if self._has_header:
+            return (*names, TTL)
+        if self.is_own:
+            return tuple(names)
+        if not all(re.fullmatch("[0-9]{1,5}", name) for name in names):
+            raise ConfigurationError(
+                "without a header, columns are 1, 2, 3 …: name them so by --key and --value"
+            )
+        return [str(number) for number in range(1, max(map(int, names)) + 1)]
+
+    def row(self, fields: Mapping[str, object]) -> tuple[bytes, bytes, int]:
+        """The key, the value and the lifetime in ms, which is 0 if the key does not expire. Raises
+        ValueError if a field is missing or wrong."""
+        if self.is_own:
+            _check_own(fields)
+        if self._value is None:
+            value = as_json({name: each for name, each in fields.items() if name != TTL}).encode()
+        else:
+            value = _as_bytes(_field(fields, self._value), self._value)
+        return self._key_of(fields), value, _lifetime_ms(fields)
+
+    def fields(self, key: bytes, value: bytes, ttl_ms: int) -> dict[str, object]:
+        """The fields from which `row` gets the same. Raises ValueError if there are none."""
+        found = self._pattern.fullmatch(key)
+        names = (name for _text, name in self._parts if name)
+        parts = map(to_json, found.groups() if found else ())
+        fields: dict[str, object] = dict(zip(names, parts, strict=False))
+        if self._value is not None:
+            fields[self._value] = to_json(value)
+        else:
+            row = _object(value)
+            # The value of a key that was not imported may lack the fields of the key.
+            fields = {name: part for name, part in fields.items() if not _has(row, name)} | row
+        try:
+            is_same = self._key_of(fields) == key
+        except ValueError:
+            is_same = False
+        if not is_same:
+            raise ValueError(
+                f"--key {self._key} gives another key for its row; name other fields, or select"
+                " other keys by --prefix"
+            )
+        if ttl_ms:
+            fields[TTL] = ttl_ms
+        return fields
+
+    def _key_of(self, fields: Mapping[str, object]) -> bytes:
+        key = b""
+        for text, name in self._parts:
+            key += text
+            if name:
+                part = _field(fields, name)
+                if isinstance(part, dict) and part and part.keys() != {"base64"}:
+                    inner = f"{name}.{shown(min(part))}"
+                    raise ValueError(f"{name} is an object; the key may be a field of it: {inner}")
+                if part in ("", None) or (isinstance(part, list | dict) and not part):
+                    raise ValueError(f"{name} is empty, and the key needs it: fill it in")
+                key += _as_bytes(part, name)
+        return key
+
+
+def _parts(key: str) -> list[tuple[bytes, str | None]]:
+    """Splits `key` into pieces of text, each with the name of the field after it."""
+    if "{" not in key:
+        return [(b"", key)]
+    try:
+        parts = [
+            (text.encode(), f"{name}:{more}" if more else name)
+            for text, name, more, _conversion in Formatter().parse(key)
+        ]
+    except ValueError as problem:
+        raise ConfigurationError(
+            f"--key {key}: {problem}; fields stand in braces, and braces themselves twice"
+        ) from None
+    if not any(name for _text, name in parts):
+        raise ConfigurationError(f"--key {key} names no field, and all rows would have one key")
+    return parts
+
+
+def _pattern(parts: Sequence[tuple[bytes, str | None]]) -> re.Pattern[bytes]:
+    """Matches the keys that `parts` build, with a group for each field."""
+    texts = [b""]
+    for text, name in parts:
+        texts[-1] += re.escape(text)
+        texts += [b""] * bool(name)
+    # Each field ends where the text after it first occurs. Trying other ends would find no further
+    # match, and would take time that is exponential in the number of fields.
+    inner = b"".join(b"(?>(.+?)%b)" % text for text in texts[1:-1])
+    return re.compile(texts[0] + inner + b"(.+?)" + texts[-1], re.DOTALL)
+
+
+def _field(fields: Mapping[str, object], name: str) -> object:
+    """The field `name`, in upper or lower case. Else a.b is the field b of the object a."""
+    if name in fields:
+        return fields[name]
+    alike = [each for each in fields if each.casefold() == name.casefold()]
+    if len(alike) == 1:
+        return fields[alike[0]]
+    found: object = fields
+    for step in name.split("."):
+        if not isinstance(found, dict) or step not in found:
+            raise ValueError(f"there is no field {name} among {_listed(fields)}")
+        found = found[step]
+    return found
+
+
+def _has(fields: Mapping[str, object], name: str) -> bool:
+    try:
+        _field(fields, name)
+    except ValueError:
+        return False
+    return True
+
+
+def _object(value: bytes) -> dict[str, object]:
+    """The JSON object in `value`; raises ValueError."""
+    try:
+        found = from_text(value)
+    except ValueError:
+        found = None
+    if not isinstance(found, dict):
+        raise ValueError(
+            "its value is no JSON object; --value FIELD writes it to a field of its own"
+        )
+    return found
+
+
+def _check_own(fields: Mapping[str, object]) -> None:
+    """Raises ValueError unless the fields are key, value and perhaps ttl_ms."""
+    if not {"key", "value"} <= fields.keys():
+        raise ValueError(
+            f"the row has {_listed(fields)}, not key and value: say by --key which of them is the"
+            " key, and by --value which is the value"
+        )
+    if more := [name for name in fields if name not in _OWN]:
+        raise ValueError(
+            f"the row has {shown(more[0])} beside key, value and {TTL}; --value value leaves that"
+            " out"
+        )
+
+
+def _listed(fields: Mapping[str, object]) -> str:
+    """Names the fields. Web services often send the rows in a field such as data."""
+    names = []
+    for whole_name, value in islice(fields.items(), _LISTED_MAX):
+        name = shown(whole_name)
+        has_rows = isinstance(value, list) and value and isinstance(value[0], dict)
+        names.append(f"{name} (jq .{name} prints its rows)" if has_rows else name or "''")
+    return ", ".join(names + ["…"] * (len(fields) > _LISTED_MAX)) or "none"
+
+
+def shown(text: str) -> str:
+    """Shortens text from a file for a message."""
+    return text if len(text) <= _SHOWN_CHARACTERS_MAX else f"{text[:_SHOWN_CHARACTERS_MAX]}…"
+
+
+def _as_bytes(value: object, name: str) -> bytes:
+    """Encodes text as it is, decodes {"base64": …}, and writes anything else as JSON."""
+    if isinstance(value, str) or (isinstance(value, dict) and value.keys() == {"base64"}):
+        return from_json(value, name)
+    return as_json(value).encode()
+
+
+def _lifetime_ms(fields: Mapping[str, object]) -> int:
+    given = fields.get(TTL)
+    if given in (None, ""):
+        return 0
+    if isinstance(given, Digits):
+        given = float(given.text)
+    number = int(given) if isinstance(given, str) and given.isdecimal() else given
+    if (
+        isinstance(number, bool)
+        or not isinstance(number, int | float)
+        or not 1 <= number <= _TTL_MS_MAX
+    ):
+        raise ValueError(
+            f"{TTL} is {shown(repr(given))}; it must be a number from 1 to {_TTL_MS_MAX}"
+        )
+    return int(number)

@@ -1,0 +1,106 @@
+"""Reads rows from JSON, CSV and TSV, in the forms in which people and programs save them."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from kvstore.cli.files import row_cells
+from kvstore.cli.files.importer import Row
+from kvstore.cli.files.packed_file import DAMAGED, PackedFile
+from kvstore.cli.files.row_dumps import dump_hint, dump_rows
+from kvstore.cli.files.row_json import LineError, Record, json_rows
+from kvstore.cli.files.row_layout import Format, Layout, Shape, format_of
+from kvstore.cli.printing import say
+from kvstore.errors import ConfigurationError
+
+_PIECE_CHARACTERS: Final = 256 << 10
+_NO_TEXT: Final = {
+    b"PK\3\4": "a workbook or a zip archive: save the sheet as CSV",
+    b"\xd0\xcf\x11\xe0": "a workbook: save the sheet as CSV",
+    b"BZh": "compressed by bzip2: unpack it first, or use gzip or xz",
+    b"\x28\xb5\x2f\xfd": "compressed by zstd: unpack it first, or use gzip or xz",
+}
+_DAMAGED: Final = "the compressed data is damaged"
+_UNDECODED: Final = re.compile("[\udc80-\udcff]")
+
+
+def read_rows(file: PackedFile, layout: Layout = Layout()) -> Iterator[Row]:  # noqa: B008 - frozen
+    """The rows of `file`. Raises ConfigurationError, which names the file and the line, and says
+    what to do. Prints each warning once."""
+    warn = cache(lambda warning: say(f"{file.name}: {warning}"))
+    shape, line, hint = Shape(layout), 1, ""
+    try:
+        for count, (line, fields) in enumerate(_records(file, layout, shape, warn)):
+            if not isinstance(fields, dict):
+                raise ValueError('not an object: a row is one, such as {"key": …, "value": …}')
+            hint = "" if count or layout.dump else dump_hint(fields)
+            row = Row(*shape.row(fields), line)
+            if hint:
+                warn(hint)
+                hint = ""
+            yield row
+    except ValueError as problem:
+        at = problem.line if isinstance(problem, LineError) else line
+        reason = f"{hint}; {problem}" if hint else problem
+        raise ConfigurationError(f"{file.name}, line {at}: {reason}") from problem
+    except MemoryError:
+        raise ConfigurationError(
+            f"{file.name}: the row at or after line {line} needs more memory than there is"
+        ) from None
+
+
+def _records(
+    file: PackedFile, layout: Layout, shape: Shape, warn: Callable[[str], None]
+) -> Iterator[Record]:
+    try:
+        start = file.contents.peek(64)[:64]
+    except DAMAGED as problem:
+        raise LineError(1, f"{_DAMAGED}: {problem}") from problem
+    for magic, what in _NO_TEXT.items():
+        if start.startswith(magic):
+            raise LineError(1, f"the file is {what}")
+    encoding = layout.encoding or json.detect_encoding(start[:4])
+    kind = Format.JSON if layout.dump else layout.format or format_of(Path(file.name))
+    if kind is None:
+        is_json = start.decode(encoding, "ignore").lstrip("\ufeff \t\r\n")[:1] in ("{", "[")
+        kind = Format.JSONL if is_json else Format.CSV
+    layout.check(kind)
+    text = file.text(encoding, "surrogateescape")
+    # An object may be a part of a line, or many lines.
+    piece_max = _PIECE_CHARACTERS if kind.is_json else row_cells.ROW_CHARACTERS_MAX + 1
+    pieces = _sound(iter(lambda: text.readline(piece_max), ""), encoding)
+    if layout.dump:
+        return dump_rows(pieces, layout.dump, warn)
+    if kind.is_json:
+        return json_rows(pieces)
+    return row_cells.cell_rows(pieces, kind, layout, shape, warn)
+
+
+def _sound(pieces: Iterator[str], encoding: str) -> Iterator[str]:
+    """Passes on `pieces` up to the first line that is damaged or has another encoding."""
+    line = 1
+    try:
+        for piece in pieces:
+            wrong = None if piece.isascii() else _UNDECODED.search(piece)
+            if wrong is not None:
+                whole = piece[: piece.rfind("\n", 0, wrong.start()) + 1]
+                if whole:  # an empty line stands for the end of the file
+                    yield whole
+                line += whole.count("\n")
+                raise LineError(line, _undecoded(encoding))
+            yield piece
+            line += piece.count("\n")
+    except UnicodeDecodeError as problem:
+        raise LineError(line, _undecoded(encoding)) from problem
+    except DAMAGED as problem:
+        raise LineError(line, f"{_DAMAGED}: {problem}") from problem
+
+
+def _undecoded(encoding: str) -> str:
+    name = encoding.removesuffix("-sig").upper()
+    return f"not {name}; save the file as UTF-8, or name its encoding: --encoding windows-1252"

@@ -1,0 +1,156 @@
+"""Writes rows as JSON, CSV or TSV, so that `row_reader` reads the same."""
+
+from __future__ import annotations
+
+import codecs
+import gzip
+import lzma
+import re
+from base64 import b64encode
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import Any, BinaryIO, Final, TextIO, cast
+
+from kvstore.backup.places import is_stream, replacing, stream_at
+from kvstore.cli.files.row_formulas import escaped, is_formula
+from kvstore.cli.files.row_json import as_json, from_text
+from kvstore.cli.files.row_layout import COLUMNS_MAX, PACKED, Format, Layout, Shape, format_of
+from kvstore.cli.printing import say, shortened
+from kvstore.errors import ConfigurationError
+
+_GZIP_LEVEL: Final = 6
+_XZ_PRESET: Final = 3
+_QUOTED: Final = re.compile(r'^([\s\ufeff{\[]|sep=)|[\t\r\n",;|]|\s$', re.IGNORECASE)
+"""Text that a reader could mistake for a delimiter, for blanks around a cell, or for JSON."""
+
+
+@contextmanager
+def row_writer(path: Path, layout: Layout = Layout()) -> Iterator[RowWriter]:  # noqa: B008 - frozen
+    """Opens a writer. A file at `path` appears when it is complete. A stream gets row by row.
+
+    Only CSV and TSV without a field for the value come at the end: their columns are all fields.
+    """
+    of_streams = Format.CSV if layout.spreadsheet else Format.JSONL
+    kind = layout.format or format_of(path) or (of_streams if is_stream(path) else None)
+    if kind is None:
+        raise ConfigurationError(
+            f"the name {path} does not tell the format: end it in .jsonl, .json, .csv or .tsv, with"
+            " .gz or .xz to compress it, or give --format"
+        )
+    layout.check(kind)
+    shape = Shape(layout)
+    with stream_at(path) or replacing(path) as file:
+        with _packed(file, path) as packed, TemporaryFile("w+", encoding="utf-8") as late:
+            writer = RowWriter(packed, late, kind, layout, shape)
+            yield writer
+            writer.finish()
+        file.flush()  # before anything is said of it
+    if writer.formulas:
+        say(
+            f"a spreadsheet may evaluate {writer.formulas} of the cells as formulas; --spreadsheet"
+            " keeps them text"
+        )
+
+
+class RowWriter:
+    """Writes rows to a file in one format."""
+
+    def __init__(
+        self, file: BinaryIO, late: TextIO, kind: Format, layout: Layout, shape: Shape
+    ) -> None:
+        self._file: Final = file
+        self._late: Final = late
+        """Holds the rows until the names of all columns are known."""
+        self._is_late: Final = not kind.is_json and shape.columns is None
+        self._format: Final = kind
+        self._layout: Final = layout
+        self._shape: Final = shape
+        self._columns = dict.fromkeys(shape.columns or ())
+        self._encoder: Final = codecs.getincrementalencoder(layout.encoding or "utf-8")()
+        self._delimiter: Final = layout.delimiter or ("\t" if kind is Format.TSV else ",")
+        self._has_rows = False
+        self.formulas = 0
+        """How many cells were written that a spreadsheet may evaluate."""
+        if not kind.is_json:
+            self._put_header()
+
+    def write(self, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
+        """Adds a row. `ttl_ms` is the remaining lifetime; 0: the key does not expire. Raises
+        ConfigurationError if the file cannot hold the row."""
+        try:
+            fields = self._shape.fields(key, value, ttl_ms)
+            if self._is_late:
+                self._columns |= dict.fromkeys(fields)
+                if len(self._columns) > COLUMNS_MAX:
+                    raise ValueError(f"the rows have more than {COLUMNS_MAX} different fields")
+                self._late.write(as_json(fields) + "\n")
+            elif self._format is Format.JSON:
+                self._put((",\n" if self._has_rows else "[\n") + as_json(fields))
+            else:
+                self._put(as_json(fields) + "\n" if self._format.is_json else self._cells(fields))
+        except ValueError as problem:
+            raise ConfigurationError(f"key {shortened(key)}: {problem}") from problem
+        self._has_rows = True
+
+    def finish(self) -> None:
+        """Ends the file. Call this after the last row."""
+        if self._format is Format.JSON:
+            self._put("\n]\n" if self._has_rows else "[]\n")
+        elif self._is_late:
+            self._put_header()
+            self._late.seek(0)
+            for line in self._late:
+                self._put(self._cells(cast("dict[str, object]", from_text(line))))
+
+    def _put_header(self) -> None:
+        if self._columns and self._layout.header:
+            self._put(self._cells({name: name for name in self._columns}))
+
+    def _cells(self, fields: Mapping[str, object]) -> str:
+        if more := fields.keys() - self._columns.keys():
+            raise ValueError(f"a file without a header has no place for {min(more)}")
+        return self._delimiter.join(self._cell(fields.get(name)) for name in self._columns) + "\n"
+
+    def _cell(self, value: object) -> str:
+        if value is None:
+            return ""
+        text = value if isinstance(value, str) else as_json(value)
+        if text is value and self._needs_base64(text):
+            text = as_json({"base64": b64encode(text.encode()).decode()})
+        if self._layout.spreadsheet:
+            text = escaped(text)
+        self.formulas += is_formula(text)
+        is_plain = self._delimiter not in text and not _QUOTED.search(text)
+        return text if is_plain else '"' + text.replace('"', '""') + '"'
+
+    def _needs_base64(self, text: str) -> bool:
+        """Few programs read a NUL in a cell, and `row_reader` would decode text that looks packed.
+        In TSV without a header, it would refuse a cell whose lines look like rows."""
+        if "\0" in text or text.startswith(PACKED):
+            return True
+        is_bare_tsv = self._delimiter == "\t" and not self._layout.header and not self._is_late
+        return is_bare_tsv and "\t" in text and ("\n" in text or "\r" in text)
+
+    def _put(self, text: str) -> None:
+        encoding = self._layout.encoding or "utf-8"
+        try:
+            self._file.write(self._encoder.encode(text))
+        except UnicodeEncodeError as problem:
+            wrong = problem.object[problem.start]
+            hint = "" if "\ud800" <= wrong <= "\udfff" else ": choose utf-8"
+            raise ConfigurationError(f"{encoding} has no {wrong!r}{hint}") from None
+        except UnicodeError as problem:
+            raise ConfigurationError(f"{encoding} cannot hold the text: {problem}") from None
+
+
+def _packed(file: BinaryIO, path: Path) -> AbstractContextManager[BinaryIO]:
+    """Compresses `file` if the name `path` says so. The same rows always give the same bytes."""
+    packed: Any = nullcontext(file)
+    match path.suffix.lower():
+        case ".gz":
+            packed = gzip.GzipFile("", "wb", _GZIP_LEVEL, file, mtime=0)
+        case ".xz":
+            packed = lzma.open(file, "wb", preset=_XZ_PRESET)  # noqa: SIM115 - see row_writer
+    return cast("AbstractContextManager[BinaryIO]", packed)

@@ -1,0 +1,218 @@
+"""import and export."""
+
+from __future__ import annotations
+
+import time
+from argparse import Namespace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kvstore.backup.places import STANDARD, is_standard_output, naming
+from kvstore.cli.options import Options, need_standard_input
+from kvstore.cli.parser import Parser, from_argument
+from kvstore.cli.printing import reporting_change, say
+from kvstore.cli.progress import progress
+from kvstore.cluster.partition.ranges import partition_of_hash
+from kvstore.codec.routing import key_hash
+from kvstore.errors import KVStoreError, Unavailable
+
+if TYPE_CHECKING:
+    from kvstore.cli.files.row_layout import Layout
+    from kvstore.client import AsyncClient
+    from kvstore.codec.record import Record
+
+_FORMATS = ("jsonl", "json", "csv", "tsv")
+
+
+def add_import(parser: Parser) -> None:
+    """Put all rows of a file.
+
+    FILE holds JSON Lines, a JSON array, CSV or TSV, and may be compressed by gzip or xz. - is
+    standard input. --format etcd and --format consul decode the dumps of those stores.
+
+    Rows have the fields key and value, and may have ttl_ms, after which the key expires. For other
+    fields, --key names the one that holds the key, or builds a key from several. --value names the
+    one that holds the value. Without --value, the value is the whole row as a JSON object.
+
+    If several rows have the same key, the last one stays. The first wrong row ends the import with
+    exit code 2. The message names its line and says what to do. All rows before it are stored. You
+    can repeat an import: it puts the same values again.
+
+    examples:
+      kvstore import users.jsonl
+      kvstore import cities.csv --key 'city/{country}/{name}' --dry-run | head
+      kvstore import prices.csv --key article --value price --encoding windows-1252
+      mongoexport -c people | kvstore import - --key '_id.$oid'
+      kvstore import title.basics.tsv.gz --key tconst --no-quotes
+      etcdctl get --prefix '' -w json | kvstore import - --format etcd
+      consul kv export | kvstore import - --format consul --key 'consul/{key}'
+    """
+    _add_layout(parser, (*_FORMATS, "etcd", "consul"))
+    for flag, quotes, text in (
+        ("--no-quotes", False, "Double quotes are ordinary characters, as in much TSV."),
+        ("--quotes", True, "Double quotes enclose cells, even lines of TSV that look like rows."),
+    ):
+        parser.add_argument(flag, dest="quotes", action="store_const", const=quotes, help=text)
+    parser.switch("--spreadsheet", "Remove the apostrophes that export --spreadsheet added.")
+    parser.switch("--dry-run", "Print the rows as JSON Lines, and put nothing.")
+    parser.surplus = "--key {}"
+    parser.set_defaults(run=_import)
+
+
+def add_export(parser: Parser) -> None:
+    """Write all keys and values to a file.
+
+    The name of FILE tells the format: .jsonl, .json, .csv or .tsv, with .gz or .xz to compress it.
+    - is standard output, which gets JSON Lines by default. An import with the same options restores
+    the same keys and values.
+
+    Rows are sorted by the bytes of their keys. A file appears, or replaces the old one, when it is
+    complete. Like a scan, an export is no snapshot.
+
+    A spreadsheet evaluates cells such as =1+1 as formulas. --spreadsheet keeps them text. Without
+    it, cells stay as they are, and the command warns of formulas.
+
+    examples:
+      kvstore export everything.jsonl.xz
+      kvstore export cities.csv --prefix city/ --key 'city/{country}/{name}'
+      kvstore export prices.csv --delimiter ';' --encoding utf-8-sig --spreadsheet
+      kvstore export - | kvstore import - --endpoints 10.0.0.9:7001
+    """
+    _add_layout(parser, _FORMATS)
+    parser.switch("--spreadsheet", "Put an apostrophe before cells that look like formulas.")
+    parser.option("--prefix P", "Only keys that begin with P.", from_argument)
+    parser.surplus = "--prefix {}"
+    parser.set_defaults(run=_export, quotes=None)
+
+
+def _add_layout(parser: Parser, formats: tuple[str, ...]) -> None:
+    parser.add_argument("file", metavar="FILE", type=Path)
+    add = parser.option
+    add("--key FIELD", "The field of the key, or text with fields in braces: 'user/{id}'.")
+    add("--value FIELD", "The field of the value. [default: with --key, the whole row]")
+    add("--encoding NAME", "Such as windows-1252, or utf-8-sig for Excel. [default: utf-8]")
+    add("--delimiter C", "The character between cells, such as ';'.")
+    add(f"--format {'|'.join(formats)}", "If FILE has another name.", choices=formats)
+    parser.add_argument(
+        "--no-header",
+        dest="header",
+        action="store_false",
+        help="The first line holds cells already. The columns are 1, 2, 3 and so on.",
+    )
+
+
+def _layout(typed: Namespace) -> Layout:
+    from kvstore.cli.files.row_layout import Dump, Format, Layout  # noqa: PLC0415 - not for --help
+
+    return Layout(
+        format=Format(typed.format) if typed.format in _FORMATS else None,
+        dump=Dump(typed.format) if typed.format in tuple(Dump) else None,
+        key=typed.key,
+        value=typed.value,
+        encoding=typed.encoding,
+        delimiter=typed.delimiter,
+        header=typed.header,
+        quotes=typed.quotes,
+        spreadsheet=typed.spreadsheet,
+    )
+
+
+def _import(options: Options, typed: Namespace) -> None:
+    from kvstore.cli.files.importer import Importer, speed  # noqa: PLC0415 - not for --help
+    from kvstore.cli.files.packed_file import PackedFile  # noqa: PLC0415
+    from kvstore.cli.files.row_reader import read_rows  # noqa: PLC0415
+    from kvstore.cli.files.row_writer import row_writer  # noqa: PLC0415
+
+    if typed.file == STANDARD:
+        need_standard_input(options)
+    started_s = time.monotonic()
+    with naming(typed.file), PackedFile(typed.file) as file:
+        rows = read_rows(file, _layout(typed))
+        if typed.dry_run:
+            with row_writer(STANDARD) as writer:
+                for row in rows:
+                    writer.write(row.key, row.value, row.ttl_ms)
+            return
+        with progress(file.size_bytes, lines="importing") as advance:
+            importer = Importer(rows, lambda done: advance(file.position_bytes, done), file.name)
+            try:
+                options.run(importer.run)
+            except (KVStoreError, OSError, KeyboardInterrupt):
+                if importer.done:
+                    say(f"{importer.done} records had been put when the import ended")
+                raise
+    took, seconds = speed(importer.done, time.monotonic() - started_s)
+    line = f"imported {importer.done} records {took}"
+    with reporting_change():
+        options.show({"records": importer.done, **seconds}, line)
+
+
+def _export(options: Options, typed: Namespace) -> None:
+    from kvstore.cli.files.importer import speed  # noqa: PLC0415 - not for --help
+    from kvstore.cli.files.row_writer import row_writer  # noqa: PLC0415
+
+    file: Path = typed.file
+    started_s = time.monotonic()
+    count = 0
+    with (
+        naming(file),
+        row_writer(file, _layout(typed)) as writer,
+        progress(None, lines="exporting") as advance,
+    ):
+
+        async def work(client: AsyncClient) -> None:
+            nonlocal count
+            lifetimes = Lifetimes(client, (await client.cluster_map()).settings.partitions)
+            async for key, record in client.scan_records(prefix=typed.prefix):
+                if (found := await lifetimes.living(key, record)) is not None:
+                    writer.write(key, *found)
+                    count += 1
+                    advance(0, count)
+
+        options.run(work)
+    took, seconds = speed(count, time.monotonic() - started_s)
+    line = f"exported {count} records {took}"
+    if is_standard_output(file):
+        say(line)
+    else:
+        with reporting_change():
+            options.show({"records": count, **seconds}, line)
+
+
+class Lifetimes:
+    """How long keys have left, for files that outlive the cluster.
+
+    A record tells when its key expires on the clock of its partition, but not what that clock
+    shows. The first key of each partition tells that, since a node says how long it has left.
+    """
+
+    def __init__(self, client: AsyncClient, partitions: int) -> None:
+        self._client = client
+        self._partitions = partitions
+        self._zero_s: dict[int, float | None] = {}
+        """For each partition: when its clock showed 0; None: its nodes do not tell."""
+
+    async def living(self, key: bytes, record: Record) -> tuple[bytes, int] | None:
+        """The value of the key and how many ms it has left, at least 1; 0: it does not expire. If
+        the key has changed since `record` was read, this is its new state; None: it is gone."""
+        if not record.expiry_ms:
+            return record.value, 0
+        partition = partition_of_hash(key_hash(key), self._partitions)
+        while record.expiry_ms and partition not in self._zero_s:
+            try:
+                left_s = await self._client.ttl(key)
+            except Unavailable as problem:
+                await self._client.get_record(key)  # raises if it is not only the lifetime
+                say(f"the file has no lifetimes of partition {partition}: {problem}")
+                self._zero_s[partition] = None
+                break
+            now = await self._client.get_record(key)
+            if now is None:
+                return None
+            if left_s and now.mod_revision == record.mod_revision:
+                self._zero_s[partition] = time.monotonic() + left_s - record.expiry_ms / 1000
+            record = now
+        zero_s = self._zero_s.get(partition)
+        if not record.expiry_ms or zero_s is None:
+            return record.value, 0
+        return record.value, max(1, record.expiry_ms - int((time.monotonic() - zero_s) * 1000))

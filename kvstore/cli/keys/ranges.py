@@ -1,0 +1,301 @@
+"""scan, count and delete-range: the keys of a range."""
+
+from __future__ import annotations
+
+import sys
+from argparse import Namespace
+from contextlib import aclosing, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.keys.receipts import (
+    Receipts,
+    add_read_options,
+    add_receipt_option,
+    join_session,
+    level_of,
+)
+from kvstore.cli.options import Options, Output
+from kvstore.cli.parser import Parser, from_argument, whole
+from kvstore.cli.printing import json_line, reporting_change, say, shortened, write, write_table
+from kvstore.cli.progress import Advance, printing_progress, progress
+from kvstore.codec.text import to_json
+from kvstore.errors import ConfigurationError, InvalidArgument, KVStoreError
+
+if TYPE_CHECKING:
+    from kvstore.client import AsyncClient
+
+_TABLE_ROWS: Final = 500
+_PIECE_BYTES: Final = 4096
+"""A pipe that is ready for writing takes this much without blocking (PIPE_BUF of Linux)."""
+
+
+def add_scan(parser: Parser) -> None:
+    """Print keys and values in order.
+
+    Keys are sorted by their bytes. Each line has a key, a tab and its value. Use --output json if
+    keys or values may contain tabs or ends of line.
+
+    Each page is linearizable, but the scan is no snapshot: a key that changes meanwhile appears as
+    it was before or after. --consistent shows each partition at one moment. With --consistency or
+    --max-staleness any replica may serve a page.
+
+    --print-cursor prints on standard error where the scan ended, even after a failure. --cursor
+    continues from there, with the same range and direction.
+
+    examples:
+      kvstore scan --prefix user/ --keys-only
+      kvstore scan --start a --end b --limit 10
+      kvstore scan --prefix user/ --output json | jq .value
+      kvstore scan --prefix log/ --reverse --limit 20 --print-cursor
+    """
+    add_range_options(parser)
+    parser.option("--limit N", "At most N keys. [default: all]", whole())
+    parser.option("--cursor C", "Continue a scan that ended at C.")
+    parser.switch("--keys-only", "Print no values.")
+    parser.switch("--reverse", "From the last key down.")
+    parser.switch("--consistent", "Show each partition at one moment.")
+    parser.switch("--print-cursor", "Print where the scan ended.")
+    add_read_options(parser)
+    parser.set_defaults(run=_scan)
+
+
+def _scan(options: Options, typed: Namespace) -> None:
+    level = level_of(typed)
+    receipts = Receipts(typed.receipt)
+
+    async def work(client: AsyncClient, printer: ScanPrinter) -> None:
+        await join_session(client, typed)
+        wanted = partial(
+            client.scan_keys if typed.keys_only else client.scan,
+            prefix=typed.prefix,
+            start=typed.start,
+            end=typed.end,
+            limit=typed.limit,
+            reverse=typed.reverse,
+            consistent=typed.consistent,
+            consistency=level,
+            cursor=typed.cursor,
+            receipts=receipts.taken,
+        )
+        async with aclosing(wanted()) as found:
+            try:
+                async for entry in found:
+                    printer.add(*((entry, b"") if isinstance(entry, bytes) else entry))
+                    receipts.shorten()
+                    if typed.consistent or options.output is Output.TABLE:
+                        await printer.drain()
+            finally:
+                if typed.print_cursor:
+                    printer.finish()
+                    say(f"cursor {found.cursor}")
+
+    with printing_progress("scanning") as advance:
+        printer = ScanPrinter(
+            options.output or Output.SIMPLE,
+            advance,
+            keys_only=typed.keys_only,
+            is_patient=typed.consistent,
+        )
+        try:
+            receipts.run(options, partial(work, printer=printer), in_json=False)
+        finally:
+            printer.finish()
+    explain_nothing(typed, printer.count)
+
+
+class ScanPrinter:
+    """Prints rows as they arrive. Tables come in parts, so that memory stays bounded.
+
+    A patient printer buffers lines until `drain` is awaited. `drain` does not block the event loop
+    if the reader of a pipe pauses, so the client can tell the nodes to keep the scan's snapshot.
+    """
+
+    def __init__(
+        self, output: Output, advance: Advance, *, keys_only: bool, is_patient: bool
+    ) -> None:
+        self._output = output
+        self._advance = advance
+        self._keys_only = keys_only
+        self._is_patient = is_patient
+        self.count = 0
+        self._rows: list[tuple[bytes, ...]] = []
+        self._lines = bytearray()
+        # `write` asks each time whether this is a terminal.
+        self._write = write if sys.stdout.isatty() else sys.stdout.buffer.write
+
+    def add(self, key: bytes, value: bytes) -> None:
+        """Adds a row. With --keys-only, `value` is ignored."""
+        self.count += 1
+        self._advance(0, self.count)
+        if self._output is Output.TABLE:
+            self._rows.append((key,) if self._keys_only else (key, value))
+            if len(self._rows) == _TABLE_ROWS:
+                self.finish()
+        elif self._is_patient:
+            self._lines += self._line(key, value)
+        else:
+            self._write(self._line(key, value))
+
+    async def drain(self) -> None:
+        """Prints buffered lines in full pieces. After each part of a table, which is slow to draw,
+        it lets the event loop run, so that Ctrl-C works."""
+        if self._output is Output.TABLE and not self._rows:
+            import asyncio  # noqa: PLC0415 - not for --help
+
+            await asyncio.sleep(0)
+        await write_patiently(self._lines, _PIECE_BYTES)
+
+    def finish(self) -> None:
+        """Prints the rest."""
+        if self._rows:
+            write_table(("key",) if self._keys_only else ("key", "value"), self._rows)
+            self._rows.clear()
+        if self._lines:
+            write(bytes(self._lines))
+            self._lines.clear()
+
+    def _line(self, key: bytes, value: bytes) -> bytes:
+        if self._output is Output.JSON:
+            found = {"key": to_json(key)}
+            return json_line(found if self._keys_only else {**found, "value": to_json(value)})
+        return key + b"\n" if self._keys_only else b"%b\t%b\n" % (key, value)
+
+
+async def write_patiently(lines: bytearray, bytes_min: int = 1) -> None:
+    """Prints and removes `lines`, down to less than `bytes_min`. Does not block the event loop."""
+    while len(lines) >= bytes_min:
+        end = lines.rfind(b"\n", 0, _PIECE_BYTES) + 1 or _whole_characters(lines)
+        await _room()
+        write(bytes(lines[:end]))
+        sys.stdout.flush()
+        del lines[:end]
+
+
+def _whole_characters(line: bytearray) -> int:
+    """Where to cut a long line. A terminal would get escapes for a part of a character."""
+    for end in range(_PIECE_BYTES, _PIECE_BYTES - 4, -1):
+        if end >= len(line) or line[end] & 0xC0 != 0x80:
+            return end
+    return _PIECE_BYTES
+
+
+async def _room() -> None:
+    """Waits until standard output is ready for writing. Files are always ready."""
+    import asyncio  # noqa: PLC0415 - not for --help
+
+    loop = asyncio.get_running_loop()
+    has_room = asyncio.Event()
+    with suppress(OSError, NotImplementedError):
+        descriptor = sys.stdout.fileno()
+        loop.add_writer(descriptor, has_room.set)
+        try:
+            await has_room.wait()
+        finally:
+            loop.remove_writer(descriptor)
+
+
+def add_range_options(parser: Parser) -> None:
+    """Adds --prefix, --start and --end."""
+    parser.option("--prefix P", "Only keys that begin with P.", from_argument)
+    parser.option("--start K", "Only keys from K on, K included.", from_argument)
+    parser.option("--end K", "Only keys before K.", from_argument)
+    parser.surplus = "--prefix {}"
+
+
+def explain_nothing(typed: Namespace, found: int) -> None:
+    """Explains an empty result if the prefix looks like a shell pattern."""
+    if not found and (typed.prefix or b"").endswith(b"*"):
+        plain = shortened(typed.prefix.rstrip(b"*"))
+        say(f"no key begins with {shortened(typed.prefix)}; did you mean --prefix {plain}?")
+
+
+def add_count(parser: Parser) -> None:
+    """Count keys.
+
+    The nodes count page by page, and send no keys. Each page is linearizable, but the count is no
+    snapshot: it may include or miss a key that is written meanwhile.
+
+    examples:
+      kvstore count
+      kvstore count --prefix user/
+    """
+    add_range_options(parser)
+    add_receipt_option(parser)
+    parser.set_defaults(run=_count)
+
+
+def _count(options: Options, typed: Namespace) -> None:
+    receipts = Receipts(typed.receipt)
+    span = {"prefix": typed.prefix, "start": typed.start, "end": typed.end}
+    with progress(None, lines="counting") as advance:
+        found = receipts.run(
+            options,
+            lambda client: client.count(
+                **span, receipts=receipts.taken, progress=lambda counted: advance(0, counted)
+            ),
+            in_json=False,
+        )
+    options.show({"count": found}, str(found))
+    explain_nothing(typed, found)
+
+
+def add_delete_range(parser: Parser) -> None:
+    """Delete all keys of a range.
+
+    Needs --prefix, --start or --end. Without --prefix it asks first, unless --yes is given. It
+    deletes page by page, in order, and is not atomic: if it fails, the keys deleted so far stay
+    deleted, and you can run it again. It may delete or leave a key that is put meanwhile.
+
+    examples:
+      kvstore delete-range --prefix session/2025-
+      kvstore delete-range --start a --end b --yes
+    """
+    add_range_options(parser)
+    parser.switch("--yes", "Do not ask, where there is no --prefix.")
+    parser.set_defaults(run=_delete_range)
+
+
+def _delete_range(options: Options, typed: Namespace) -> int:
+    span = {"prefix": typed.prefix, "start": typed.start, "end": typed.end}
+    if all(each is None for each in span.values()):
+        raise ConfigurationError(
+            "delete-range needs --prefix, --start or --end; --start '' is for all keys there are"
+        )
+    if not typed.prefix and not typed.yes and not _is_confirmed(typed.start, typed.end):
+        say("nothing was deleted")
+        return ExitCode.NO
+    gone = 0
+    with progress(None, lines="deleting") as advance:
+
+        def note(deleted: int) -> None:
+            nonlocal gone
+            gone = deleted
+            advance(0, deleted)
+
+        try:
+            deleted = options.run(lambda client: client.delete_range(**span, progress=note))
+        except (KVStoreError, KeyboardInterrupt) as problem:
+            # An invalid request has deleted nothing.
+            if gone or not isinstance(problem, ConfigurationError | InvalidArgument):
+                say(f"at least {gone} keys had been deleted when it ended")
+            raise
+    with reporting_change():
+        options.show({"deleted": deleted}, f"deleted {deleted} keys")
+    explain_nothing(typed, deleted)
+    return ExitCode.DONE
+
+
+def _is_confirmed(start: bytes | None, end: bytes | None) -> bool:
+    """Asks the user; raises ConfigurationError if standard input is no terminal."""
+    if not sys.stdin.isatty():
+        raise ConfigurationError("without --prefix, delete-range needs --yes where nobody is asked")
+    span = f"from {shortened(start)!r} on" if start else "from the first one on"
+    span += f", up to {shortened(end)!r}" if end is not None else ", to the last one"
+    sys.stderr.write(f"delete all keys {span}? [y/N] ")
+    sys.stderr.flush()
+    answer = sys.stdin.readline()
+    if not answer:  # Ctrl-D
+        sys.stderr.write("\n")
+    return answer.strip().lower() in ("y", "yes")

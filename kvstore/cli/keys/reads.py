@@ -1,0 +1,106 @@
+"""get, ttl: the values of keys, and how long they live."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from typing import TYPE_CHECKING
+
+from kvstore.cli.exits import ExitCode, no_such_key
+from kvstore.cli.keys.receipts import Receipts, add_read_options, join_session, level_of
+from kvstore.cli.options import Options, Output
+from kvstore.cli.parser import Parser, from_argument
+from kvstore.cli.printing import write, write_json, write_table
+from kvstore.codec.text import to_json
+
+if TYPE_CHECKING:
+    from kvstore.client import AsyncClient
+    from kvstore.codec.record import Record
+
+
+def add_get(parser: Parser) -> None:
+    """Print the value of a key, or of several.
+
+    For one key, it prints the raw value, and an end of line only on a terminal. For several keys,
+    it prints a line for each: key, tab, value. The exit code is 1 if a key does not exist.
+
+    examples:
+      kvstore get greeting
+      kvstore get logo > logo.png
+      kvstore get greeting --output json
+      kvstore get user/1 user/2 user/3
+      kvstore get greeting --max-staleness 5 --receipt
+    """
+    parser.add_argument("keys", metavar="KEY…", nargs="+", type=from_argument, help="Which keys.")
+    add_read_options(parser)
+    parser.set_defaults(run=_get)
+
+
+def _get(options: Options, typed: Namespace) -> int:
+    wanted: list[bytes] = list(dict.fromkeys(typed.keys))
+    is_one = len(typed.keys) == 1
+    level = level_of(typed)
+    receipts = Receipts(typed.receipt)
+
+    async def read(client: AsyncClient) -> dict[bytes, Record]:
+        await join_session(client, typed)
+        if not is_one:
+            return await client.get_many_records(wanted, consistency=level, receipts=receipts.taken)
+        answer = await client.read(wanted[0], consistency=level)
+        if receipts.taken is not None:
+            receipts.taken.append(answer.receipt)
+        return {} if answer.record is None else {wanted[0]: answer.record}
+
+    found = receipts.run(options, read, in_json=is_one)
+    if options.output is Output.JSON:
+        if is_one and not found:
+            receipts.say()
+        more = receipts.as_json() if is_one else {}
+        for key, record in found.items():
+            write_json({**record_to_json(key, record), **more})
+    elif options.output is Output.TABLE and found:
+        cells = ((k, r.value, r.version, r.mod_revision) for k, r in found.items())
+        write_table(("key", "value", "version", "revision"), cells)
+    else:
+        for key, record in found.items():
+            if is_one:
+                options.write_value(record.value)
+            else:
+                write(b"%b\t%b\n" % (key, record.value))
+    missing = [key for key in wanted if key not in found]
+    for key in missing:
+        no_such_key(key)
+    return ExitCode.NO if missing else ExitCode.DONE
+
+
+def add_ttl(parser: Parser) -> None:
+    """Print how many seconds a key has left to live, or never if it does not expire.
+
+    The exit code is 1 when the key does not exist.
+
+    examples:
+      kvstore ttl session/7f3a
+      kvstore ttl session/7f3a --output json
+    """
+    parser.add_argument("key", metavar="KEY", type=from_argument, help="Which key.")
+    parser.set_defaults(run=_ttl)
+
+
+def _ttl(options: Options, typed: Namespace) -> int:
+    key: bytes = typed.key
+    left_s = options.run(lambda client: client.ttl(key))
+    if left_s == 0:
+        return no_such_key(key)
+    options.show({"key": key, "ttl_s": left_s}, "never" if left_s is None else f"{left_s:.3f}")
+    return ExitCode.DONE
+
+
+def record_to_json(key: bytes, record: Record) -> dict[str, object]:
+    """A key and its record as one JSON object."""
+    return {
+        "key": to_json(key),
+        "value": to_json(record.value),
+        "version": record.version,
+        "create_revision": record.create_revision,
+        "mod_revision": record.mod_revision,
+        "expiry_ms": record.expiry_ms,
+    }

@@ -1,0 +1,115 @@
+"""The options for consistency levels and receipts, and the printing of receipts."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections.abc import Awaitable, Callable
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from kvstore.cli.options import Options, Output
+from kvstore.cli.parser import Parser, duration
+from kvstore.cli.printing import say
+from kvstore.errors import InvalidArgument
+
+if TYPE_CHECKING:
+    from kvstore.client import AsyncClient, Receipt
+    from kvstore.client.consistency import Level
+
+T = TypeVar("T")
+
+KEPT_MAX: Final = 4096
+"""Receipts that a long scan keeps; more than any cluster has partitions."""
+
+
+def add_read_options(parser: Parser) -> None:
+    """Adds --consistency, --max-staleness, --token and --receipt."""
+    parser.option("--consistency LEVEL", "linearizable, session or stale. [default: linearizable]")
+    text = "How old a stale answer may be: 5, 500ms, 2m."
+    parser.option("--max-staleness TIME", text, duration(or_zero=True))
+    parser.option("--token TOKEN", "The session token of a receipt: continue that session.")
+    add_receipt_option(parser)
+
+
+def level_of(typed: Namespace) -> Level:
+    """The requested level; raises InvalidArgument."""
+    level: str | None = typed.consistency
+    if typed.max_staleness is not None:
+        from kvstore.client import Stale  # noqa: PLC0415 - seldom
+
+        if level not in (None, "stale"):
+            raise InvalidArgument("--max-staleness is for --consistency stale only")
+        return Stale(typed.max_staleness)
+    if level == "stale":
+        raise InvalidArgument("--consistency stale needs --max-staleness TIME")
+    if level is None:
+        return "linearizable" if typed.token is None else "session"
+    return level
+
+
+async def join_session(client: AsyncClient, typed: Namespace) -> None:
+    """Continues the session of --token, if given."""
+    if typed.token is not None:
+        await client.merge_token(typed.token)
+
+
+def add_receipt_option(parser: Parser) -> None:
+    """Adds --receipt."""
+    parser.switch("--receipt", "Print which node answered, and from which state.")
+
+
+class Receipts:
+    """The receipts of one command, if requested."""
+
+    def __init__(self, wanted: bool) -> None:
+        self.taken: list[Receipt] | None = [] if wanted else None
+        """Pass this as `receipts` to calls of the client, which append to it."""
+        self._token = ""
+
+    def run(
+        self, options: Options, work: Callable[[AsyncClient], Awaitable[T]], *, in_json: bool = True
+    ) -> T:
+        """Runs `work` and prints its receipts, unless they go into the JSON result (`in_json`)."""
+
+        async def noting(client: AsyncClient) -> T:
+            try:
+                return await work(client)
+            finally:
+                if self.taken is not None:
+                    self._token = client.token()
+
+        try:
+            result = options.run(noting)
+        except BaseException:
+            self.say()
+            raise
+        if options.output is not Output.JSON or not in_json:
+            self.say()
+        return result
+
+    def as_json(self) -> dict[str, object]:
+        """The field that JSON results have with --receipt."""
+        if self.taken is None:
+            return {}
+        return {"receipt": self._described(self.taken[-1], True) if self.taken else None}
+
+    def say(self) -> None:
+        """Prints the last receipt of each partition, and the token once."""
+        last = self._last()
+        for each in last:
+            said = self._described(each, each is last[-1]).items()
+            say("receipt: " + ", ".join(f"{name} {value}" for name, value in said))
+
+    def shorten(self) -> None:
+        """Keeps only the last receipt of each partition once there are many."""
+        if self.taken is not None and len(self.taken) > KEPT_MAX:
+            self.taken[:] = self._last()
+
+    def _last(self) -> list[Receipt]:
+        last = {each.partition: each for each in self.taken or ()}
+        return [last[partition] for partition in sorted(last)]
+
+    def _described(self, receipt: Receipt, with_token: bool) -> dict[str, object]:
+        fields = {n: v for n, v in asdict(receipt).items() if v is not None}
+        token = {"token": self._token} if with_token else {}
+        return {**fields, "level": receipt.level.value, **token}

@@ -1,0 +1,206 @@
+"""txn: several operations on any keys, all or none."""
+
+from __future__ import annotations
+
+import shlex
+from argparse import Namespace
+from collections.abc import Iterable, Sequence
+from functools import partial
+from typing import Final, get_args
+
+from kvstore.cli.commands import COMMANDS, parser_of
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.keys.reads import record_to_json
+from kvstore.cli.keys.receipts import Receipts, add_receipt_option
+from kvstore.cli.keys.writes import operation_of, result_name
+from kvstore.cli.options import Options, Output
+from kvstore.cli.parser import Parser, from_argument, whole
+from kvstore.cli.printing import reporting_change, write, write_json, write_line, write_table
+from kvstore.codec.record import Record
+from kvstore.codec.text import to_json
+from kvstore.codec.transaction import Subject
+from kvstore.errors import ConfigurationError
+from kvstore.operations import Compare, Get, Operation, OperationResult, RelationName
+
+_SUBJECTS: Final = {
+    "value": Subject.VALUE,
+    "version": Subject.VERSION,
+    "create-revision": Subject.CREATE_REVISION,
+    "mod-revision": Subject.MOD_REVISION,
+}
+_CONDITIONS: Final = ("absent", "exists", *_SUBJECTS)
+_OPERATIONS: Final = sorted(
+    ("get", *(name for name, (module, _) in COMMANDS.items() if module == "writes"))
+)
+_INSTEAD: Final = {
+    "return_previous": "add a 'get' before it",
+    **dict.fromkeys(("consistency", "max_staleness", "token"), "it reads linearizably"),
+    **dict.fromkeys(
+        ("receipt", "shared_endpoints", "shared_timeout", "shared_output"), "give it to txn itself"
+    ),
+}
+"""Options that operations of a transaction do not support, and the alternative."""
+
+
+def _quoted(names: Iterable[str], incomplete: str) -> list[str]:
+    """Adds the opening quote, which each part needs."""
+    quote = incomplete[:1] if incomplete[:1] in ("'", '"') else "'"
+    return [each for name in names if (each := f"{quote}{name}").startswith(incomplete)]
+
+
+def add_txn(parser: Parser) -> None:
+    """Do several operations on any keys: all of them, or none.
+
+    Quote each condition and each operation as one word. Prints the branch that was done, and a line
+    for each of its operations: revision, sum, length, yes or no, or the value. The exit code is 1
+    if a condition does not hold, with or without --else. It is fastest if all keys have the same
+    part in braces. Otherwise the line of a put is empty, as its revision is not known yet.
+
+    conditions:
+      exists KEY                      absent KEY
+      value KEY == VALUE              version KEY > N
+      create-revision KEY == N        mod-revision KEY == N        also with != and <
+
+    operations:
+      put, append, increment, touch, delete and get, with the arguments of these commands
+
+    examples:
+      kvstore txn --if 'absent {7}/lock' --then 'put {7}/lock me --ttl 30s' --else 'get {7}/lock'
+      kvstore txn --then 'increment alice --by -5' --then 'increment bob --by 5'
+      kvstore txn --if 'value {7}/state == open' --then 'put {7}/state shut' --then 'get {7}/owner'
+    """
+    for name, begins, text in (
+        ("--if CONDITION", _CONDITIONS, "A condition; repeat it to require several."),
+        ("--then OPERATION", _OPERATIONS, "To do if all conditions hold; repeat it for more."),
+        ("--else OPERATION", _OPERATIONS, "To do otherwise; repeat it for more."),
+    ):
+        option = parser.option(name, text, action="append", default=[])
+        option.complete = partial(_quoted, begins)  # type: ignore[attr-defined]  # see Parser
+    add_receipt_option(parser)
+    parser.surplus = "--then '{}'"
+    parser.set_defaults(run=_txn)
+
+
+def _txn(options: Options, typed: Namespace) -> int:
+    conditions, then, otherwise = (getattr(typed, name) for name in ("if", "then", "else"))
+    if not (conditions or then or otherwise):
+        raise ConfigurationError("a transaction needs --if, --then or --else")
+    compare = [_condition(each) for each in conditions]
+    branches = (
+        [_operation("then", each) for each in then],
+        [_operation("else", each) for each in otherwise],
+    )
+    receipts = Receipts(typed.receipt)
+    result = receipts.run(
+        options, lambda client: client.transaction(compare, *branches, receipts=receipts.taken)
+    )
+    done = branches[0] if result.succeeded else branches[1]
+    branch = "then" if result.succeeded else "else"
+    with reporting_change():
+        _print(options, branch, list(zip(done, result.results, strict=True)), receipts)
+    return ExitCode.DONE if result.succeeded else ExitCode.NO
+
+
+def _condition(text: str) -> Compare:
+    """Parses a value of --if; raises ConfigurationError."""
+    words = _words("if", text)
+    match words:
+        case ["exists", key]:
+            return Compare.exists(from_argument(key))
+        case ["absent", key]:
+            return Compare.absent(from_argument(key))
+        case [subject, key, relation, operand] if subject in _SUBJECTS:
+            if relation not in get_args(RelationName):
+                raise ConfigurationError(f"--if {text!r}: {relation!r} is none of ==, !=, < and >")
+            return Compare(
+                from_argument(key),
+                _SUBJECTS[subject],
+                relation,
+                from_argument(operand) if subject == "value" else _number(text, subject, operand),
+            )
+    raise ConfigurationError(
+        f"--if {text!r} is neither 'exists KEY' nor 'absent KEY', nor 'SUBJECT KEY RELATION VALUE' "
+        "with value, version, create-revision or mod-revision"
+    )
+
+
+def _number(text: str, subject: str, operand: str) -> int:
+    try:
+        return whole(None)(operand)
+    except ValueError as problem:
+        raise ConfigurationError(
+            f"--if {text!r}: {subject} is {operand!r}; it must be {problem}"
+        ) from problem
+
+
+def _operation(option: str, text: str) -> Operation:
+    """Parses a value of --then or --else with the parser of the command that it names."""
+    name, *rest = _words(option, text) or [""]
+    if name not in _OPERATIONS:
+        raise ConfigurationError(
+            f"--{option} {text!r} does not begin with one of {', '.join(_OPERATIONS)}"
+        )
+    try:
+        typed = parser_of(name).read(rest)
+        for each, instead in _INSTEAD.items():
+            if getattr(typed, each, None):
+                shown = each.removeprefix("shared_").removeprefix("return_").replace("_", "-")
+                raise ConfigurationError(f"txn does not support --{shown} here; {instead}")
+        if name != "get":
+            operation: Operation = operation_of(typed)
+            return operation
+        if len(typed.keys) > 1:
+            raise ConfigurationError("get takes one key here")
+        return Get(typed.keys[0])
+    except ConfigurationError as problem:
+        raise ConfigurationError(f"--{option} {text!r}: {problem}") from problem
+
+
+def _words(option: str, text: str) -> list[str]:
+    try:
+        return shlex.split(text)
+    except ValueError as problem:
+        raise ConfigurationError(f"--{option} {text!r}: {problem}".lower()) from problem
+
+
+def _print(
+    options: Options,
+    branch: str,
+    pairs: Sequence[tuple[Operation, OperationResult]],
+    receipts: Receipts,
+) -> None:
+    if options.output is Output.JSON:
+        results = [_as_json(*each) for each in pairs]
+        write_json({"succeeded": branch == "then", "results": results, **receipts.as_json()})
+    elif options.output is Output.TABLE:
+        rows = [
+            (type(each).__name__.lower(), _key_of(each), _as_bytes(result))
+            for each, result in pairs
+        ]
+        write_table(("operation", "key", "result"), rows, branch)
+    else:
+        write_line(branch)
+        for _, result in pairs:
+            write(_as_bytes(result) + b"\n")
+
+
+def _key_of(operation: Operation) -> bytes:
+    return operation.key if isinstance(operation.key, bytes) else operation.key.encode()
+
+
+def _as_bytes(result: OperationResult) -> bytes:
+    """A result as text; empty for a missing key."""
+    if isinstance(result, bool):
+        return b"yes" if result else b"no"
+    if isinstance(result, Record):
+        return result.value
+    return b"" if result is None else b"%d" % result
+
+
+def _as_json(operation: Operation, result: OperationResult) -> dict[str, object]:
+    key = _key_of(operation)
+    said: dict[str, object] = {"operation": type(operation).__name__.lower(), "key": to_json(key)}
+    if isinstance(operation, Get):
+        record = record_to_json(key, result) if isinstance(result, Record) else None
+        return {**said, "record": record}
+    return {**said, result_name(operation): result}

@@ -1,0 +1,192 @@
+"""watch: changes of keys, as they happen."""
+
+from __future__ import annotations
+
+import errno
+import select
+import shlex
+import signal
+import sys
+from argparse import Namespace
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.keys.ranges import add_range_options, write_patiently
+from kvstore.cli.keys.reads import record_to_json
+from kvstore.cli.options import Options, Output
+from kvstore.cli.parser import Parser, from_argument, whole
+from kvstore.cli.printing import OutputLost, json_line, say, shortened, write_table
+from kvstore.codec.text import to_json
+from kvstore.errors import ConfigurationError, HistoryGone
+
+if TYPE_CHECKING:
+    from kvstore import AsyncClient, AsyncWatch, Change
+
+_TAKEN_MAX: Final = 256
+"""Changes that are printed together, if so many are there."""
+_LOOK_EVERY_S: Final = 1.0
+"""How often it looks whether anybody still reads, while nothing changes."""
+
+
+def add_watch(parser: Parser) -> None:
+    """Print changes of keys as they happen, until Ctrl-C.
+
+    Give one KEY, or a range; without either it watches all keys. Each line has the kind of the
+    change (put, delete or expiry), a tab, the key, and for a put another tab and the value. Use
+    --output json if keys or values may contain tabs or ends of line.
+
+    Keys of one partition come in the order of their changes, and no change comes twice. If the
+    cluster cannot be reached, the command waits and then goes on where it was.
+
+    At the end it prints on standard error the command that goes on from there, with a cursor. The
+    cluster keeps changes for some time only; exit code 3 says that they are gone.
+
+    examples:
+      kvstore watch config
+      kvstore watch --prefix user/ --output json | jq .value
+      kvstore watch --prefix user/ --snapshot
+      kvstore watch --prefix job/ --limit 1
+    """
+    parser.add_argument("key", metavar="KEY", nargs="?", type=from_argument, help="Only this key.")
+    add_range_options(parser)
+    parser.option("--cursor C", "Go on where an earlier watch ended.")
+    parser.switch("--snapshot", "First print all keys that there are, as puts.")
+    parser.switch("--previous", "Print the replaced values, too.")
+    parser.switch("--keys-only", "Print no values.")
+    parser.option("--limit N", "End after N changes; 0: only print a cursor.", whole())
+    parser.set_defaults(run=_watch)
+
+
+def _watch(options: Options, typed: Namespace) -> int:
+    import asyncio  # noqa: PLC0415 - not for --help
+
+    if typed.cursor is not None and typed.snapshot:
+        raise ConfigurationError(
+            "--cursor goes on where a watch ended, and --snapshot begins with what there is: leave "
+            "one of the two out"
+        )
+    if (typed.prefix or b"").endswith(b"*"):
+        plain = shortened(typed.prefix.rstrip(b"*"))
+        say(f"--prefix takes no pattern; if * is not part of the keys, use --prefix {plain}")
+
+    async def work(client: AsyncClient) -> None:
+        if options.connection is None:
+            _end_at_sigterm()
+        async with _asked(client, typed) as changes:
+            await _print_changes(changes, options.output, typed)
+
+    try:
+        options.run(work)
+    except asyncio.CancelledError:  # by SIGTERM
+        return ExitCode.DONE
+    except HistoryGone as problem:
+        words = str(problem).replace("snapshot_and_watch", "kvstore watch --snapshot")
+        raise HistoryGone(words) from problem
+    return ExitCode.DONE
+
+
+def _asked(client: AsyncClient, typed: Namespace) -> AsyncWatch:
+    how = {"previous": typed.previous, "keys_only": typed.keys_only}
+    span = {"prefix": typed.prefix, "start": typed.start, "end": typed.end}
+    if typed.snapshot:
+        return client.snapshot_and_watch(typed.key, **span, **how)
+    return client.watch(typed.key, **span, cursor=typed.cursor, **how)
+
+
+async def _print_changes(changes: AsyncWatch, output: Output | None, typed: Namespace) -> None:
+    left: int | None = typed.limit
+    printed = changes.cursor
+    try:
+        while left is None or left > 0:
+            count = _TAKEN_MAX if left is None else min(left, _TAKEN_MAX)
+            some = await changes.take(count, wait_s=_LOOK_EVERY_S)
+            if some:
+                await _print(some, output, typed)
+                printed = changes.cursor
+                left = None if left is None else left - len(some)
+            else:
+                _check_reader()
+    finally:
+        if sys.stderr.isatty():
+            sys.stderr.write("\r")  # over ^C
+        say(f"to go on: {shlex.join(_next_command(typed, printed))}")
+
+
+def _next_command(typed: Namespace, cursor: str) -> Iterator[str]:
+    yield from ("kvstore", "watch", "--cursor", cursor)
+    if typed.previous:
+        yield "--previous"
+    if typed.keys_only:
+        yield "--keys-only"
+
+
+async def _print(changes: Sequence[Change], output: Output | None, typed: Namespace) -> None:
+    if output is Output.TABLE:
+        columns = ["kind", "key", "revision", "value", "previous"]
+        if typed.keys_only:
+            columns.remove("value")
+        if not typed.previous:
+            columns.remove("previous")
+        write_table(columns, [[_cell(each, name) for name in columns] for each in changes])
+        sys.stdout.flush()
+        return
+    line = _json_line if output is Output.JSON else _line
+    await write_patiently(bytearray().join([line(each, typed) for each in changes]))
+
+
+def _cell(change: Change, column: str) -> object:
+    if column == "previous":
+        return b"" if change.previous is None else change.previous.value
+    found = getattr(change, column)
+    return b"" if found is None else found
+
+
+def _line(change: Change, typed: Namespace) -> bytes:
+    cells = [change.kind.value.encode(), change.key]
+    if change.value is not None:
+        cells.append(change.value)
+    if typed.previous and change.previous is not None:
+        cells += [b""] * (3 - len(cells)) + [change.previous.value]
+    return b"\t".join(cells) + b"\n"
+
+
+def _json_line(change: Change, typed: Namespace) -> bytes:
+    found: dict[str, Any] = {"kind": change.kind.value, "key": to_json(change.key)}
+    if not typed.keys_only:
+        found["value"] = None if change.value is None else to_json(change.value)
+    found |= {"revision": change.revision, "partition": change.partition}
+    if typed.previous:
+        before = change.previous
+        found["previous"] = None if before is None else record_to_json(change.key, before)
+    if typed.snapshot:
+        found["is_snapshot"] = change.is_snapshot
+    if change.transaction is not None:
+        found["transaction"] = change.transaction
+        found["transaction_writes"] = change.transaction_writes
+    return json_line(found)
+
+
+def _end_at_sigterm() -> None:
+    """Has SIGTERM cancel this task, as `timeout 60 kvstore watch` does: it sends it twice."""
+    import asyncio  # noqa: PLC0415 - not for --help
+
+    task = asyncio.current_task()
+
+    def end() -> None:
+        if task is not None and not task.cancelling():
+            task.cancel()
+
+    with suppress(NotImplementedError, RuntimeError, ValueError):  # Windows, or no main thread
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, end)
+
+
+def _check_reader() -> None:
+    """Raises OutputLost if the reader of the pipe has gone: nothing need change before it ends."""
+    if not hasattr(select, "poll"):  # Windows
+        return
+    poll = select.poll()
+    poll.register(sys.stdout.fileno(), 0)
+    if any(event & select.POLLERR for _, event in poll.poll(0)):
+        raise OutputLost(BrokenPipeError(errno.EPIPE, "the reader has closed the pipe"))

@@ -1,0 +1,207 @@
+"""Commands that write one key: put, delete, increment, append and touch."""
+
+from __future__ import annotations
+
+import sys
+from argparse import Namespace
+from dataclasses import fields
+from typing import Any, Final
+
+from kvstore.cli.exits import ExitCode, no_such_key
+from kvstore.cli.fast.run import INPUT_BYTES_MAX
+from kvstore.cli.keys.reads import record_to_json
+from kvstore.cli.keys.receipts import Receipts, add_receipt_option
+from kvstore.cli.options import Options, need_standard_input
+from kvstore.cli.parser import Parser, duration, from_argument, whole
+from kvstore.cli.printing import reporting_change
+from kvstore.errors import ConfigurationError, InvalidArgument
+from kvstore.operations import (
+    Append,
+    Delete,
+    DeleteResult,
+    Increment,
+    Operation,
+    Put,
+    PutResult,
+    Touch,
+)
+from kvstore.operations.operation import Write
+
+_RESULTS: Final[dict[type, str]] = {
+    Put: "revision",
+    Delete: "deleted",
+    Increment: "number",
+    Append: "length",
+    Touch: "touched",
+}
+
+
+def add_put(parser: Parser) -> None:
+    """Set a key to a value.
+
+    Prints the write's revision, or with --previous the old value. When the command returns, a
+    majority of the key's replicas have the write on disk. If a condition does not hold, nothing is
+    written and the exit code is 6. Without --ttl the key does not expire.
+
+    examples:
+      kvstore put greeting hello
+      kvstore put logo - < logo.png
+      kvstore put session/7 alice --ttl 30m --if-absent
+      kvstore put price 12 --if-revision 381
+      kvstore put -- -key "begins with a dash"
+    """
+    _add_key(parser)
+    _add_value(parser, "VALUE", "The value; - reads standard input.")
+    _add_ttl(parser)
+    parser.switch("--if-absent", "Only if there is no such key.")
+    _add_conditions(parser)
+    _add_previous(parser)
+    add_receipt_option(parser)
+    parser.surplus = "a value of several words in quotes"
+    parser.set_defaults(run=_write, operation=Put)
+
+
+def add_delete(parser: Parser) -> None:
+    """Delete a key.
+
+    The exit code is 1 if the key did not exist. If a condition does not hold, nothing is deleted
+    and the exit code is 6.
+
+    examples:
+      kvstore delete greeting
+      kvstore delete price --if-revision 381
+      kvstore delete job --previous
+    """
+    _add_key(parser)
+    _add_conditions(parser)
+    _add_previous(parser)
+    add_receipt_option(parser)
+    parser.surplus = "one command for each key, or kvstore delete-range --prefix P"
+    parser.set_defaults(run=_write, operation=Delete)
+
+
+def add_increment(parser: Parser) -> None:
+    """Add to the number under a key, and print the sum.
+
+    Numbers are signed 64-bit integers, stored as decimal digits. The exit code is 5 if the value is
+    no such number or the sum does not fit. Without --ttl the key keeps its lifetime.
+
+    examples:
+      kvstore increment visits
+      kvstore increment stock --by -3 --initial 100
+      kvstore increment requests/10.0.0.7 --ttl 1m
+    """
+    _add_key(parser)
+    parser.option("--by N", "How much to add.", whole(None), default=1)
+    parser.option("--initial N", "The value of an absent key.", whole(None), default=0)
+    _add_ttl(parser)
+    add_receipt_option(parser)
+    parser.surplus = "--by {}"
+    parser.set_defaults(run=_write, operation=Increment)
+
+
+def add_append(parser: Parser) -> None:
+    """Add to the end of a value, and print its new length in bytes.
+
+    An absent key counts as empty. Without --ttl the key keeps its lifetime.
+
+    examples:
+      kvstore append log/today "it rained"
+      date | kvstore append log/today -
+    """
+    _add_key(parser)
+    _add_value(parser, "SUFFIX", "The suffix; - reads standard input.")
+    _add_ttl(parser)
+    add_receipt_option(parser)
+    parser.surplus = "a suffix of several words in quotes"
+    parser.set_defaults(run=_write, operation=Append)
+
+
+def add_touch(parser: Parser) -> None:
+    """Give a key a new lifetime, or none, and keep its value.
+
+    The exit code is 1 if the key does not exist, and 6 if a condition does not hold.
+
+    examples:
+      kvstore touch session/7 --ttl 30m
+      kvstore touch session/7 --no-ttl
+    """
+    _add_key(parser)
+    _add_ttl(parser)
+    parser.switch("--no-ttl", "The key does not expire.")
+    _add_conditions(parser)
+    add_receipt_option(parser)
+    parser.surplus = "--ttl {}"
+    parser.set_defaults(run=_write, operation=Touch)
+
+
+def _write(options: Options, typed: Namespace) -> int:
+    """Executes the typed operation, and prints its result."""
+    for name in ("value", "suffix"):
+        if getattr(typed, name, None) == b"-":
+            setattr(typed, name, _standard_input(options))
+    operation: Write[int | PutResult | DeleteResult] = operation_of(typed)
+    receipts = Receipts(typed.receipt)
+    result = receipts.run(options, lambda client: client.apply(operation, receipts=receipts.taken))
+    more = receipts.as_json()
+    plain: bytes | str | None = None
+    shown: dict[str, object] = {}
+    if isinstance(result, PutResult | DeleteResult):
+        before = result.previous
+        result = result.revision if isinstance(result, PutResult) else result.deleted
+        more["previous"] = None if before is None else record_to_json(typed.key, before)
+        shown["previous"] = b"" if before is None else before.value
+        plain = None if before is None else before.value
+    elif not isinstance(result, bool):
+        plain = str(result)
+    with reporting_change():
+        options.show({"key": typed.key, result_name(operation): result, **shown}, plain, more)
+    return no_such_key(typed.key) if result is False else ExitCode.DONE
+
+
+def operation_of(typed: Namespace) -> Any:
+    """The operation that was typed. Its arguments and options have the names of its fields."""
+    if getattr(typed, "if_absent", False) and (typed.if_revision, typed.if_value) != (None, None):
+        raise ConfigurationError("--if-absent goes with neither --if-revision nor --if-value")
+    if typed.operation is Touch and typed.no_ttl is (typed.ttl is not None):
+        raise ConfigurationError("a touch needs one of --ttl TIME and --no-ttl")
+    names = [each.name for each in fields(typed.operation)]
+    return typed.operation(**{name: getattr(typed, name) for name in names})
+
+
+def result_name(operation: Operation | Write[Any]) -> str:
+    """The name of a write's result in JSON."""
+    return _RESULTS[type(operation)]
+
+
+def _add_key(parser: Parser) -> None:
+    parser.add_argument("key", metavar="KEY", type=from_argument, help="Which key.")
+
+
+def _add_ttl(parser: Parser) -> None:
+    parser.option("--ttl TIME", "The key expires after TIME: 90, 250ms, 15m, 2h, 7d.", duration())
+
+
+def _add_value(parser: Parser, metavar: str, text: str) -> None:
+    parser.add_argument(metavar.lower(), metavar=metavar, type=from_argument, help=text)
+
+
+def _add_conditions(parser: Parser) -> None:
+    text = "Only if the key has revision N; 0: if it does not exist."
+    parser.option("--if-revision N", text, whole())
+    parser.option("--if-value V", "Only if the key's value is V.", from_argument)
+
+
+def _add_previous(parser: Parser) -> None:
+    text = "Print the value that was there before."
+    parser.add_argument("--previous", dest="return_previous", action="store_true", help=text)
+
+
+def _standard_input(options: Options) -> bytes:
+    need_standard_input(options)
+    data = sys.stdin.buffer.read(INPUT_BYTES_MAX + 1)
+    if len(data) > INPUT_BYTES_MAX:
+        raise InvalidArgument(
+            f"standard input has more than {INPUT_BYTES_MAX} bytes, the largest value there is"
+        )
+    return data

@@ -1,0 +1,373 @@
+"""The options that all commands share: the connection and the output that come of them."""
+
+from __future__ import annotations
+
+import gc
+import os
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, fields, replace
+from enum import StrEnum, unique
+from pathlib import Path
+from random import SystemRandom
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+
+from kvstore.cli.client_file import read_client_file
+from kvstore.cli.fast.short_settings import VARIABLE
+from kvstore.cli.parser import duration
+from kvstore.cli.printing import say, write_json, write_line, write_table, write_value
+from kvstore.cluster.ids import META_GROUP, GroupId, partition_of
+from kvstore.codec.text import to_json
+from kvstore.errors import ConfigurationError, InvalidArgument, Unavailable
+from kvstore.system.machine import with_home
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+
+    from kvstore.cli.parser import Parser
+    from kvstore.client import AsyncClient
+    from kvstore.security.tls import Tls
+
+T = TypeVar("T")
+
+DEFAULT_ENDPOINTS: Final = "127.0.0.1:7001"
+DEFAULT_TIMEOUT_S: Final = 5.0
+TIMEOUT_S_MAX: Final = 3600.0
+_HERE: Final = ("127.0.0.1", "localhost", "[::1]")
+_CONNECT_S: Final = 0.2
+
+
+@unique
+class Output(StrEnum):
+    """How results are printed."""
+
+    SIMPLE = "simple"
+    TABLE = "table"
+    JSON = "json"
+
+
+_SHARED: Final[dict[str, dict[str, Any]]] = {
+    "--endpoints": {
+        "metavar": "HOST:PORT,…",
+        "help": "Nodes to ask first; the client finds the others through them. "
+        f"[KVSTORE_ENDPOINTS; default: {DEFAULT_ENDPOINTS}]",
+    },
+    "--timeout": {
+        "metavar": "TIME",
+        "type": duration(TIMEOUT_S_MAX),
+        "help": "How long to try each operation: 5, 500ms, 2m. "
+        f"[KVSTORE_TIMEOUT; default: {DEFAULT_TIMEOUT_S:g}]",
+    },
+    "--output": {
+        "metavar": "|".join(Output),
+        "type": Output,
+        "choices": tuple(Output),
+        "help": "How to print results. [KVSTORE_OUTPUT; default: simple]",
+    },
+    "--tls-ca": {
+        "metavar": "FILE",
+        "help": "Encrypt connections, and trust nodes whose certificates a CA in FILE has signed. "
+        "[KVSTORE_TLS_CA]",
+    },
+    "--tls-cert": {
+        "metavar": "FILE",
+        "help": "Certificate that the nodes are shown. [KVSTORE_TLS_CERT]",
+    },
+    "--tls-key": {"metavar": "FILE", "help": "The key of that certificate. [KVSTORE_TLS_KEY]"},
+    "--token-file": {
+        "metavar": "FILE",
+        "help": "File with the login token that says who you are. "
+        "[KVSTORE_TOKEN_FILE; or KVSTORE_TOKEN with the token itself]",
+    },
+}
+_TOKEN: Final = "KVSTORE_TOKEN"  # noqa: S105 - a name
+"""No option takes the token itself: others see what is on a command line, and shells keep it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """The shared options. None: not given."""
+
+    endpoints: str | None = None
+    timeout_s: float | None = None
+    output: Output | None = None
+    tls_ca: str | None = None
+    tls_cert: str | None = None
+    tls_key: str | None = None
+    token_file: str | None = None
+    connection: Connection | None = None
+    """The connection of the shell that runs the command; None outside of a shell."""
+    token: str | None = field(default=None, repr=False)
+    """Counts where there is no file."""
+    identity: bytes | None = field(default=None, repr=False)
+    """Under which the command may have written already (cli/fast/short_call.py)."""
+
+    def over(self, below: Options) -> Options:
+        """These options, completed by those of `below`."""
+        return Options(
+            self.endpoints or below.endpoints,
+            below.timeout_s if self.timeout_s is None else self.timeout_s,
+            self.output or below.output,
+            self.tls_ca or below.tls_ca,
+            # A certificate and its key come from one place.
+            *((self if self.tls_cert else below).own_certificate),
+            self.token_file or below.token_file,
+            self.connection or below.connection,
+            self.token or below.token,
+        )
+
+    @property
+    def own_certificate(self) -> tuple[str | None, str | None]:
+        """Its file, and that of its key."""
+        return self.tls_cert, self.tls_key
+
+    @property
+    def tls(self) -> Tls | None:
+        """What encrypts connections; None: they are not encrypted. Raises ConfigurationError."""
+        from kvstore.security.tls import Tls  # noqa: PLC0415 - not for --help
+
+        if self.tls_ca is None:
+            if self.tls_cert or self.tls_key:
+                raise ConfigurationError(
+                    "tls-ca is missing: without the CA's certificate (--tls-ca, KVSTORE_TLS_CA)"
+                    " nobody can tell whether a node is genuine"
+                )
+            return None
+        cert, key = (each and with_home(Path(each)) for each in self.own_certificate)
+        return Tls(with_home(Path(self.tls_ca)), cert or None, key or None)
+
+    @property
+    def shown_token(self) -> str | Path | None:
+        """What says who calls: a token, or the file that has it."""
+        return with_home(Path(self.token_file)) if self.token_file else self.token
+
+    def client(self) -> AsyncClient:
+        """Makes a client, which is not yet connected; raises ConfigurationError."""
+        from kvstore.client import AsyncClient  # noqa: PLC0415 - not for --help
+
+        timeout_s = DEFAULT_TIMEOUT_S if self.timeout_s is None else self.timeout_s
+        try:
+            return AsyncClient(
+                self.endpoints or DEFAULT_ENDPOINTS,
+                timeout_s=timeout_s,
+                tls=self.tls,
+                token=self.shown_token,
+                random=None if self.identity is None else SameIdentity(self.identity),
+            )
+        except InvalidArgument as problem:
+            raise ConfigurationError(str(problem)) from problem
+
+    def run(self, work: Callable[[AsyncClient], Awaitable[T]]) -> T:
+        """Runs `work` with a client: that of the shell, or a new one on a new event loop."""
+        try:
+            if self.connection is not None:
+                return self.connection.run(self, work)
+            with Connection(self) as connection:
+                return connection.run(self, work)
+        except Unavailable as problem:
+            if more := _advice(self.endpoints or DEFAULT_ENDPOINTS):
+                raise type(problem)(f"{problem}{more}") from problem
+            raise
+
+    def show(
+        self,
+        result: Mapping[str, object],
+        plain: bytes | str | None = None,
+        more: Mapping[str, object] | None = None,
+    ) -> None:
+        """Prints one result in the format of --output.
+
+        `plain` is the simple format: bytes for a raw value, text for a line. Only JSON has the
+        fields of `more`. Keys and values are bytes.
+        """
+        if self.output is Output.JSON:
+            said = {n: to_json(v) if isinstance(v, bytes) else v for n, v in result.items()}
+            write_json({**said, **(more or {})})
+        elif self.output is Output.TABLE:
+            write_table(tuple(result), [tuple(result.values())])
+        elif isinstance(plain, str):
+            write_line(plain)
+        elif plain is not None:
+            self.write_value(plain)
+
+    def write_value(self, value: bytes) -> None:
+        """Prints a raw value, with an end of line on a terminal and in a shell."""
+        write_value(value, ends_line=self.connection is not None)
+
+
+class SameIdentity(SystemRandom):
+    """Draws the identity under which a write has been sent, so that it takes effect once."""
+
+    def __init__(self, identity: bytes) -> None:
+        super().__init__()
+        self._identity = identity
+
+    def randbytes(self, n: int) -> bytes:
+        """See Random."""
+        return self._identity if n == len(self._identity) else super().randbytes(n)
+
+
+class Connection:
+    """One client on one event loop, for one command or for all of a shell.
+
+    The loop runs only during a command; between commands no request is under way. Use it with
+    `with`. Raises ConfigurationError if `options` are wrong.
+    """
+
+    def __init__(self, options: Options) -> None:
+        with uncollected():
+            import asyncio  # noqa: PLC0415 - not for --help
+
+            from kvstore.system.machine import new_event_loop  # noqa: PLC0415
+
+            self._client = options.client()
+        self._settings = _connecting(options)
+        self._runner = asyncio.Runner(loop_factory=new_event_loop)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_problem: object) -> None:
+        with suppress(KeyboardInterrupt), self._runner:
+            self._runner.run(self._client.aclose())
+
+    def run(self, options: Options, work: Callable[[AsyncClient], Awaitable[T]]) -> T:
+        """Runs `work` with the shared client, or with another one if `options` name other nodes or
+        another timeout. Ctrl-C raises KeyboardInterrupt."""
+
+        async def with_client() -> T:
+            if _connecting(options) == self._settings:
+                return await work(self._client)
+            async with options.client() as client:
+                return await work(client)
+
+        return self._runner.run(with_client())
+
+
+def _connecting(options: Options) -> tuple[object, ...]:
+    """What a client is made with."""
+    certificates = options.tls_ca, *options.own_certificate
+    return options.endpoints, options.timeout_s, options.token_file, options.token, *certificates
+
+
+@contextmanager
+def uncollected() -> Iterator[None]:
+    """Turns the garbage collector off while modules load, which saves it useless work: nearly all
+    objects that they create stay."""
+    collects = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if collects:
+            gc.enable()
+
+
+def need_standard_input(options: Options) -> None:
+    """Raises ConfigurationError in a shell, which reads standard input itself."""
+    if options.connection is not None:
+        raise ConfigurationError(
+            "- stands for standard input, from which the shell takes its commands; use the command "
+            "outside of the shell"
+        )
+
+
+def _advice(endpoints: str) -> str:
+    """Says how to start a cluster if all `endpoints` are local and refuse connections."""
+    import socket  # noqa: PLC0415 - only now
+
+    from kvstore.spelling.values import split_list  # noqa: PLC0415
+
+    for endpoint in split_list(endpoints):
+        host, _colon, port = endpoint.rpartition(":")
+        if host not in _HERE:
+            return ""
+        try:
+            socket.create_connection((host.strip("[]"), int(port)), _CONNECT_S).close()
+        except ConnectionRefusedError:
+            continue
+        except OSError:
+            pass
+        return ""
+    return "; no node runs here: kvstore local up starts a cluster"
+
+
+def add_shared_options(parser: Parser) -> None:
+    """Adds the shared options, except those that the command defines itself."""
+    shared = parser.add_argument_group("options of all commands")
+    for name, settings in _SHARED.items():
+        if not parser.has_option(name):
+            shared.add_argument(name, dest=_place(name), **settings)
+    shared.add_argument("-h", "--help", action="help", help="Print this text.")
+
+
+def given_options(arguments: Namespace) -> Options:
+    """The shared options that were typed."""
+    return Options(*(getattr(arguments, _place(name), None) for name in _SHARED))
+
+
+def _place(option: str) -> str:
+    return f"shared_{option[2:].replace('-', '_')}"
+
+
+def options_from_environment(parser: Parser) -> Options:
+    """Reads KVSTORE_ENDPOINTS and the like, and reports misspelt ones. What they do not say, the
+    user's file may.
+
+    `parser` is any parser with the shared options.
+    """
+    variables = {name: f"KVSTORE_{name[2:].upper().replace('-', '_')}" for name in _SHARED}
+    known = {*variables.values(), _TOKEN, VARIABLE}
+    if any(each.startswith("KVSTORE_") and each not in known for each in os.environ):
+        from kvstore.spelling.misspelt import meant_for_commands  # noqa: PLC0415 - seldom
+
+        for sentence in meant_for_commands(os.environ):
+            say(sentence)
+    values: list[Any] = []
+    for name, variable in variables.items():
+        text = os.environ.get(variable)
+        values.append(parser.converted(name, text, variable) if text else None)
+    path, found = read_client_file([name[2:] for name in _SHARED])
+    kept = [
+        parser.converted(name, found[name[2:]], f"{name[2:]} in {path}")
+        if name[2:] in found
+        else None
+        for name in _SHARED
+    ]
+    given = replace(Options(*values), token=os.environ.get(_TOKEN) or None)
+    below = Options(*kept)
+    return given.over(replace(below, token_file=None) if given.token else below)
+
+
+def write_rows(
+    output: Output | None,
+    kind: str,
+    columns: Sequence[str],
+    rows: Iterable[Sequence[object]],
+    *,
+    names: int = 1,
+) -> None:
+    """Writes a table, or a line for each row: KIND CELL … column=cell column=cell …
+
+    The first `names` cells of a line tell what it is about, and stand without their columns. None
+    is a dash.
+    """
+    shown = (["-" if cell is None else str(cell) for cell in row] for row in rows)
+    if output is Output.TABLE:
+        write_table(columns, shown)
+        return
+    keys = [column.replace(" ", "_").lower() for column in columns]
+    for cells in shown:
+        words = [cell.replace(" ", ",") for cell in cells]
+        pairs = map("=".join, zip(keys[names:], words[names:], strict=True))
+        write_line(" ".join([*filter(None, [kind]), *words[:names], *pairs]))
+
+
+def as_record(value: Any, **names: str) -> dict[str, Any]:
+    """A dataclass as JSON has it. `names` says which fields have another name there."""
+    return {names.get(each.name, each.name): getattr(value, each.name) for each in fields(value)}
+
+
+def partition_name(group: GroupId) -> int | str:
+    """The name of a group for users: a partition's number, or "meta"."""
+    return "meta" if group == META_GROUP else partition_of(group)

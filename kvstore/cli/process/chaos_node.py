@@ -1,0 +1,28 @@
+"""serve --clock-file: a node of `kvstore chaos`, whose clocks follow a file."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, cast
+
+import structlog
+
+from kvstore.node import process
+from kvstore.proof.chaos.moved_clock import MovedClock, MovedLoop
+
+if TYPE_CHECKING:
+    from kvstore.node.settings.settings import NodeSettings
+
+_log = structlog.get_logger("kvstore.node")
+
+
+def run(settings: NodeSettings) -> int:
+    """Runs the node as `process.run` does, on the clocks of its file."""
+    path = cast("Path", settings.clock_file)
+    clock = MovedClock(path)
+
+    def new_loop() -> MovedLoop:
+        _log.warning("the clocks of this node are moved by a file", file=str(path))
+        return MovedLoop(clock)
+
+    return process.run(settings, clock, new_loop)

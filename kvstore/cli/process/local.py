@@ -1,0 +1,250 @@
+"""local: a cluster of real nodes on this machine."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from argparse import Namespace
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from itertools import cycle
+from pathlib import Path
+from shlex import quote
+from typing import Final
+
+from kvstore import local
+from kvstore.cli.commands import COMMANDS
+from kvstore.cli.options import DEFAULT_ENDPOINTS, Options, Output, write_rows
+from kvstore.cli.parser import Parser, whole
+from kvstore.cli.printing import say, write, write_json, write_line, write_table
+from kvstore.cli.progress import waiting
+from kvstore.errors import Unavailable
+from kvstore.local.state import default_folder, has_cluster
+from kvstore.spelling.values import split_list
+from kvstore.system.machine import with_home
+
+_FOLLOW_POLL_S: Final = 0.2
+
+
+def add_up(parser: Parser) -> None:
+    """Start a cluster, wait until it serves, and print its endpoints.
+
+    If --data-dir holds a cluster already, the command starts those of its nodes that are down. The
+    cluster keeps the shape with which it was made.
+
+    examples:
+      kvstore local up
+      kvstore local up --nodes 5 --data-dir /tmp/five --base-port 7101
+      kvstore local up --secure
+      export KVSTORE_ENDPOINTS=$(kvstore local up --base-port 0)
+    """
+    parser.option("--nodes N", "Number of nodes. [default: 3]", whole())
+    parser.option("--partitions N", "Number of partitions. [default: 16]", whole())
+    parser.option("--replicas N", "Copies of each partition. [default: 3]", whole())
+    text = "Zones of the nodes, in turn: a,b puts n1 and n3 into a, and n2 into b."
+    parser.option("--zones NAME,…", text)
+    parser.switch(
+        "--secure",
+        "Encrypt all connections, and ask who calls. The command makes certificates and a user, "
+        "and says how other commands use them.",
+    )
+    text = "Port of n1; n2 gets the next one, and so on. 0: any free ports. [default: 7001]"
+    parser.option("--base-port PORT", text, whole(0, 65535))
+    add_folder(parser)
+    parser.set_defaults(run=_up)
+
+
+def _up(options: Options, typed: Namespace) -> None:
+    folder, port = _folder(typed), typed.base_port
+    if port is None and not has_cluster(folder):
+        port = 7001
+    zones = split_list(typed.zones or "")
+    own = {
+        f"n{number}": {"zone": zone}
+        for number, zone in zip(range(1, (typed.nodes or 3) + 1), cycle(zones), strict=False)
+    }
+    with waiting_for_nodes() as show:
+        cluster = local.LocalCluster(
+            typed.nodes,
+            partitions=typed.partitions,
+            replicas=typed.replicas,
+            data_dir=folder,
+            base_port=port or None,
+            node_settings=own,
+            secure=typed.secure or None,
+            progress=show,
+        )
+        started = cluster.up()
+    for sentence in _without_effect(typed.partitions, typed.replicas, len(cluster.node_ids)):
+        say(sentence)
+    ending = "s" if len(cluster.node_ids) == 1 else ""
+    state = f"serve{ending}" if started else f"run{ending} already"
+    say(f"{', '.join(cluster.node_ids)} {state}; data in {folder}")
+    if DEFAULT_ENDPOINTS not in cluster.endpoints.split(","):
+        say(f"for other commands: export KVSTORE_ENDPOINTS={cluster.endpoints}")
+    if cluster.tls is not None:
+        files = {"CA": cluster.tls.ca, "CERT": cluster.tls.cert, "KEY": cluster.tls.key}
+        words = " ".join(f"KVSTORE_TLS_{name}={quote(str(file))}" for name, file in files.items())
+        say(f"for other commands: export {words}")
+    if options.output is Output.JSON:
+        write_json({"endpoints": cluster.endpoints, "nodes": cluster.addresses})
+    elif options.output is Output.TABLE:
+        write_table(("node", "address"), cluster.addresses.items())
+    else:
+        write_line(cluster.endpoints)
+
+
+def _without_effect(partitions: int | None, replicas: int | None, nodes: int) -> Iterator[str]:
+    """A sentence for each flag and variable that the cluster ignores."""
+    from kvstore.node.settings.settings import NodeSettings, too_many_replicas  # noqa: PLC0415 - not for --help
+    from kvstore.spelling.misspelt import unknown_variables  # noqa: PLC0415
+
+    if too_many := too_many_replicas(replicas or 0, nodes):
+        yield too_many
+    for name, given in (("PARTITIONS", partitions), ("REPLICAS", replicas)):
+        if given is None and os.environ.get(f"KVSTORE_{name}"):
+            yield f"KVSTORE_{name} does not count for a local cluster: use --{name.lower()}"
+    yield from unknown_variables(os.environ, NodeSettings.model_fields)
+
+
+def add_status(parser: Parser) -> None:
+    """Show whether each node runs, is paused or down, and whether it serves.
+
+    examples:
+      kvstore local status
+      kvstore local status --output json
+    """
+    add_folder(parser)
+    parser.set_defaults(run=_status)
+
+
+def _status(options: Options, typed: Namespace) -> None:
+    columns = ("node", "state", "serving", "address", "pid")
+    found = attach(typed).status()
+    rows = [(r.node_id, r.state.value, r.serving, r.address, r.pid) for r in found]
+    if options.output is Output.JSON:
+        for row in rows:
+            write_json(dict(zip(columns, row, strict=True)))
+        return
+    cells = [(*row[:2], "yes" if row[2] else "no", *row[3:]) for row in rows]
+    write_rows(options.output, "", columns, cells, names=2)
+
+
+def _action(name: str, done: str) -> Callable[[Parser], None]:
+    """A command that only does something to one node, and then says that it is `done`."""
+
+    def run(_options: Options, typed: Namespace) -> None:
+        getattr(attach(typed), name)(typed.node)
+        say(f"{typed.node} {done}")
+
+    def add(parser: Parser) -> None:
+        add_node_name(parser)
+        parser.set_defaults(run=run)
+
+    _module, summary = COMMANDS[f"local {name}"]
+    add.__doc__ = f"{summary}\n\nexamples:\n  kvstore local {name} n2"
+    return add
+
+
+add_kill = _action("kill", "is down")
+add_stop = _action("stop", "is down")
+add_pause = _action("pause", "is paused")
+add_resume = _action("resume", "goes on")
+
+
+def add_start(parser: Parser) -> None:
+    """Start a node that is down, and wait until it has caught up with the others.
+
+    Without a majority of nodes no node can serve. Then the command returns at once, and says so.
+
+    examples:
+      kvstore local start n2
+      kvstore local start n2 --rejoin
+    """
+    add_node_name(parser)
+    parser.switch("--rejoin", "Take the node back into the cluster after its data were lost.")
+    parser.set_defaults(run=_start)
+
+
+def _start(_options: Options, typed: Namespace) -> None:
+    with waiting_for_nodes() as show:
+        serves = attach(typed, show).start(typed.node, rejoin=typed.rejoin)
+    state = "serves" if serves else "runs, and waits for a majority: start more nodes"
+    say(f"{typed.node} {state}")
+
+
+def add_logs(parser: Parser) -> None:
+    """Print the last lines of a node's log.
+
+    examples:
+      kvstore local logs n1 --lines 20
+      kvstore local logs n1 --follow
+    """
+    add_node_name(parser)
+    add = parser.add_argument
+    add("-n", "--lines", metavar="N", type=whole(), default=100, help="How many lines.")
+    add("-f", "--follow", action="store_true", help="Print new lines as they come, until Ctrl-C.")
+    parser.set_defaults(run=_logs)
+
+
+def _logs(_options: Options, typed: Namespace) -> None:
+    cluster = attach(typed)
+    write(cluster.logs(typed.node, typed.lines).encode(errors="replace"))
+    if not typed.follow:
+        return
+    with cluster.log_file(typed.node).open("rb") as file:
+        file.seek(0, 2)
+        while True:
+            sys.stdout.flush()
+            time.sleep(_FOLLOW_POLL_S)
+            write(file.read())
+
+
+def add_down(parser: Parser) -> None:
+    """Stop all nodes. kvstore local up starts them again.
+
+    examples:
+      kvstore local down
+      kvstore local down --delete-data
+    """
+    parser.switch("--delete-data", "Also delete the cluster's data and logs.")
+    add_folder(parser)
+    parser.set_defaults(run=_down)
+
+
+def _down(_options: Options, typed: Namespace) -> None:
+    attach(typed).down(delete_data=typed.delete_data)
+    say("the cluster is down" + ("; its data is deleted" if typed.delete_data else ""))
+
+
+def add_node_name(parser: Parser) -> None:
+    """Adds the name of a node, and --data-dir."""
+    parser.add_argument("node", metavar="NODE", help="The node's name, such as n2.")
+    parser.surplus = "one command for each node"
+    add_folder(parser)
+
+
+def add_folder(parser: Parser) -> None:
+    """Adds --data-dir."""
+    text = "The cluster's folder. [default: kvstore/local in the user's state directory]"
+    parser.option("--data-dir DIR", text, Path)
+
+
+def _folder(typed: Namespace) -> Path:
+    return default_folder() if typed.data_dir is None else with_home(typed.data_dir)
+
+
+def attach(typed: Namespace, show: Callable[[str], None] | None = None) -> local.LocalCluster:
+    """The cluster that --data-dir names; `show` is told what it waits for."""
+    return local.LocalCluster.attach(_folder(typed), progress=show)
+
+
+@contextmanager
+def waiting_for_nodes() -> Iterator[Callable[[str], None]]:
+    """Shows what the command waits for."""
+    with waiting() as show:
+        try:
+            yield show
+        except Unavailable as problem:  # `kvstore local logs` has what follows its first line
+            raise Unavailable(str(problem).partition("\n")[0]) from problem

@@ -1,0 +1,57 @@
+"""local add, local remove: a local cluster grows and shrinks while it serves."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+
+from kvstore.cli.options import Options
+from kvstore.cli.parser import Parser
+from kvstore.cli.printing import reporting_change, say
+from kvstore.cli.process.local import add_folder, add_node_name, attach, waiting_for_nodes
+
+
+def add_add(parser: Parser) -> None:
+    """Add a node to a running cluster, and print its name and address.
+
+    The command returns when the node serves. Its share of the data moves to it after that, while
+    the cluster goes on: kvstore nodes shows how far that is.
+
+    examples:
+      kvstore local add
+      kvstore local add n5
+    """
+    parser.add_argument(
+        "node", metavar="NODE", nargs="?", help="Its name. [default: the next one, such as n4]"
+    )
+    parser.surplus = "one command for each node"
+    add_folder(parser)
+    parser.set_defaults(run=_add)
+
+
+def _add(options: Options, typed: Namespace) -> None:
+    with waiting_for_nodes() as show:
+        cluster = attach(typed, show)
+        node = cluster.add(typed.node)
+    address = cluster.addresses[node]
+    say(f"{node} has joined; its share of the data moves to it now")
+    with reporting_change():
+        options.show({"node": node, "address": address}, f"{node} {address}")
+
+
+def add_remove(parser: Parser) -> None:
+    """Take a node out of a running cluster, and delete its data.
+
+    The node serves until the others have taken over what it holds. It may also be down. The command
+    refuses if too few nodes would be left.
+
+    examples:
+      kvstore local remove n4
+    """
+    add_node_name(parser)
+    parser.set_defaults(run=_remove)
+
+
+def _remove(_options: Options, typed: Namespace) -> None:
+    with waiting_for_nodes() as show:
+        attach(typed, show).remove(typed.node)
+    say(f"{typed.node} is removed")

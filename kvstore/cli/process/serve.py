@@ -1,0 +1,131 @@
+"""serve: runs a node. Its options are the fields of NodeSettings, and are described there."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from argparse import Namespace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from kvstore.cli.options import uncollected
+from kvstore.cli.parser import Parser
+from kvstore.errors import ConfigurationError
+from kvstore.node.needs import check_node_needs
+
+if TYPE_CHECKING:
+    from kvstore.cli.options import Options
+    from kvstore.node.settings.settings import NodeSettings
+
+_METAVARS: Final = {
+    "node_id": "ID",
+    "listen": "HOST:PORT",
+    "data_dir": "DIR",
+    "initial_nodes": "ID=HOST:PORT,…",
+    "join": "HOST:PORT,…",
+    "advertise": "HOST:PORT",
+    "zone": "NAME",
+    "replace_after": "TIME",
+    "peer_via": "ID=HOST:PORT,…",
+    "rejoin": "true|false",
+    "auth": "off|on",
+    "metrics_listen": "HOST:PORT",
+    "tls_cert": "FILE",
+    "tls_key": "FILE",
+    "tls_ca": "FILE",
+    "tls": "off|optional|required",
+    "tls_version_min": "1.2|1.3",
+    "traces": "off|on",
+    "log_level": "debug|info|warning|error",
+    "log_json": "true|false",
+}
+# One option gives both of these settings.
+_ELECTION: Final = ("election_timeout_ms_min", "election_timeout_ms_max")
+
+
+def add_serve(parser: Parser) -> None:
+    """Run a node of a cluster.
+
+    The node runs until SIGTERM or SIGINT. You can also set each option in the environment, such as
+    KVSTORE_HEARTBEAT_MS for --heartbeat-ms, or in the TOML file, such as heartbeat_ms = 100.
+    Options override the environment, which overrides the file. Environment and file set the two
+    ends of --election-timeout-ms as election_timeout_ms_min and election_timeout_ms_max.
+
+    examples:
+      kvstore serve --node-id n1 --listen 10.0.0.1:7001 --data-dir /var/lib/kvstore \\
+          --initial-nodes n1=10.0.0.1:7001,n2=10.0.0.2:7001,n3=10.0.0.3:7001
+      kvstore serve --node-id n4 --listen 10.0.0.4:7001 --data-dir /var/lib/kvstore \\
+          --join 10.0.0.1:7001,10.0.0.2:7001
+      kvstore serve --config /etc/kvstore.toml
+    """
+    check_node_needs()
+    from kvstore.node.settings.settings import NodeSettings  # noqa: PLC0415 - not there everywhere
+
+    fields = NodeSettings.model_fields
+    parser.add_argument("--config", metavar="FILE", help="TOML file with the options below.")
+    for name, field in fields.items():
+        if name == _ELECTION[0]:
+            ends = "-".join(str(fields[end].default) for end in _ELECTION)
+            parser.add_argument(
+                "--election-timeout-ms",
+                metavar="MIN-MAX",
+                help="How long a leader may be silent before others stand for election; each waits "
+                f"a random time between the two. [default: {ends}]",
+            )
+        elif name not in _ELECTION:
+            is_switch = field.annotation is bool
+            text = f"{field.description or ''}{_default(field)}".replace("%", "%%")
+            parser.add_argument(
+                f"--{name.replace('_', '-')}",
+                dest=name,
+                metavar=_METAVARS.get(name, "N"),
+                nargs="?" if is_switch else None,
+                const="true" if is_switch else None,
+                # Only `kvstore chaos` sets it, for its own nodes.
+                help=argparse.SUPPRESS if name == "clock_file" else text,
+            )
+    parser.add_argument("-h", "--help", action="help", help="Print this text.")
+    parser.set_defaults(run=_serve)
+
+
+def _default(field: Any) -> str:
+    if field.is_required() or field.default in (None, {}, (), ""):
+        return ""
+    shown = str(field.default)
+    return f" [default: {shown.lower() if isinstance(field.default, bool) else shown}]"
+
+
+def _serve(_options: Options, typed: Namespace) -> int:
+    settings = settings_from(typed)
+    is_hidden = "rich" not in sys.modules
+    if is_hidden:
+        # structlog would load it for colours that no node prints: a tenth of a node's start.
+        sys.modules["rich"] = None  # type: ignore[assignment]
+    try:
+        with uncollected():
+            from kvstore.node import process  # noqa: PLC0415 - wrong settings are said before
+    finally:
+        if is_hidden:
+            del sys.modules["rich"]
+    if settings.clock_file is not None:
+        from kvstore.cli.process.chaos_node import run  # noqa: PLC0415 - for nodes of `kvstore chaos`
+
+        return run(settings)
+    return process.run(settings)
+
+
+def settings_from(typed: Namespace) -> NodeSettings:
+    """Combines the command line, the environment and the settings file."""
+    from kvstore.node.settings.settings_sources import load_settings  # noqa: PLC0415 - not there everywhere
+
+    flags = {name: value for name, value in vars(typed).items() if value is not None}
+    flags.pop("run", None)
+    config: str | None = flags.pop("config", os.environ.get("KVSTORE_CONFIG") or None)
+    pair: str | None = flags.pop("election_timeout_ms", None)
+    if pair is not None:
+        least, separator, most = pair.partition("-")
+        if not separator:
+            raise ConfigurationError(f"election-timeout-ms is {pair!r}; it must be MIN-MAX")
+        flags.update(zip(_ELECTION, (least, most), strict=True))
+    return load_settings(flags, None if config is None else Path(config))

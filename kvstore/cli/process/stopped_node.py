@@ -1,0 +1,229 @@
+"""Reads the data directory of a node that does not run, and changes nothing in it."""
+
+from __future__ import annotations
+
+import posixpath
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from kvstore.cli.options import partition_name
+from kvstore.cluster.ids import GroupId, Index
+from kvstore.cluster.raft.messages import Entry
+from kvstore.cluster.raft.ready import HardState
+from kvstore.codec.byteslist import CodecError
+from kvstore.commitlog.commit_log import Position, Record
+from kvstore.commitlog.file_names import segment_name
+from kvstore.commitlog.log_format import FORMAT_VERSION
+from kvstore.commitlog.survey import Finding, LogSurvey, LogSurveyor
+from kvstore.errors import ConfigurationError, CorruptionError, KVStoreError
+from kvstore.node.datadir.damage_mark import read_damage
+from kvstore.node.datadir.directory_layout import ENGINE_FOLDER, LOCK_NAME, LOG_FOLDER, lock_holder
+from kvstore.node.datadir.identity import FORMAT_NEWEST, IDENTITY_NAME, Identity, read_identity
+from kvstore.replica.log.log_records import (
+    Bounds,
+    RecordKind,
+    Stay,
+    decode_bounds,
+    decode_entries,
+    decode_hard_state,
+    decode_stay,
+)
+from kvstore.replica.log.log_store import LogStore
+from kvstore.storage.engine.engine import Engine
+from kvstore.storage.engine.read_only import ReadOnlyFileSystem, open_read_only
+from kvstore.storage.state.position import check_not_quarantined, load_position
+
+_READ_BYTES: Final = 1 << 20
+"""The payload of entries that is in memory at once; one entry may be larger."""
+
+
+@dataclass(slots=True)
+class GroupSurvey:
+    """One group, as the commit log and the engine hold it."""
+
+    group: GroupId
+    log: LogStore = field(default_factory=lambda: LogStore(0))
+    """The log that a start would make of the same records."""
+    hard_state: HardState = field(default_factory=HardState)
+    """The last one in the commit log. Its commit index is a hint."""
+    records: int = 0
+    other_kinds: Counter[int] = field(default_factory=Counter)
+    """How many records there are of each kind that this release does not know."""
+    applied_index: int | None = None
+    """The index as of which the engine has the group's state; None: unknown."""
+    stay: Stay | None = None
+    """The last one that the log names; None: the node was in the group from its beginning."""
+
+    def begin_stay(self, stay: Stay) -> None:
+        """`stay` begins or ends here, unless its record is repeated: what came before is void."""
+        if stay != self.stay:
+            self.stay, self.log, self.hard_state = stay, LogStore(0), HardState()
+
+    @property
+    def name(self) -> str:
+        """A partition's number, or "meta"."""
+        return str(partition_name(self.group))
+
+    @property
+    def indexes(self) -> tuple[int, int] | tuple[None, None]:
+        """The first and the last entry in the log; None: it has none."""
+        first, last = self.log.first_index(), self.log.last_index()
+        return (first, last) if first <= last else (None, None)
+
+
+class StoppedNode:
+    """A data directory that no process uses. It takes as much memory as the start of a node: 32
+    bytes for each record of the commit log."""
+
+    log_format: Final = FORMAT_VERSION
+
+    def __init__(self, path: str) -> None:
+        """Raises ConfigurationError when it is in use, no data directory or of a newer format."""
+        self._files = ReadOnlyFileSystem()
+        self._log_folder = posixpath.join(path, LOG_FOLDER)
+        self._surveyor = LogSurveyor(self._files, self._log_folder)
+        self.path = path
+        self.log = LogSurvey()
+        self.groups: dict[GroupId, GroupSurvey] = {}
+        self.findings: list[Finding] = []
+        """Damage, and a torn end of the commit log."""
+        self.notes: list[str] = []
+        """Parts that could not be read, and why."""
+        try:
+            names = self._files.list(path)
+        except (FileNotFoundError, NotADirectoryError):
+            names = []
+        if IDENTITY_NAME not in names and LOG_FOLDER not in names:
+            # `kvstore local` keeps it beside the node's log.
+            meant = posixpath.join(path, "data") if "data" in names else "the node's --data-dir"
+            raise ConfigurationError(f"{path} is no data directory of a node: name {meant}")
+        self.check_unused()
+        self.identity = self._read_identity()
+        self.format = FORMAT_NEWEST if self.identity is None else self.identity.format
+        damage = read_damage(self._files, path)
+        if damage is not None:
+            self.notes.append(f"marked as damaged, and not used any more: {damage.reason}")
+
+    def check_unused(self) -> None:
+        """Raises ConfigurationError when a node uses the directory: what was read may then be of
+        two different moments."""
+        if self._files.is_locked(posixpath.join(self.path, LOCK_NAME)):
+            raise ConfigurationError(
+                f"a node runs on {self.path} (process {lock_holder(self._files, self.path)}):"
+                " stop it first"
+            )
+
+    def read(self) -> None:
+        """Reads everything, and keeps all but the entries' payload."""
+        self.log = self._surveyor.survey(self._visit)
+        self.findings += self.log.findings
+        if not self.log.segments and (self.identity is None or self.identity.replica_id is None):
+            self.notes.append("there is no commit log yet")
+        elif not self.log.segments:
+            problem = "the commit log is gone, though the node was a member of a cluster"
+            self._find(self._log_folder, problem)
+        self.groups = dict(sorted(self.groups.items()))
+        for group in self.groups.values():
+            try:
+                group.log.end_recovery()
+            except CorruptionError as problem:
+                self._find(self._log_folder, f"group {group.name}: {problem}")
+        self._read_engine()
+
+    @property
+    def is_damaged(self) -> bool:
+        """True: a node does not use these data, but copies them anew from the others."""
+        return any(finding.is_damage for finding in self.findings)
+
+    def entries(self, log: LogStore) -> Iterator[Entry]:
+        """The entries of a group's log, in order."""
+        log.reader = self._surveyor
+        index = log.first_index()
+        while index <= log.last_index():
+            some = log.entries(index, Index(log.last_index() + 1), _READ_BYTES)
+            yield from some
+            index = Index(some[-1].index + 1)
+
+    def close(self) -> None:
+        """Lets go of all files."""
+        self._surveyor.close()
+
+    def _find(self, path: str, problem: str, byte: int = 0) -> None:
+        self.findings.append(Finding(path, byte, problem, is_damage=True))
+
+    def _read_identity(self) -> Identity | None:
+        path = posixpath.join(self.path, IDENTITY_NAME)
+        try:
+            identity = read_identity(self._files, self.path)
+        except CorruptionError as problem:
+            self._find(path, str(problem))
+            return None
+        if identity is None:
+            self._find(path, "the file is missing")
+        return identity
+
+    def _visit(self, record: Record, position: Position) -> None:
+        number = GroupId(record.group)
+        group = self.groups.get(number)
+        if group is None:
+            group = self.groups[number] = GroupSurvey(number)
+        group.records += 1
+        try:
+            if record.kind == RecordKind.STAY:
+                group.begin_stay(decode_stay(record.payload))
+            elif not record.payload:
+                pass  # of a stay that is over
+            elif record.kind == RecordKind.ENTRIES:
+                self._take_entries(group, record.payload, position)
+            elif record.kind == RecordKind.HARD_STATE:
+                group.hard_state = decode_hard_state(record.payload)
+            elif record.kind == RecordKind.BOUNDS:
+                group.log.recover_bounds(decode_bounds(record.payload))
+            else:
+                group.other_kinds[record.kind] += 1
+        except CodecError as problem:
+            self._find_at(position, f"a record that is none: {problem}")
+
+    def _take_entries(self, group: GroupSurvey, payload: bytes, position: Position) -> None:
+        """Adds a record of entries to the log of `group`; after a gap, the log begins anew."""
+        try:
+            group.log.recover(payload, position)
+        except CorruptionError as problem:
+            self._find_at(position, f"group {group.name}: {problem}")
+            first = decode_entries(payload)[0].index
+            group.log.install(Bounds(Index(first - 1)))
+            group.log.recover(payload, position)
+
+    def _find_at(self, position: Position, problem: str) -> None:
+        path = posixpath.join(self._log_folder, segment_name(position.segment))
+        self._find(path, problem, position.offset)
+
+    def _read_engine(self) -> None:
+        folder = posixpath.join(self.path, ENGINE_FOLDER)
+        if not self._files.exists(folder):
+            self.notes.append("there is no engine yet")
+            return
+        try:
+            with open_read_only(folder) as engine:
+                for group in self.groups.values():
+                    self._read_state(folder, engine, group)
+        except CorruptionError as problem:
+            self._find(folder, str(problem))
+        except (KVStoreError, OSError) as problem:
+            self.notes.append(f"the engine could not be read: {problem}")
+
+    def _read_state(self, folder: str, engine: Engine, group: GroupSurvey) -> None:
+        if group.stay is not None and group.stay.has_left:
+            return  # the next start deletes what is there
+        last = group.log.last_index()
+        applied = group.applied_index = load_position(engine, group.group).applied_index
+        # Where the log is damaged, that has been said.
+        if applied > last and not any(each.is_damage for each in self.log.findings):
+            ahead = f"group {group.name} has applied {applied} entries"
+            self._find(folder, f"{ahead}, but its log ends at {last}")
+        try:
+            check_not_quarantined(engine, group.group)
+        except CorruptionError as problem:
+            self._find(folder, str(problem))

@@ -1,0 +1,1 @@
+"""Commands that benchmark, simulate, break and judge clusters."""

@@ -1,0 +1,274 @@
+"""bench: a load on the cluster, and what came of it. The engine is `kvstore.proof.bench`."""
+
+from __future__ import annotations
+
+import time
+from argparse import Namespace
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from kvstore.cli.options import DEFAULT_ENDPOINTS, DEFAULT_TIMEOUT_S, Options, Output, write_rows
+from kvstore.cli.parser import Parser, duration, number, whole, within
+from kvstore.cli.printing import say, write_json, write_line, write_table
+from kvstore.cli.progress import progress
+from kvstore.errors import ConfigurationError
+from kvstore.spelling.values import parse_size
+
+if TYPE_CHECKING:
+    from kvstore.client import AsyncClient
+    from kvstore.proof.bench.load import LoadPlan
+    from kvstore.proof.bench.outcome import Outcome
+
+_LOOK_EVERY_S: Final = 0.5
+_DAY_S: Final = 86_400.0
+
+
+def add_put(parser: Parser) -> None:
+    """Put random values to random keys of a fixed set. The keys stay.
+
+    examples:
+      kvstore bench put
+      kvstore bench put --callers 1024 --seconds 30 --value-bytes 1KiB --output json
+      kvstore bench put --rate 2000 --plot put.svg
+    """
+    _add_load(parser, lambda known, _typed: known.PUT)
+
+
+def add_get(parser: Parser) -> None:
+    """Get random keys of a fixed set, linearizably. The command puts the keys first. They stay.
+
+    examples:
+      kvstore bench get
+      kvstore bench get --callers 1 --keys 1000
+    """
+    _add_load(parser, lambda known, _typed: known.GET)
+
+
+def add_mixed(parser: Parser) -> None:
+    """Get and put random keys of a fixed set. The command puts the keys first. They stay.
+
+    examples:
+      kvstore bench mixed --reads 0.9
+    """
+    _add_reads(parser, 0.5)
+    _add_load(parser, lambda known, typed: known.mixed("mixed", typed.reads))
+
+
+def add_batch(parser: Parser) -> None:
+    """Put several keys by one call, put_many. Latencies are those of a call.
+
+    examples:
+      kvstore bench batch --batch 64 --callers 16
+    """
+    kind = whole(1, 10_000)
+    parser.add_argument("--batch", metavar="N", type=kind, default=64, help="Keys in each call.")
+    _add_load(parser, lambda known, typed: known.batches(typed.batch), 16)
+
+
+def add_connections(parser: Parser) -> None:
+    """Put from many client processes with one caller each, as from many small programs.
+
+    examples:
+      kvstore bench connections --processes 32
+    """
+    _add_reads(parser, 0.0)
+    _add_load(parser, lambda known, typed: known.mixed("connections", typed.reads), 1, 32)
+
+
+def _ycsb(letter: str, what: str) -> Callable[[Parser], None]:
+    name = f"ycsb-{letter}"
+
+    def add(parser: Parser) -> None:
+        _add_load(parser, lambda known, _typed: known.YCSB[name])
+
+    add.__doc__ = f"""Workload {letter.upper()} of YCSB: {what}.
+
+    The command puts the records first. They stay. A record of YCSB has 10 fields of 100 bytes; here
+    that is --value-bytes 1000.
+
+    examples:
+      kvstore bench {name} --value-bytes 1000 --keys 100000 --seconds 60
+    """
+    return add
+
+
+add_ycsb_a = _ycsb("a", "50% reads, 50% updates, of zipfian keys, like a store of sessions")
+add_ycsb_b = _ycsb("b", "95% reads, 5% updates, of zipfian keys, like tags on photos")
+add_ycsb_c = _ycsb("c", "only reads, of zipfian keys, like a cache of profiles")
+add_ycsb_d = _ycsb("d", "95% reads, mostly of the newest keys, 5% inserts, like a news feed")
+add_ycsb_e = _ycsb("e", "95% scans of 1 to 100 keys, 5% inserts, like threads of messages")
+add_ycsb_f = _ycsb("f", "50% reads, 50% reads followed by an update of the same key")
+
+
+# --- options
+
+
+def _add_reads(parser: Parser, default: float) -> None:
+    parser.add_argument(
+        "--reads", metavar="SHARE", type=number(0, 1), default=default, help="The share of reads."
+    )
+
+
+def _add_load(
+    parser: Parser,
+    workload: Callable[[Any, Namespace], object],
+    callers: int = 256,
+    processes: int = 1,
+) -> None:
+    """The options of all workloads. `workload` gets the module of workloads and what was typed."""
+    add = parser.add_argument
+    text = "Operations that each process has under way at once."
+    add("--callers", metavar="N", type=whole(1, 65_536), default=callers, help=text)
+    text = "Number of client processes."
+    add("--processes", metavar="N", type=whole(1, 256), default=processes, help=text)
+    add("--keys", metavar="N", type=whole(1, 10_000_000), default=10_000, help="Number of keys.")
+    text = "Size of a value, such as 1KiB."
+    add("--value-bytes", metavar="SIZE", type=size(0, 16 << 20), default=256, help=text)
+    text = "How long to measure."
+    add("--seconds", metavar="TIME", type=duration(_DAY_S), default=5.0, help=text)
+    text, type_ = "How long to run the same load before that.", duration(_DAY_S, or_zero=True)
+    add("--warm-up", metavar="TIME", type=type_, default=1.0, help=text)
+    text = (
+        "Operations that are due each second, in all. Latency then counts from when an operation"
+        " was due, and so includes waiting. [default: each caller asks again once it is answered]"
+    )
+    add("--rate", metavar="N", type=number(0.001, 10_000_000), help=text)
+    add("--seed", metavar="N", type=whole(), default=0, help="Chooses keys and operations.")
+    add("--plot", metavar="FILE.svg", type=Path, help="Draw the results.")
+    parser.set_defaults(run=_bench, workload=workload)
+
+
+# --- the load
+
+
+def _bench(options: Options, typed: Namespace) -> None:
+    from kvstore.proof.bench import workloads  # noqa: PLC0415 - not for --help
+    from kvstore.proof.bench.load import LoadPlan  # noqa: PLC0415
+
+    if typed.plot is not None and typed.plot.suffix != ".svg":
+        raise ConfigurationError(f"--plot is {str(typed.plot)!r}; it must end in .svg")
+    workload = typed.workload(workloads, typed)
+    if workload.batch > typed.keys:
+        raise ConfigurationError(
+            f"--batch is {workload.batch}; it must be at most the number of keys, {typed.keys}"
+        )
+    plan = LoadPlan(
+        workload,
+        typed.callers,
+        typed.keys,
+        typed.value_bytes,
+        typed.seconds,
+        typed.warm_up,
+        typed.rate,
+        typed.seed,
+        typed.processes,
+    )
+    outcome = options.run(lambda client: _load(options, client, plan))
+    for kind, count in outcome.failures.items():
+        say(f"{count} operations failed with {kind}")
+    _report(options.output, plan, outcome)
+    if typed.plot is not None:
+        from kvstore.proof.bench.plot import plot  # noqa: PLC0415 - only where one is drawn
+
+        title = f"{workload.name}: {outcome.operations_per_s:,.0f} operations/s, {_callers(plan)}"
+        note = f"{plan.value_bytes}-byte values, {plan.keys} keys, seed {plan.seed}; latency"
+        typed.plot.write_text(plot(title, f"{note} {_since(plan)}", outcome), encoding="utf-8")
+
+
+async def _load(options: Options, client: AsyncClient, plan: LoadPlan) -> Outcome:
+    import asyncio  # noqa: PLC0415 - not for --help
+
+    from kvstore.proof.bench.load import Load, put_all  # noqa: PLC0415
+    from kvstore.proof.bench.processes import run_processes  # noqa: PLC0415
+
+    await client.cluster_map()  # nobody there is an error, not a measurement
+    if plan.workload.reads:
+        say(f"putting {plan.keys} keys first")
+        await put_all(client, plan)
+    whole_ms = int(1000 * (plan.warm_up_s + plan.seconds))
+    began_s = time.monotonic()
+    with progress(whole_ms, lines=plan.workload.name, unit="operations") as advance:
+
+        def watch(calls: int) -> None:
+            passed_ms = int(1000 * (time.monotonic() - began_s))
+            advance(min(whole_ms, passed_ms), calls * plan.workload.batch)
+
+        if plan.processes > 1:
+            endpoints = options.endpoints or DEFAULT_ENDPOINTS
+            timeout_s = options.timeout_s or DEFAULT_TIMEOUT_S
+            shown = options.tls, options.shown_token
+            return await run_processes(endpoints, timeout_s, plan, watch, *shown)
+        load = Load(plan)
+
+        async def look() -> None:
+            while True:
+                await asyncio.sleep(_LOOK_EVERY_S)
+                watch(load.calls)
+
+        looking = asyncio.create_task(look())
+        try:
+            return await load.run(plan.next_operations(client))
+        finally:
+            looking.cancel()
+
+
+# --- what came of it
+
+
+def _callers(plan: LoadPlan) -> str:
+    callers = f"{plan.callers} caller{'' if plan.callers == 1 else 's'}"
+    return callers if plan.processes == 1 else f"{callers} in each of {plan.processes} processes"
+
+
+def _since(plan: LoadPlan) -> str:
+    return "from when it was asked for" if plan.rate_per_s is None else "from when it was due"
+
+
+def _report(output: Output | None, plan: LoadPlan, outcome: Outcome) -> None:
+    from kvstore.proof.bench.outcome import times  # noqa: PLC0415 - not for --help
+
+    found: dict[str, Any] = {
+        "workload": plan.workload.name,
+        "processes": plan.processes,
+        "callers": plan.callers,
+        "rate": plan.rate_per_s,
+        **outcome.summary(),
+    }
+    kinds = {
+        kind.value: {"calls": each.count, **times(each)} for kind, each in outcome.by_kind.items()
+    }
+    if output is Output.JSON:
+        found |= {
+            "keys": plan.keys,
+            "value_bytes": plan.value_bytes,
+            "batch": plan.workload.batch,
+            "seed": plan.seed,
+            "warm_up_seconds": plan.warm_up_s,
+            "latency_since": "asked" if plan.rate_per_s is None else "due",
+        }
+        write_json({**found, "kinds": kinds, "timeline": outcome.timeline()})
+        return
+    if output is Output.TABLE:
+        found["rate"] = found["rate"] or "closed loop"
+        write_table(list(found), [list(found.values())], f"Latency {_since(plan)}.")
+    else:
+        write_line(
+            f"{plan.workload.name}: {outcome.operations_per_s:,.0f} ops/s with {_callers(plan)};"
+            f" p50 {found['p50_ms']} ms, p99 {found['p99_ms']} ms, p99.9 {found['p99.9_ms']} ms,"
+            f" max {found['max_ms']} ms {_since(plan)}; {found['failures']} failures"
+        )
+    if len(kinds) > 1:
+        rows = [(kind, *each.values()) for kind, each in kinds.items()]
+        write_rows(output, "", ("kind", "calls", *times(outcome.latencies())), rows)
+    if outcome.overdue:
+        say(
+            f"{outcome.overdue} operations were due and never sent, as all callers waited: the rate"
+            " is above what the cluster does, and latencies grow with the time measured"
+        )
+
+
+def size(least: int = 0, most: int = 1 << 63) -> Callable[[str], int]:
+    """A number of bytes, from 4096, 64KiB, 64MiB or 1GiB."""
+    span = f"from {least} to {most}, such as 4096, 64KiB or 1GiB"
+    return within(least, most, parse_size, f"a number of bytes {span}")

@@ -1,0 +1,78 @@
+"""chaos: a load and faults on a real cluster, everything recorded, and a verdict."""
+
+from __future__ import annotations
+
+import secrets
+from argparse import Namespace
+from pathlib import Path
+from typing import Final
+
+from kvstore.cli.options import Options
+from kvstore.cli.parser import Parser, duration, number, whole
+from kvstore.node.needs import check_node_needs
+from kvstore.proof.chaos import NetworkKind
+
+_SEED_MAX: Final = (1 << 63) - 1
+_SEEDS_DRAWN: Final = 1_000_000
+_WEEK_S: Final = 7 * 86_400.0
+
+
+def add_chaos(parser: Parser) -> None:
+    """Break a real cluster while clients use it, and judge whether it kept its promises.
+
+    The command starts a cluster of its own, puts a load on it, and makes one fault after the other.
+    Then it heals the cluster, reads everything back, judges what clients saw, and writes a report.
+    Ctrl-C does the same early; a second Ctrl-C ends the command at once.
+
+    With --endpoints it uses a running cluster instead. It makes no faults there unless you add
+    --i-own-this-cluster. KVSTORE_ENDPOINTS does not count here.
+
+    docs/chaos.md lists the faults and the workloads.
+
+    exit codes:
+      0  no promise was broken        3  the cluster did not come back, or could not be used
+      1  a promise was broken         7  nothing wrong was found, and not all was decided
+      2  wrong usage                130  ended early by Ctrl-C; nothing wrong was found
+
+    examples:
+      kvstore chaos
+      kvstore chaos --seed 7 --duration 5m --faults leader-kill,partition --workload register
+      kvstore chaos --endpoints 10.0.0.1:7001 --faults none
+    """
+    add = parser.add_argument
+    text = "Determines the faults. [default: a random number]"
+    add("--seed", metavar="N", type=whole(0, _SEED_MAX), help=text)
+    text = "How long to make faults, such as 5m."
+    add("--duration", metavar="TIME", type=duration(_WEEK_S), default=60.0, help=text)
+    add("--faults", metavar="NAME,…", help="Which faults, or none. [default: all possible ones]")
+    add("--workload", metavar="NAME,…", help="What clients do. [default: all workloads]")
+    add("--clients", metavar="N", type=whole(1, 1024), default=8, help="Number of clients.")
+    text = "Most operations a second, of all clients together. 0: no limit."
+    add("--rate", metavar="N", type=number(0, 1_000_000), default=400.0, help=text)
+    add("--report", metavar="DIR", type=Path, help="Folder for the report. [default: ./chaos-SEED]")
+
+    add = parser.add_argument_group("a new cluster").add_argument
+    add("--nodes", metavar="N", type=whole(1, 16), default=3, help="How many nodes it has.")
+    add("--partitions", metavar="N", type=whole(1, 1024), default=16, help="How many partitions.")
+    kinds = tuple(kind.value for kind in NetworkKind)
+    text = "How to break its network. Namespaces need root."
+    add("--network", metavar="|".join(kinds), choices=kinds, default=kinds[0], help=text)
+    text = "Encrypt connections, and change users, tokens and certificates meanwhile."
+    add("--secure", action="store_true", help=text)
+    add("--compose", metavar="FILE", type=Path, help="Start the containers of this compose file.")
+
+    add = parser.add_argument_group("a running cluster").add_argument
+    add("--endpoints", metavar="HOST:PORT,…", help="Use this cluster.")
+    add("--i-own-this-cluster", action="store_true", help="Allow faults there.")
+    text = "Its folder if kvstore local runs it. Allows faults that kill and pause nodes."
+    add("--data-dir", metavar="DIR", type=Path, help=text)
+    parser.set_defaults(run=_chaos)
+
+
+def _chaos(options: Options, typed: Namespace) -> int:
+    check_node_needs()
+    from kvstore.cli.proof.chaos_run import run_chaos  # noqa: PLC0415 - not for --help
+
+    if typed.seed is None:
+        typed.seed = secrets.randbelow(_SEEDS_DRAWN)
+    return run_chaos(typed, options)

@@ -1,0 +1,268 @@
+"""A run of `kvstore chaos`: from what was typed to the exit code."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+import signal
+import time
+from argparse import Namespace
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from importlib.metadata import version
+from pathlib import Path
+from typing import Any, Final
+
+import uvloop
+
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.options import Options, Output, as_record
+from kvstore.cli.printing import say, write_json, write_line
+from kvstore.cli.proof.verify import JUDGE_S_MAX, exit_code_of_verdict, judge_run, print_judgement
+from kvstore.errors import ConfigurationError
+from kvstore.proof.chaos import NetworkKind
+from kvstore.proof.chaos.compose_target import ComposeTarget
+from kvstore.proof.chaos.faults import chosen_kinds, kinds_named
+from kvstore.proof.chaos.faults.fault import Fault
+from kvstore.proof.chaos.local_target import LocalTarget
+from kvstore.proof.chaos.rounds import Summary, quantile
+from kvstore.proof.chaos.run import Plan, Run, fresh_folder
+from kvstore.proof.chaos.running_target import RunningTarget
+from kvstore.proof.chaos.target import Target
+from kvstore.proof.judge.judgement import Judgement
+from kvstore.proof.report.report import REPORT_NAME
+from kvstore.proof.workloads import WORKLOADS, workloads_named
+
+_LOOK_EVERY_S: Final = 0.25
+_LINE_EVERY_S: Final = 5.0
+_ERRORS_SHOWN: Final = 6
+
+
+def run_chaos(typed: Namespace, options: Options) -> int:
+    """Runs, judges and tells; the exit code. Raises ConfigurationError and OSError."""
+    names = tuple(WORKLOADS) if typed.workload is None else workloads_named(typed.workload)
+    chosen = None if typed.faults is None else kinds_named(typed.faults)
+    target = choose_target(typed, options)
+    kinds = chosen_kinds(target, chosen)
+    folder = _report_folder(typed)
+    say(f"seed {typed.seed}; the report will be in {folder}")
+    plan = Plan(
+        command=tuple(repeating_command(typed, names, kinds)),
+        version=version("kvstore"),
+        seed=typed.seed,
+        workloads=names,
+        kinds=kinds,
+        clients=typed.clients,
+        rate=typed.rate,
+        duration_s=typed.duration,
+        prefix=_prefix(target, typed.seed),
+        folder=folder,
+        has_users=typed.secure,
+    )
+    summary = _run(plan, target)
+    summary.election_timeout_ms = target.election_timeout_ms
+    judgement, _ = judge_run(folder, JUDGE_S_MAX, None)
+    _print_summary(plan, summary, judgement, options.output)
+    code = exit_code_of_verdict(judgement)
+    if code is ExitCode.NO:
+        return code
+    if summary.interrupted:
+        return ExitCode.INTERRUPTED
+    return code if summary.trouble is None else ExitCode.UNAVAILABLE
+
+
+def choose_target(typed: Namespace, options: Options) -> Target:
+    """The cluster that is asked for; raises ConfigurationError if options do not fit together."""
+    if typed.endpoints is not None and typed.compose is not None:
+        raise ConfigurationError("--compose starts a cluster and --endpoints names one: give one")
+    if typed.endpoints is None and (typed.data_dir is not None or typed.i_own_this_cluster):
+        name = "--i-own-this-cluster" if typed.data_dir is None else "--data-dir"
+        raise ConfigurationError(f"{name} is for a running cluster: name it by --endpoints")
+    network = NetworkKind(typed.network)
+    if typed.endpoints is None and typed.compose is None:
+        return LocalTarget(
+            nodes=typed.nodes,
+            partitions=typed.partitions,
+            network=network,
+            secure=typed.secure,
+            tell=say,
+        )
+    if typed.secure:
+        raise ConfigurationError(
+            "--secure is for a cluster that this command starts itself: leave --endpoints and"
+            " --compose out"
+        )
+    if network is not NetworkKind.PROXY:
+        raise ConfigurationError(
+            f"--network {network.value} is for a cluster of processes that this command starts"
+            " itself: leave --endpoints and --compose out"
+        )
+    if typed.compose is not None:
+        return ComposeTarget(typed.compose, typed.seed)
+    return RunningTarget(
+        typed.endpoints,
+        owned=typed.i_own_this_cluster,
+        data_dir=typed.data_dir,
+        tls=options.tls,
+        token=options.shown_token,
+    )
+
+
+def repeating_command(
+    typed: Namespace, workloads: Sequence[str], kinds: Sequence[type[Fault]]
+) -> list[str]:
+    """The command line that does the same again, into another folder. It names all `kinds`, since
+    the machine decides which faults are possible."""
+    words = ["kvstore", "chaos", "--faults", ",".join(kind.name for kind in kinds) or "none"]
+    words += ["--workload", ",".join(workloads)]
+    names = ["seed", "duration", "clients", "rate"]
+    if typed.endpoints is not None:
+        names += ["endpoints", "data_dir"]
+        words += ["--i-own-this-cluster"] if typed.i_own_this_cluster else []
+    elif typed.compose is not None:
+        names += ["compose"]
+    else:
+        names += ["nodes", "partitions", "network"]
+        words += ["--secure"] if typed.secure else []
+    for name in names:
+        value = getattr(typed, name)
+        if value is not None:
+            shown = f"{value:g}" if isinstance(value, float) else str(value)
+            words += [f"--{name.replace('_', '-')}", shown]
+    return words
+
+
+def _run(plan: Plan, target: Target) -> Summary:
+    async def watched() -> Summary:
+        run = Run(plan, target)
+        with _ended_by_signals(run):
+            async with watching(run):
+                return await run.run()
+
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        return runner.run(watched())
+
+
+@contextmanager
+def _ended_by_signals(run: Run) -> Iterator[None]:
+    """The first Ctrl-C, SIGTERM or SIGHUP ends the run early; the second the program, at once."""
+    loop = asyncio.get_running_loop()
+
+    def on_signal() -> None:
+        if not run.is_stopping:
+            run.stop()
+            say("ending early: what is broken is healed, then the report is written")
+            return
+        run.target.end_now()
+        say("ended at once; nothing was judged")
+        os._exit(ExitCode.INTERRUPTED)
+
+    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    for number in numbers:
+        loop.add_signal_handler(number, on_signal)
+    try:
+        yield
+    finally:
+        for number in numbers:
+            loop.remove_signal_handler(number)
+
+
+def _report_folder(typed: Namespace) -> Path:
+    """A new or empty folder."""
+    folder: Path | None = typed.report
+    if folder is None:
+        return fresh_folder(Path.cwd(), typed.seed)
+    folder.mkdir(parents=True, exist_ok=True)
+    if any(folder.iterdir()):
+        raise ConfigurationError(f"{folder} is not empty: name another folder by --report")
+    return folder
+
+
+def _prefix(target: Target, seed: int) -> bytes:
+    """The beginning of all keys. Only a shared cluster needs one, to tell them from others."""
+    return b"chaos/%d-%s/" % (seed, os.urandom(4).hex().encode()) if target.is_shared else b""
+
+
+# --- what people see
+
+
+@asynccontextmanager
+async def watching(run: Run) -> AsyncIterator[None]:
+    """Tells on standard error how far `run` is, as long as the block lasts."""
+    task = asyncio.create_task(_tell(run))
+    try:
+        yield
+    finally:
+        task.cancel()
+        # A terminal that has gone away is no reason to lose the run.
+        with suppress(asyncio.CancelledError, OSError):
+            await task
+
+
+async def _tell(run: Run) -> None:
+    """A line for each phase and fault, and every few seconds."""
+    said, at_s = "", 0.0
+    while True:
+        await asyncio.sleep(_LOOK_EVERY_S)
+        now = run.rounds.now if run.rounds is not None and run.rounds.now else run.phase
+        if now != said or time.monotonic() >= at_s + _LINE_EVERY_S:
+            said, at_s = now, time.monotonic()
+            errors = run.recorder.errors
+            kinds = ", ".join(f"{n} {kind}" for kind, n in errors.most_common(_ERRORS_SHOWN))
+            say(
+                f"{now}; {run.recorder.operations} operations, {errors.total()} errors"
+                f"{kinds and f' ({kinds})'}, {run.left_s:.0f} s left"
+            )
+
+
+def _print_summary(
+    plan: Plan, summary: Summary, judgement: Judgement, output: Output | None
+) -> None:
+    """Prints what came of the run."""
+    if output is Output.JSON:
+        write_json(_figures(plan, summary, judgement))
+        return
+    print_judgement(judgement, output)
+    write_line(
+        f"operations: {summary.operations} ({summary.done} done, {summary.refused} refused,"
+        f" {summary.unknown} with unknown outcome)"
+    )
+    for name, counts in (("reads", summary.reads), ("faults", summary.faults)):
+        kinds = ", ".join(f"{count} {kind}" for kind, count in counts.most_common())
+        write_line(f"{name}: {counts.total()}" + (f" ({kinds})" if kinds else ""))
+    if summary.permissions_checked:
+        write_line(f"permissions checked: {summary.permissions_checked} times")
+    if summary.needless_elections:
+        write_line(f"elections while no fault was on: {summary.needless_elections}")
+    timeout_ms = summary.election_timeout_ms
+    for when, found in (("began", summary.since_begin_ms), ("was healed", summary.since_end_ms)):
+        if found:
+            p50, p99 = (quantile(found, q) or 0.0 for q in (0.5, 0.99))
+            write_line(
+                f"all partitions took writes again after a fault {when}: p50"
+                f" {p50 / timeout_ms:.2f}, p99 {p99 / timeout_ms:.2f} election timeouts of"
+                f" {timeout_ms} ms ({len(found)} times)"
+            )
+    if summary.trouble is not None:
+        write_line(f"trouble: {summary.trouble}")
+    write_line(f"verdict: {judgement.verdict.value}")
+    write_line(f"report: {plan.folder / REPORT_NAME}")
+    write_line(f"to repeat it: {shlex.join(plan.command)}")
+
+
+def _figures(plan: Plan, summary: Summary, judgement: Judgement) -> dict[str, object]:
+    figures: dict[str, Any] = {
+        "seed": plan.seed,
+        "verdict": judgement.verdict.value,
+        "violations": judgement.violations,
+        **as_record(summary),
+        "report": str(plan.folder),
+        "command": plan.command,
+    }
+    for name in ("begin", "end"):
+        found = figures.pop(f"since_{name}_ms")
+        figures[f"recovered_since_{name}"] = len(found)
+        figures[f"recovery_since_{name}_ms_p50"] = quantile(found, 0.5)
+        figures[f"recovery_since_{name}_ms_p99"] = quantile(found, 0.99)
+    return figures

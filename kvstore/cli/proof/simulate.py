@@ -1,0 +1,159 @@
+"""simulate: whole clusters in virtual time, with faults, from seeds."""
+
+from __future__ import annotations
+
+import shlex
+import signal
+from argparse import Namespace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.options import Options, Output
+from kvstore.cli.parser import Parser, whole
+from kvstore.cli.printing import say, write_json, write_line
+from kvstore.cli.progress import progress
+from kvstore.errors import ConfigurationError
+from kvstore.node.needs import check_node_needs
+
+if TYPE_CHECKING:
+    from kvstore.proof.simulation.campaign import Totals
+    from kvstore.proof.simulation.runtime.trace import Report
+
+_SEED_MAX: Final = (1 << 63) - 1
+_SEEDS_MAX: Final = 10_000_000
+_EVENTS_SHOWN: Final = 60
+
+
+def add_simulate(parser: Parser) -> None:
+    """Run clusters in simulation, with faults, and check what they promise.
+
+    Each seed stands for one cluster of 1 to 7 real nodes with real clients. It runs in one process
+    and in virtual time, while its network, disks and clocks fail. The same seed always gives the
+    same run. The command stops at the first broken promise, with exit code 1, and prints how to run
+    that seed again. Ctrl-C ends it early, with a report of what was done.
+
+    profiles:
+      calm        no faults               crashes     nodes die and come back
+      network     lost and late messages  pauses      nodes freeze for a while
+      disk        torn and failed writes  clocks      clocks jump and run at other rates
+      everything  all of these            busy        all of these, under a real load
+      moves       all of these, while partitions move from node to node
+      elastic     all of these, while nodes join, leave and are replaced
+      mixed       all faults, while all features are used on the same twenty keys
+      upgrade     the same, while nodes of older releases are replaced
+      progress    no faults; a crowd keeps a key busy, and other calls must get a turn
+
+    examples:
+      kvstore simulate --seeds 300 --jobs 2
+      kvstore simulate --profile network --from 1000 --seeds 50
+      kvstore simulate --profile mixed --seeds 1000 --jobs 2
+      kvstore simulate --seed 17 --trace events.jsonl
+    """
+    add = parser.add_argument
+    add("--seed", metavar="N", type=whole(0, _SEED_MAX), help="Run only this seed.")
+    add("--seeds", metavar="N", type=whole(1, _SEEDS_MAX), default=100, help="How many seeds.")
+    add("--from", metavar="N", type=whole(0, _SEED_MAX), default=0, help="The first seed.")
+    add("--jobs", metavar="N", type=whole(1, 1024), default=1, help="How many processes to use.")
+    add("--profile", metavar="NAME", default="everything", help="Which faults, see above.")
+    add("--trace", metavar="FILE", type=Path, help="Write all events of --seed as JSON lines.")
+    parser.surplus = "--seed {}"
+    parser.set_defaults(run=_simulate)
+
+
+def _simulate(options: Options, typed: Namespace) -> int:
+    check_node_needs()
+    from kvstore.proof.simulation import campaign  # noqa: PLC0415 - not for --help
+    from kvstore.proof.simulation.faults import profile_named  # noqa: PLC0415
+
+    profile_named(typed.profile)
+    first, count = (getattr(typed, "from"), typed.seeds) if typed.seed is None else (typed.seed, 1)
+    tasks = [campaign.Task(seed, typed.profile) for seed in range(first, first + count)]
+    totals, interrupted = campaign.Totals(), False
+    if typed.trace is not None:
+        if typed.seed is None:
+            raise ConfigurationError("--trace is for one seed: name it with --seed")
+        totals.add(campaign.run_traced(tasks[0], typed.trace))
+    else:
+        # A request to end is an end with a result, whoever it comes from.
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
+        try:
+            with progress(count, lines="simulating", unit="seeds") as advance:
+                campaign.run_campaign(
+                    tasks, typed.jobs, totals, lambda: advance(totals.seeds, totals.seeds)
+                )
+        except KeyboardInterrupt:
+            interrupted = True
+    _report(options, totals, typed.profile, count)
+    if totals.failures:
+        return ExitCode.NO
+    return ExitCode.INTERRUPTED if interrupted else ExitCode.DONE
+
+
+def _report(options: Options, totals: Totals, profile: str, asked: int) -> None:
+    for report in totals.failures:
+        _explain(report)
+    if options.output is Output.JSON:
+        write_json(
+            {
+                "profile": profile,
+                "seeds": totals.seeds,
+                "seconds": round(totals.elapsed_s, 3),
+                "seeds_per_hour": round(totals.seeds_per_hour),
+                "times_real_time": round(totals.times_real, 1),
+                "events": totals.events,
+                "operations": totals.operations,
+                "faults": totals.faults,
+                "meetings": totals.meetings,
+                "undecided": totals.undecided,
+                "hashes": totals.hashes,
+                "failures": [_failure(report) for report in totals.failures],
+            }
+        )
+        return
+    write_line(
+        f"{totals.seeds} of {asked} seeds of profile {profile} in {totals.elapsed_s:.1f} s:"
+        f" {totals.seeds_per_hour:,.0f} seeds an hour, {totals.times_real:.0f} times real time"
+    )
+    write_line(f"operations checked: {_counts(totals.operations)}")
+    write_line(f"faults injected: {_counts(totals.faults)}")
+    if totals.meetings:
+        from kvstore.proof.judge.mixed.meetings import PAIRS  # noqa: PLC0415 - not for --help
+
+        write_line(f"pairs of features that met on a key: {len(totals.meetings)} of {len(PAIRS)}")
+    if totals.undecided:
+        write_line(f"keys whose history could not be judged to its end: {totals.undecided}")
+    if len(totals.hashes) == 1:
+        write_line(f"trace hash: {totals.hashes[0]}")
+
+
+def _counts(counts: dict[str, int]) -> str:
+    parts = [f"{count} {name}" for name, count in sorted(counts.items())]
+    return f"{sum(counts.values())} ({', '.join(parts)})" if parts else "none"
+
+
+def _failure(report: Report) -> dict[str, object]:
+    failure = report.failure
+    return {
+        "seed": report.seed,
+        "invariant": failure and failure.invariant,
+        "detail": failure and failure.detail,
+        "hash": report.hash,
+    }
+
+
+def _explain(report: Report) -> None:
+    """Says which promise broke, shows the last events, and names the command that repeats it."""
+    failure = report.failure
+    if failure is None:
+        return
+    say(f"seed {report.seed}: {report.shape}")
+    say(f"the last of {report.events} events:")
+    for event in failure.readable(_EVENTS_SHOWN):
+        say(f"  {event}")
+    say(f"seed {report.seed} breaks: {failure.invariant}")
+    say(failure.detail)
+    if failure.cause:
+        say(failure.cause.rstrip())
+    command = ["kvstore", "simulate", "--profile", report.profile, "--seed", str(report.seed)]
+    say(f"to see it again: {shlex.join(command)} --trace events.jsonl")

@@ -1,0 +1,242 @@
+"""verify: the judge of histories, by itself, and its verdict for people."""
+
+from __future__ import annotations
+
+import json
+import signal
+import sys
+import time
+from argparse import Namespace
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.options import Options, Output
+from kvstore.cli.parser import Parser, duration, whole
+from kvstore.cli.printing import say, write_json, write_line, write_table
+from kvstore.cli.progress import Advance, progress
+from kvstore.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from kvstore.cli.files.packed_file import PackedFile
+    from kvstore.proof.judge.finding import Finding
+    from kvstore.proof.judge.history import History
+    from kvstore.proof.judge.judgement import Judgement
+    from kvstore.proof.judge.registers.decide import Limits
+
+JUDGE_S_MAX: Final = 600.0
+_SHOWN_MAX: Final = 5
+"""Findings, and undecided keys."""
+_OPERATIONS_SHOWN: Final = 40
+_COLUMNS: Final = ("promise", "verdict", "objects", "operations", "violations", "undecided")
+
+
+def add_verify(parser: Parser) -> None:
+    """Judge a history: what clients asked of any store, and what they were told.
+
+    The command checks that registers are linearizable, that each increment counts once, that no
+    element of a list or set is lost, that the accounts of a bank add up, that scans are complete,
+    and that no session goes back in time. If a promise is broken, it prints the few operations that
+    show it. Of a chaos run it also writes the report anew. The format is in docs/format-history.md.
+
+    exit codes:
+      0  fine                       2  HISTORY cannot be read or judged
+      1  a promise is broken        7  undecided: no time left, or a search too large
+
+    examples:
+      kvstore verify history.jsonl
+      kvstore verify history.jsonl --svg counterexample.svg --timeout 1m
+      kvstore verify chaos-run/
+      kvstore verify history.jsonl.gz --output json | jq .verdict
+    """
+    parser.add_argument(
+        "history",
+        metavar="HISTORY",
+        type=Path,
+        help="A file of JSON lines, perhaps packed by gzip or xz; - for standard input; or the "
+        "folder of a chaos run.",
+    )
+    parser.add_argument(
+        "--timeout",
+        metavar="TIME",
+        type=duration(7 * 86400.0),
+        default=JUDGE_S_MAX,
+        help="How long to judge; what is left then is undecided.",
+    )
+    parser.add_argument(
+        "--bank-total",
+        metavar="N",
+        type=whole(None),
+        help="The sum of a bank's accounts. [default: what most reads of the bank say]",
+    )
+    parser.add_argument(
+        "--svg",
+        metavar="FILE",
+        type=Path,
+        help="Draw the operations that break a promise as a timeline.",
+    )
+    parser.set_defaults(run=_verify)
+
+
+def _verify(options: Options, typed: Namespace) -> int:
+    path: Path = typed.history
+    if str(path) != "-" and path.is_dir():
+        judgement, was_interrupted = judge_run(path, typed.timeout, typed.bank_total)
+    else:
+        judgement, was_interrupted = _judge(_read(path), typed.timeout, typed.bank_total)
+    if options.output is Output.JSON:
+        from kvstore.proof.judge.judgement import judgement_record  # noqa: PLC0415 - not for --help
+
+        write_json(judgement_record(judgement))
+    else:
+        print_judgement(judgement, options.output)
+    _draw(judgement, typed.svg)
+    code = exit_code_of_verdict(judgement)
+    return ExitCode.INTERRUPTED if was_interrupted and code is ExitCode.UNDECIDED else code
+
+
+def exit_code_of_verdict(judgement: Judgement) -> ExitCode:
+    """0 for a history in which all promises are kept, 1 for a broken one, 7 if that is open."""
+    codes = {"fine": ExitCode.DONE, "violation": ExitCode.NO, "undecided": ExitCode.UNDECIDED}
+    return codes[judgement.verdict.value]
+
+
+# --- reading and judging
+
+
+def _read(path: Path) -> History:
+    from kvstore.cli.files.packed_file import DAMAGED, PackedFile  # noqa: PLC0415 - not for --help
+    from kvstore.proof.judge.history import History  # noqa: PLC0415
+
+    with closing(PackedFile(path)) as file, progress(file.size_bytes, lines="reading") as advance:
+        try:
+            return History.parse(_counted(file, advance), file.name, may_be_torn=True)
+        except UnicodeDecodeError as problem:
+            what = f"not {problem.encoding.upper()}; save the file as UTF-8"
+            raise ConfigurationError(f"{file.name}: {what}") from problem
+        except DAMAGED as problem:
+            raise ConfigurationError(
+                f"{file.name}: its packed data are damaged: {problem}"
+            ) from problem
+
+
+def _counted(file: PackedFile, advance: Advance) -> Iterator[str | bytes]:
+    encoding = json.detect_encoding(file.contents.peek(4)[:4])
+    # Programs on Windows write UTF-16.
+    is_utf8 = encoding.startswith("utf-8")
+    lines: Iterable[str | bytes] = file.contents if is_utf8 else file.text(encoding)
+    for count, line in enumerate(lines):
+        advance(file.position_bytes, count)
+        yield line
+
+
+def _judge(history: History, timeout_s: float, bank_total: int | None) -> tuple[Judgement, bool]:
+    from kvstore.proof.judge.judge import judge  # noqa: PLC0415 - not for --help
+
+    total = len(history.operations)
+    with _limits(timeout_s) as (limits, pressed), progress(total, lines="judging") as tell:
+        judgement = judge(history, limits, bank_total=bank_total, progress=tell)
+    return judgement, bool(pressed)
+
+
+def judge_run(directory: Path, timeout_s: float, bank_total: int | None) -> tuple[Judgement, bool]:
+    """Judges the run in `directory` and writes its report; also says whether Ctrl-C cut it short.
+
+    Raises ConfigurationError and OSError.
+    """
+    from kvstore.proof.report.report import REPORT_NAME, write_report  # noqa: PLC0415
+
+    with _limits(timeout_s) as (limits, pressed), progress(None, lines="judging") as tell:
+        judgement = write_report(directory, limits, bank_total=bank_total, progress=tell)
+    say(f"the report is in {directory / REPORT_NAME}")
+    return judgement, bool(pressed)
+
+
+@contextmanager
+def _limits(timeout_s: float) -> Iterator[tuple[Limits, list[int]]]:
+    """Limits that end the judging once the time is over or somebody presses Ctrl-C, which is then
+    in the list. The first Ctrl-C asks for what was found so far, the second ends everything."""
+    from kvstore.proof.judge.registers.decide import Limits  # noqa: PLC0415 - not for --help
+
+    until_s = time.monotonic() + timeout_s
+    pressed: list[int] = []
+
+    def interrupt(signal_number: int, _frame: object) -> None:
+        if pressed:
+            raise KeyboardInterrupt
+        pressed.append(signal_number)
+
+    before = signal.signal(signal.SIGINT, interrupt)
+    try:
+        yield Limits(should_stop=lambda: bool(pressed) or time.monotonic() > until_s), pressed
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
+# --- the verdict
+
+
+def print_judgement(judgement: Judgement, output: Output | None) -> None:
+    """For people: the verdict, each promise, and what shows that one is broken."""
+    draws_tables = output is Output.TABLE or sys.stdout.isatty()
+    write_line(f"{judgement.verdict.value}: {judgement.operations} operations")
+    rows = [
+        (p.promise.value, p.ruling.value, p.objects, p.operations, p.violations, p.undecided)
+        for p in judgement.promises
+    ]
+    if draws_tables:
+        write_table(_COLUMNS, rows)
+    else:
+        for promise, ruling, objects, operations, violations, undecided in rows:
+            line = f"{promise} {ruling}: {operations} operations, {objects} objects"
+            line += f", {violations} violations" if violations else ""
+            write_line(line + (f", {undecided} undecided" if undecided else ""))
+    for note in judgement.notes:
+        write_line(f"note: {note}")
+    for finding in judgement.findings[:_SHOWN_MAX]:
+        _print_finding(finding, draws_tables)
+    if judgement.violations > _SHOWN_MAX:
+        write_line(f"{judgement.violations - _SHOWN_MAX} more violations are not shown")
+    for each in judgement.undecided[:_SHOWN_MAX]:
+        write_line(f"undecided: {each.text()}")
+    if judgement.undecided_objects > _SHOWN_MAX:
+        write_line(f"{judgement.undecided_objects - _SHOWN_MAX} more are undecided")
+
+
+def _print_finding(finding: Finding, draws_tables: bool) -> None:
+    from kvstore.proof.judge.finding import HEADER, operation_rows, operations_table  # noqa: PLC0415
+
+    write_line(f"\n{finding.headline()}")
+    shown = finding.operations[:_OPERATIONS_SHOWN]
+    if shown and draws_tables:
+        write_table(HEADER, operation_rows(shown))
+    elif shown:
+        write_line(operations_table(shown))
+    if len(finding.operations) > len(shown):
+        write_line(f"and {len(finding.operations) - len(shown)} more operations")
+    for reason in finding.reasons:
+        write_line(reason)
+
+
+def _draw(judgement: Judgement, svg: Path | None) -> None:
+    """Writes the drawing, or says how to get it."""
+    shown = judgement.counterexample
+    if shown is None:
+        if svg is not None:
+            say(f"nothing to draw: {svg} is not written")
+        return
+    if svg is None:
+        say("--svg FILE draws these operations as a timeline")
+        return
+    from kvstore.proof.report.timeline import timeline_svg  # noqa: PLC0415 - not for --help
+
+    drawing = timeline_svg(shown.operations, shown.headline(), until_ns=shown.until_ns)
+    try:
+        svg.write_text(drawing + "\n", encoding="utf-8")
+    except OSError as problem:
+        raise ConfigurationError(
+            f"{svg} cannot be written: {problem.strerror}; the verdict is {judgement.verdict.value}"
+        ) from problem
+    say(f"a timeline is in {svg}")

@@ -1,0 +1,1 @@
+"""`kvstore top`, the live view for terminals."""

@@ -1,0 +1,65 @@
+"""top: what a cluster does, again and again."""
+
+from __future__ import annotations
+
+import os
+import sys
+from argparse import Namespace
+
+from kvstore.cli.admin.hot import add_measure
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.options import Options, Output
+from kvstore.cli.parser import Parser, within
+from kvstore.spelling.values import parse_duration
+
+
+def add_top(parser: Parser) -> None:
+    """Watch what the cluster does: its nodes, busiest partitions and hot keys.
+
+    On a terminal, the view renews itself until you type q. The keys r, w and b list the keys that
+    are hot by reads, writes or bytes. In a pipe or a file, the command prints what it sees after
+    each interval.
+
+      p99 ms  99 of 100 reads or writes took at most so long on the node
+      cpu     100% is a whole core; a node uses little more than one
+      free    space on the node's disk
+      lag     log entries that the node, or a replica of the partition, still lacks
+      leads   partitions that the node leads
+
+    Figures of nodes are those of the interval before, and those of partitions and keys of the last
+    minute or two.
+
+    examples:
+      kvstore top
+      kvstore top --once
+      kvstore top --interval 10 --output json | jq '.nodes[] | select(.state != "up")'
+    """
+    add_measure(parser, "By what keys are hot.")
+    interval = within(
+        0.1, 3600.0, parse_duration, "a time from 100ms to 1h, such as 500ms, 5 or 1m"
+    )
+    parser.option("--interval TIME", "How long to wait between two looks.", interval, default=2.0)
+    parser.switch("--once", "Print what happens in one interval, and end.")
+    parser.set_defaults(run=_top)
+
+
+def _top(options: Options, typed: Namespace) -> int:
+    is_json = options.output is Output.JSON
+    if typed.once or is_json or not _has_terminal():
+        from kvstore.cli.top.top_looks import print_looks  # noqa: PLC0415 - not for --help
+
+        options.run(
+            lambda client: print_looks(
+                client, typed.by, typed.interval, is_once=typed.once, is_json=is_json
+            )
+        )
+    else:
+        from kvstore.cli.top.top_live import show_live  # noqa: PLC0415 - not for --help
+
+        options.run(lambda client: show_live(client, typed.by, typed.interval))
+    return ExitCode.DONE
+
+
+def _has_terminal() -> bool:
+    """Whether standard output can be drawn on. Windows has no termios."""
+    return os.name == "posix" and sys.stdout.isatty() and os.environ.get("TERM") != "dumb"

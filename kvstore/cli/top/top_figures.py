@@ -1,0 +1,181 @@
+"""The figures that `kvstore top` shows of one look at a cluster, in their order there. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+
+from kvstore.cli.admin.nodes import state_of
+from kvstore.client.admin.hot_keys import HotBy, HotKey
+from kvstore.client.admin.status import ClusterStatus, NodeStatus
+from kvstore.dashboard.moments import KINDS, Moment, NodeMoment, Pace
+from kvstore.dashboard.observer import View
+from kvstore.dashboard.security import Security, security_of
+from kvstore.dashboard.verdict import Verdict, verdict_on
+
+
+@dataclass(frozen=True, slots=True)
+class NodeFigures:
+    """One node. None: not known."""
+
+    node: str
+    address: str
+    state: str
+    """up, joining or draining; down, full or unfit to lead."""
+    leads: int
+    """Partitions."""
+    lag: int
+    """The most log entries that it lacks in any partition."""
+    free_bytes: int | None
+    """On its disk."""
+    reads_per_s: float | None = None
+    """This and the rest tell what it did since the look before."""
+    read_p99_ms: float | None = None
+    writes_per_s: float | None = None
+    write_p99_ms: float | None = None
+    scans_per_s: float | None = None
+    log_write_p99_ms: float | None = None
+    cpu: float | None = None
+    """Processor time per second: 1 is a whole core."""
+    memory_bytes: int | None = None
+    connections: int | None = None
+
+    @property
+    def is_well(self) -> bool:
+        """Whether nothing has to be done about it."""
+        return self.state not in {"down", "full", "unfit"}
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionFigures:
+    """One partition. Rates are those of the last minute or two."""
+
+    partition: int
+    leader: str | None
+    reads_per_s: float
+    writes_per_s: float
+    bytes_per_s: float
+    lag: int
+    """The most log entries that one of its replicas lacks."""
+
+
+@dataclass(frozen=True, slots=True)
+class Look:
+    """The whole cluster. With a `problem`, no node answers, and little else is known."""
+
+    at_s: float
+    problem: str | None
+    is_healthy: bool
+    """Every node answers, and every partition has a leader."""
+    verdict: Verdict
+    reads: Pace | None
+    """This and the next three tell what the nodes did since the look before. None: not known."""
+    writes: Pace | None
+    scans: Pace | None
+    refused_per_s: float | None
+    nodes: Sequence[NodeFigures]
+    """By name."""
+    partitions: Sequence[PartitionFigures]
+    """Those without a leader, then the busiest."""
+    hot_by: HotBy
+    hot_keys: Sequence[HotKey]
+    hot_keys_problem: str | None
+    security: Security = field(default_factory=Security)
+
+
+def look_of(view: View, status: ClusterStatus, moment: Moment | None, hot_by: HotBy) -> Look:
+    """Puts together what one look found. `moment` is what the nodes did since the look before."""
+    verdict = verdict_on(status, view.problem, is_refused=view.is_refused)
+    if view.problem:
+        status = _unanswered(status, view.problem)
+    paces = moment.paces if moment else {}
+    doing = moment.nodes if moment else {}
+    leads = Counter(group.leader for group in status.partitions)
+    nodes = [
+        _node(status, node, leads[node.node_id], doing.get(node.node_id)) for node in status.nodes
+    ]
+    partitions = [
+        PartitionFigures(
+            number,
+            group.leader,
+            group.reads_per_s,
+            group.writes_per_s,
+            group.bytes_per_s,
+            max((group.lag or {}).values(), default=0),
+        )
+        for number, group in enumerate(status.partitions)
+    ]
+    return Look(
+        view.at_s,
+        view.problem,
+        view.problem is None and status.is_healthy,
+        verdict,
+        paces.get("read"),
+        paces.get("write"),
+        paces.get("scan"),
+        moment.refused_per_s if moment else None,
+        sorted(nodes, key=lambda node: node.node),
+        sorted(partitions, key=_leaderless_and_busiest_first),
+        hot_by,
+        view.hot_keys,
+        view.hot_keys_problem,
+        security_of(status),
+    )
+
+
+def _unanswered(status: ClusterStatus, problem: str) -> ClusterStatus:
+    """The part of a status that still holds when no node answers any more."""
+    nodes = (
+        NodeStatus(node.node_id, node.replica, node.address, node.problem or problem)
+        for node in status.nodes
+    )
+    return replace(status, nodes=tuple(nodes), partitions=(), shape=None, hot_spots=())
+
+
+def _node(
+    status: ClusterStatus, node: NodeStatus, leads: int, doing: NodeMoment | None
+) -> NodeFigures:
+    lags = ((group.lag or {}).get(node.node_id, 0) for group in status.partitions)
+    figures = NodeFigures(
+        node.node_id,
+        node.address,
+        _state_of_node(status, node),
+        leads,
+        max(lags, default=0),
+        node.free_bytes or None,
+    )
+    if doing is None:
+        return figures
+    reads, writes, scans = (doing.paces[kind] for kind in KINDS)
+    return replace(
+        figures,
+        reads_per_s=reads.per_s,
+        read_p99_ms=reads.p99_ms,
+        writes_per_s=writes.per_s,
+        write_p99_ms=writes.p99_ms,
+        scans_per_s=scans.per_s,
+        log_write_p99_ms=doing.log_write.p99_ms,
+        cpu=doing.cpu,
+        memory_bytes=doing.memory_bytes,
+        connections=doing.connections,
+    )
+
+
+def _state_of_node(status: ClusterStatus, node: NodeStatus) -> str:
+    if not node.is_reachable:
+        return "down"
+    if node.short_of_space:
+        return "full"
+    if node.unfit_reason:
+        return "unfit"
+    own = status.shape.nodes.get(node.node_id) if status.shape else None
+    if status.shape is None or own is None:
+        return "up"
+    state = state_of(status.shape, node, own)
+    return "up" if state == "active" else state
+
+
+def _leaderless_and_busiest_first(partition: PartitionFigures) -> tuple[bool, float, int]:
+    done_per_s = partition.reads_per_s + partition.writes_per_s
+    return partition.leader is not None, -done_per_s, partition.partition

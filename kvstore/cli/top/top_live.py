@@ -1,0 +1,74 @@
+"""The live view of `kvstore top`: looks, draws, and does what is typed."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from kvstore.cli.top.screen import Screen
+from kvstore.cli.top.top_figures import Look
+from kvstore.cli.top.top_looks import Looks
+from kvstore.cli.top.top_picture import picture
+from kvstore.client import AsyncClient
+from kvstore.client.admin.hot_keys import HotBy
+
+_HOT_BY: Final[dict[str, HotBy]] = {"r": "reads", "w": "writes", "b": "bytes"}
+_QUIT: Final = frozenset("qQ\x03\x04\x1c")
+"""Ctrl-C, Ctrl-D and Ctrl-\\, too."""
+_FIRST_INTERVAL_S: Final = 0.5
+"""Rates need two looks, and the first ones should not be long in coming."""
+
+
+async def show_live(client: AsyncClient, hot_by: HotBy, interval_s: float) -> None:
+    """Shows what the cluster does until somebody quits."""
+    looks = Looks(client, hot_by)
+    await LiveView(looks, await looks.first(), hot_by).run(interval_s)
+
+
+class LiveView:
+    """What stands on the terminal, and what was typed."""
+
+    def __init__(self, looks: Looks, first: Look, hot_by: HotBy) -> None:
+        self._looks = looks
+        self._look = first
+        self._hot_by = hot_by
+        """By what the next look asks for hot keys."""
+        self._is_wanted = asyncio.Event()
+        """The next look should come at once."""
+        self._task: asyncio.Task[None] | None = None
+        """Looks. To quit is to cancel it, for a look may take seconds."""
+
+    async def run(self, interval_s: float) -> None:
+        """Returns when somebody has quit."""
+        with Screen(self._do, self._draw) as self._screen:
+            self._task = asyncio.create_task(self._keep_looking(interval_s))
+            with suppress(asyncio.CancelledError):
+                await self._task
+
+    async def _keep_looking(self, interval_s: float) -> None:
+        wait_s = min(interval_s, _FIRST_INTERVAL_S)
+        while True:
+            self._draw()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._is_wanted.wait(), wait_s)
+            self._is_wanted.clear()
+            self._look = await self._looks.next(self._hot_by)
+            wait_s = interval_s
+
+    def _do(self, key: str) -> None:
+        """Does what was typed."""
+        if key in _QUIT and self._task is not None:
+            self._task.cancel()
+        elif key in _HOT_BY:
+            self._hot_by = _HOT_BY[key]
+            self._is_wanted.set()
+            self._draw()
+
+    def _draw(self) -> None:
+        choices = [
+            f"[{key} {by}]" if by == self._hot_by else f" {key} {by} "
+            for key, by in _HOT_BY.items()
+        ]
+        keys = f"q quit   hot keys by {''.join(choices)}"
+        self._screen.draw(picture(self._look, *self._screen.size(), keys))

@@ -1,0 +1,220 @@
+"""The picture that `kvstore top` draws: lines of text that fit a terminal. Pure."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from enum import Enum, unique
+from typing import Any, Final, NamedTuple
+
+from rich.cells import cell_len, set_cell_size
+
+from kvstore.cli.top.top_figures import Look, NodeFigures
+from kvstore.dashboard.moments import Pace
+from kvstore.dashboard.verdict import Mood
+
+LINES_BESIDE_ROWS: Final = 9
+"""State, rates, a note and security, the titles of three tables, and two empty lines."""
+_GAP: Final = 1
+_ROWS_MIN: Final = 3
+"""So many rows has each table on the smallest of terminals."""
+_UNITS: Final = ("", "K", "M", "G", "T", "P")
+
+
+@unique
+class Style(Enum):
+    """How a line looks. The text says the same without it."""
+
+    PLAIN = "plain"
+    GOOD = "good"
+    BAD = "bad"
+    TITLE = "title"
+    QUIET = "quiet"
+
+
+_STYLES: Final = {Mood.GOOD: Style.GOOD, Mood.NOTICE: Style.GOOD}
+
+
+class Line(NamedTuple):
+    """A line of the picture."""
+
+    text: str
+    style: Style = Style.PLAIN
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    """A column of a table. Figures stand at its right end."""
+
+    title: str
+    cell: Callable[[Any], str]
+    is_text: bool = False
+    """Text stands at the left, and the column is as wide as its longest text, if there is room."""
+    from_width: int = 0
+    """Narrower pictures do without it."""
+    width: int = 0
+    """As wide as the title, unless it says more."""
+
+
+def picture(look: Look, width: int, height: int, keys: str = "") -> list[Line]:
+    """Draws a look into `height` lines. `keys` is what can be typed, for the last line."""
+    foot = [Line(keys, Style.QUIET)] if keys else []
+    rows = max(height - len(foot) - LINES_BESIDE_ROWS, 3 * _ROWS_MIN)
+    node_rows = min(len(look.nodes), max(rows // 2, _ROWS_MIN))
+    partition_rows = min(len(look.partitions), max((rows - node_rows) * 2 // 5, _ROWS_MIN))
+    lines = [*_head(look), *_nodes(look.nodes, node_rows, width)]
+    if look.problem is None:
+        lines += [
+            Line(""),
+            *_table(_PARTITIONS, look.partitions[:partition_rows], width),
+            Line(""),
+            *_hot_keys(look, rows - node_rows - partition_rows, width),
+        ]
+    lines = lines[: height - len(foot)]
+    lines += [Line("")] * (height - len(foot) - len(lines))
+    return [Line(fitted(text, width), style) for text, style in (*lines, *foot)]
+
+
+def fitted(text: str, width: int) -> str:
+    """`text` on exactly `width` columns, of which a wide character takes two."""
+    shown = visible(text[: width + 1])
+    if cell_len(shown) > width > 0:
+        return set_cell_size(shown, width - 1) + "…"
+    return set_cell_size(shown, width)
+
+
+def visible(text: str) -> str:
+    """Escapes what is not for looking at, so that nothing in `text` controls the terminal."""
+    return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
+
+
+def _head(look: Look) -> list[Line]:
+    clock = time.strftime("%H:%M:%S", time.localtime(look.at_s))
+    paces = {"reads": look.reads, "writes": look.writes, "scans": look.scans}
+    done = "   ".join(f"{name} {_pace(pace)}" for name, pace in paces.items())
+    refused = "-" if look.refused_per_s is None else f"{_count(look.refused_per_s)}/s"
+    return [
+        Line(f"{clock}  {look.verdict.sentence}", _STYLES.get(look.verdict.mood, Style.BAD)),
+        Line(f"{done}   refused {refused}"),
+        Line(look.verdict.more[0] if look.verdict.more else ""),
+        Line(look.security.summary, Style.BAD if look.security.warnings else Style.QUIET),
+    ]
+
+
+def _pace(pace: Pace | None) -> str:
+    if pace is None:
+        return "-"
+    p99 = "" if pace.p99_ms is None else f" (p99 {_ms(pace.p99_ms)} ms)"
+    return f"{_count(pace.per_s)}/s{p99}"
+
+
+def _nodes(nodes: Sequence[NodeFigures], rows: int, width: int) -> Iterator[Line]:
+    """All nodes, or those in trouble first, and how many more there are."""
+    if len(nodes) <= rows:
+        yield from _table(_NODES, nodes, width, lambda node: node.is_well)
+        return
+    urgent = sorted(nodes, key=lambda node: node.is_well)
+    yield from _table(_NODES, urgent[: rows - 1], width, lambda node: node.is_well)
+    left = urgent[rows - 1 :]
+    ill = sum(not node.is_well for node in left)
+    yield Line(f"{len(left)} more nodes" + (f", {ill} of them not well" if ill else ""))
+
+
+def _hot_keys(look: Look, rows: int, width: int) -> Iterator[Line]:
+    per_s = _size if look.hot_by == "bytes" else _count
+    columns = (Column(f"{look.hot_by}/s", lambda key: per_s(key.per_s), width=8), *_KEYS)
+    yield from _table(columns, look.hot_keys[: max(rows, 0)], width)
+    if look.hot_keys_problem:
+        yield Line(look.hot_keys_problem, Style.QUIET)
+    elif not look.hot_keys:
+        yield Line("no key stands out", Style.QUIET)
+
+
+def _table(
+    columns: Sequence[Column],
+    rows: Sequence[Any],
+    width: int,
+    is_well: Callable[[Any], bool] = lambda _row: True,
+) -> Iterator[Line]:
+    shown = [column for column in columns if width >= column.from_width]
+    cells = [[visible(column.cell(row)) for column in shown] for row in rows]
+    widths = [max(len(column.title), column.width) for column in shown]
+    left = width - sum(widths) - _GAP * (len(shown) - 1)
+    for place, column in enumerate(shown):
+        if column.is_text:
+            longest = max((cell_len(row[place]) for row in cells), default=0)
+            more = max(min(longest - widths[place], left), 0)
+            widths[place] += more
+            left -= more
+    titles = [column.title for column in shown]
+    yield Line(_row(shown, titles, widths), Style.TITLE)
+    for row, row_cells in zip(rows, cells, strict=True):
+        yield Line(_row(shown, row_cells, widths), Style.PLAIN if is_well(row) else Style.BAD)
+
+
+def _row(columns: Sequence[Column], cells: Sequence[str], widths: Sequence[int]) -> str:
+    return (" " * _GAP).join(
+        fitted(cell, width) if column.is_text else cell.rjust(width)
+        for column, cell, width in zip(columns, cells, widths, strict=True)
+    )
+
+
+def _count(number: float | None) -> str:
+    """A rate or a count on at most six columns."""
+    if number is None:
+        return "-"
+    if 0 < number < 9.95 and number % 1:
+        return f"{number:.1f}"
+    return f"{number:,.0f}" if number < 99_999.5 else _scaled(number, 1000)
+
+
+def _ms(duration_ms: float | None) -> str:
+    if duration_ms is None:
+        return "-"
+    return f"{duration_ms:.1f}" if duration_ms < 99.95 else f"{duration_ms:.0f}"
+
+
+def _size(size: float | None) -> str:
+    """Bytes, in units of 1,024."""
+    return "-" if size is None else _scaled(size, 1024)
+
+
+def _scaled(number: float, step: int) -> str:
+    units = iter(_UNITS)
+    unit = next(units)
+    while number >= 999.5:
+        number, unit = number / step, next(units)
+    return f"{number:.1f}{unit}" if unit and number < 9.95 else f"{number:.0f}{unit}"
+
+
+_NODES: Final = (
+    Column("node", lambda node: node.node, is_text=True),
+    Column("state", lambda node: node.state, is_text=True, width=8),
+    Column("reads/s", lambda node: _count(node.reads_per_s)),
+    Column("p99 ms", lambda node: _ms(node.read_p99_ms)),
+    Column("writes/s", lambda node: _count(node.writes_per_s)),
+    Column("p99 ms", lambda node: _ms(node.write_p99_ms)),
+    Column("scans/s", lambda node: _count(node.scans_per_s), from_width=100),
+    Column("log p99 ms", lambda node: _ms(node.log_write_p99_ms), from_width=100),
+    Column("cpu", lambda node: "-" if node.cpu is None else f"{node.cpu:.0%}", width=4),
+    Column("memory", lambda node: _size(node.memory_bytes)),
+    Column("free", lambda node: _size(node.free_bytes), width=5),
+    Column("lag", lambda node: _count(node.lag), width=6),
+    Column("leads", lambda node: str(node.leads)),
+    Column("connections", lambda node: _count(node.connections), from_width=120),
+    Column("address", lambda node: node.address, is_text=True, from_width=140),
+)
+_PARTITIONS: Final = (
+    Column("partition", lambda partition: str(partition.partition)),
+    Column("reads/s", lambda partition: _count(partition.reads_per_s), width=8),
+    Column("writes/s", lambda partition: _count(partition.writes_per_s)),
+    Column("bytes/s", lambda partition: _size(partition.bytes_per_s)),
+    Column("lag", lambda partition: _count(partition.lag), width=6),
+    Column("leader", lambda partition: partition.leader or "none", is_text=True),
+)
+_KEYS: Final = (
+    Column("share", lambda key: f"{key.share:.1%}", width=6),
+    Column("partition", lambda key: str(key.partition)),
+    Column("key", lambda key: key.key.decode(errors="backslashreplace"), is_text=True),
+)

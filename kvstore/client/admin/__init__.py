@@ -1,0 +1,1 @@
+"""Calls for operators: status, leaders, nodes, scrubs, users, backups and metrics."""

@@ -1,0 +1,183 @@
+"""Asks the cluster for its users and roles, and has it change them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from google.protobuf.message import Message
+
+from kvstore.client.admin.leaders import ChangeRun
+from kvstore.client.transport.channel import STATUS
+from kvstore.client.transport.connection import Connection
+from kvstore.errors import InvalidArgument, InvariantViolation
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.methods import Method
+from kvstore.net.status import CallFailed
+from kvstore.security.access import Role, hash_of, token_id_in
+from kvstore.security.login import new_token
+
+if TYPE_CHECKING:
+    from kvstore.client.async_reader import AsyncReader
+
+GET_ACCESS: Final = Method(pb.GetAccessRequest, pb.GetAccessResponse)
+CHANGE_ACCESS: Final = Method(pb.ChangeAccessRequest, pb.ChangeAccessResponse)
+_STATUS_TIMEOUT_S: Final = 0.5
+_LOOK_S: Final = 0.05
+_LOOK_S_MAX: Final = 2.0
+"""Nodes learn of it within a heartbeat or two, and those that are behind whenever they catch up."""
+
+Q = TypeVar("Q", bound=Message)
+R = TypeVar("R", bound=Message)
+
+
+class AccessRun(ChangeRun):
+    """One question or change."""
+
+    async def run(self, method: Method[Q, R], request: Q) -> R:
+        """The answer; raises InvalidArgument where the cluster says that it cannot be done."""
+        return await self._taken(partial(self._answer, method, request))
+
+
+@dataclass(frozen=True, slots=True)
+class UserShown:
+    """A user, as the cluster tells of it."""
+
+    name: str
+    roles: tuple[str, ...]
+    token_ids: tuple[str, ...]
+    """The parts of its tokens that are no secrets, the oldest first."""
+
+
+class Users:
+    """The users and roles of a client's cluster. Changes return when all nodes that answer know of
+    them, or after 2 s if one cannot hear the others. They may be made again. All raise
+    InvalidArgument where something cannot be done."""
+
+    def __init__(
+        self,
+        client: AsyncReader[bytes],
+        timeout_s: float | None = None,
+        *,
+        make_token: Callable[[], str] = new_token,
+        is_strict: bool = False,
+    ) -> None:
+        """`make_token` is for simulations, where all chance comes from a seed. With `is_strict`,
+        taking away what is not there raises, so that a mistyped name does not look like success."""
+        self._is_strict = is_strict
+        self._client = client
+        self._timeout_s = timeout_s
+        self._make_token = make_token
+
+    async def list(self, *, omit_prefixes: bool = False) -> tuple[list[UserShown], list[Role]]:
+        """All of them, in order of their names."""
+        said = await self._ask(GET_ACCESS, pb.GetAccessRequest(omit_prefixes=omit_prefixes))
+        users = [UserShown(u.name, tuple(u.roles), tuple(u.token_ids)) for u in said.users]
+        roles = [
+            Role(role.name, tuple(role.read_prefixes), tuple(role.write_prefixes), role.is_admin)
+            for role in said.roles
+        ]
+        return users, roles
+
+    async def add(self, user: str) -> None:
+        """Makes a user without roles and tokens."""
+        await self._change(pb.ChangeAccessRequest(add_user=user))
+
+    async def remove(self, user: str) -> None:
+        """Takes a user away, with its tokens."""
+        before = await self._change(pb.ChangeAccessRequest(remove_user=user))
+        if self._is_strict and all(each.name != user for each in before.users):
+            raise InvalidArgument(f"nothing was removed: there is no user {user!r}")
+
+    async def grant(self, user: str, role: str) -> None:
+        """Gives a user a role."""
+        await self._change(pb.ChangeAccessRequest(grant=pb.UserRole(user=user, role=role)))
+
+    async def revoke(self, user: str, role: str) -> None:
+        """Takes a role from a user."""
+        asked = pb.UserRole(user=user, role=role)
+        before = await self._change(pb.ChangeAccessRequest(revoke=asked))
+        if self._is_strict and role not in _user_in(before, user).roles:
+            raise InvalidArgument(f"nothing was revoked: {user} has no role {role!r}")
+
+    async def new_token(self, user: str, *, revoke_others: bool = False) -> str:
+        """Makes a token. The cluster hears its hash only, so nobody can tell it a second time."""
+        token = self._make_token()
+        kept = hash_of(token)
+        if kept is None:
+            raise InvariantViolation("a token was made that is none")
+        asked = pb.UserToken(
+            user=user, token_id=kept.id, token_hash=kept.hash, revoke_others=revoke_others
+        )
+        await self._change(pb.ChangeAccessRequest(add_token=asked))
+        return token
+
+    async def revoke_token(self, user: str, token_id: str = "") -> None:
+        """Takes a token from a user; without an id, all. The token itself may stand for its id."""
+        token_id = token_id and token_id_in(token_id)
+        gone = pb.UserToken(user=user, token_id=token_id)
+        before = await self._change(pb.ChangeAccessRequest(revoke_token=gone))
+        if self._is_strict and token_id and token_id not in _user_in(before, user).token_ids:
+            raise InvalidArgument(f"nothing was revoked: {user} has no token {token_id}")
+
+    async def set_role(self, role: Role) -> None:
+        """Makes a role, or has it allow something else."""
+        wanted = pb.Role(
+            name=role.name,
+            read_prefixes=role.read,
+            write_prefixes=role.write,
+            is_admin=role.is_admin,
+        )
+        await self._change(pb.ChangeAccessRequest(set_role=wanted))
+
+    async def remove_role(self, role: str) -> None:
+        """Takes a role away, also from the users that have it."""
+        before = await self._change(pb.ChangeAccessRequest(remove_role=role))
+        if self._is_strict and all(each.name != role for each in before.roles):
+            raise InvalidArgument(f"nothing was removed: there is no role {role!r}")
+
+    async def _change(self, request: pb.ChangeAccessRequest) -> pb.GetAccessResponse:
+        """Makes a change. Returns the users and roles from before it."""
+        while True:
+            before = await self._ask(GET_ACCESS, pb.GetAccessRequest(omit_prefixes=True))
+            request.seen_epoch = before.epoch
+            done = await self._ask(CHANGE_ACCESS, request)
+            if not done.is_outdated:
+                break  # else another change was faster
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LOOK_S_MAX):
+                while not await self._is_known(done.epoch):  # noqa: ASYNC110 - nodes do not call
+                    await asyncio.sleep(_LOOK_S)
+        return before
+
+    async def _is_known(self, epoch: int) -> bool:
+        """Whether all nodes that answer know the users as of `epoch`."""
+        dispatcher, _ = await self._client._core.begin(self._timeout_s)
+        answers = await asyncio.gather(
+            *(
+                _status_of(dispatcher.connections.to(node.address))
+                for node in dispatcher.routing.map.nodes
+            )
+        )
+        return all(answer is None or answer.access_epoch >= epoch for answer in answers)
+
+    async def _ask(self, method: Method[Q, R], request: Q) -> R:
+        dispatcher, deadline_s = await self._client._core.refreshed(self._timeout_s)
+        newest_map = partial(self._client.cluster_map, timeout_s=self._timeout_s)
+        run = AccessRun(dispatcher.connections, newest_map, deadline_s)
+        return await run.run(method, request)
+
+
+def _user_in(access: pb.GetAccessResponse, name: str) -> pb.User:
+    return next((each for each in access.users if each.name == name), pb.User())
+
+
+async def _status_of(connection: Connection) -> pb.StatusResponse | None:
+    try:
+        return await connection.call(STATUS, pb.StatusRequest(), _STATUS_TIMEOUT_S)
+    except CallFailed:
+        return None

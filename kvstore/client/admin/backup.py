@@ -1,0 +1,202 @@
+"""Reads one partition as it is at one moment, for a backup.
+
+A stream belongs to one node. When it breaks off, the partition begins anew from whoever leads it by
+then: two halves of two moments would be no backup. It has a connection of its own, so that bulk
+data and operations do not wait for each other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import dataclass
+from itertools import count
+from typing import Final
+
+from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.transport.channel import ANSWER_S, CONNECT_TIMEOUT_S, IDLE_S, STATUS
+from kvstore.client.transport.fallback import ASK_TIMEOUT_S, DIALS_MAX, TRIES_PER_NODE, is_misrouted
+from kvstore.client.transport.retry import Failure, Verdict, backoff_s, judge
+from kvstore.cluster.ids import Index, PartitionId, Term
+from kvstore.cluster.partition.map import NodeInfo
+from kvstore.codec.backup import SectionEnd, SectionStart, SectionTally
+from kvstore.codec.byteslist import CodecError, checksum
+from kvstore.errors import InvalidArgument, Unavailable
+from kvstore.generated.kvstore.v1 import admin_pb2
+from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.connecting import FAILURES, connect
+from kvstore.net.methods import Method
+from kvstore.net.status import NODE_KEY, CallFailed, Code
+from kvstore.security.login import Headers
+from kvstore.security.tls import Credentials
+
+BACKUP: Final = Method(admin_pb2.BackupRequest, admin_pb2.BackupChunk)
+RESTARTS_MAX: Final = 5
+"""A backup begins a partition anew at most this often."""
+SILENCE_S_MIN: Final = 10.0
+"""A node that is busy may take as long for a chunk, whatever the timeout of operations."""
+
+
+@dataclass(frozen=True, slots=True)
+class BrokenOff:
+    """Forget everything since the last start of the partition. Another start follows."""
+
+    reason: str
+
+
+BackupEvent = SectionStart | bytes | BrokenOff | SectionEnd
+"""A start, the rows of each chunk (codec/backup.py), and an end. Everything has been checked."""
+
+
+async def partition_events(
+    core: Core, partition: PartitionId, timeout_s: float | None
+) -> AsyncGenerator[BackupEvent, None]:
+    """The partition's data, with every write that was acknowledged before the call.
+
+    `timeout_s` is for each beginning; from then on, each chunk has as long, and SILENCE_S_MIN at
+    least. Raises Unavailable, ResourceExhausted and InvalidArgument.
+    """
+    timeout_s = core.patience_s(timeout_s)
+    dispatcher, _ = await core.begin(timeout_s)
+    if not 0 <= partition < dispatcher.partitions:
+        raise InvalidArgument(f"partition is {partition}; there are {dispatcher.partitions}")
+    loop = dispatcher.loop
+    deadline_s = loop.time() + timeout_s
+    failures = restarts = 0
+    failure: Failure | None = None
+    while True:
+        node = dispatcher.routing.target(partition)
+        way = await dispatcher.connections.to(node.address).way(CONNECT_TIMEOUT_S)
+        begun = False
+        try:
+            chunks = _events_of(core, dispatcher, partition, node, way, deadline_s, timeout_s)
+            async with aclosing(chunks) as events:
+                async for event in events:
+                    begun = True
+                    yield event
+            return
+        except (CallFailed, CodecError, TimeoutError) as problem:
+            # A try that the deadline cuts off says less than the one before it.
+            if failure is None or begun or not isinstance(problem, TimeoutError):
+                failure = _judge(problem, f"{node.node_id} ({node.address})")
+        if failure.is_final:
+            raise failure.error()
+        failures += 1
+        if begun:
+            restarts += 1
+            if restarts > RESTARTS_MAX:
+                raise Unavailable(
+                    f"partition {partition} broke off {restarts} times, at last: {failure.detail}"
+                )
+            yield BrokenOff(failure.detail)
+            failures = 1
+            deadline_s = loop.time() + timeout_s
+        if failure.verdict is not Verdict.OVERLOADED:
+            dispatcher.routing.blame(partition, node.replica)
+        pause_s = backoff_s(failures + 3, core.random)
+        if loop.time() + pause_s >= deadline_s:
+            raise failure.error()
+        await asyncio.sleep(pause_s)
+        await dispatcher.refresh(deadline_s)
+
+
+def _judge(problem: Exception, where: str) -> Failure:
+    if isinstance(problem, CallFailed):
+        return judge(problem, where)
+    if isinstance(problem, TimeoutError):
+        return Failure(f"{where}: no answer in time")
+    return Failure(f"{where}: {problem}")
+
+
+async def _events_of(
+    core: Core,
+    dispatcher: Dispatcher,
+    partition: PartitionId,
+    node: NodeInfo,
+    way: str,
+    deadline_s: float,
+    timeout_s: float,
+) -> AsyncGenerator[BackupEvent, None]:
+    """One attempt at one node, to which `way` leads; checks what comes.
+
+    Raises CallFailed, TimeoutError and CodecError.
+    """
+    cluster_id, _epoch = dispatcher.routing.header
+    request = admin_pb2.BackupRequest(cluster_id=cluster_id, partition_id=partition)
+    tally = SectionTally(partition, dispatcher.partitions)
+    headers = (*core.login.headers, (NODE_KEY, node.node_id))
+    tries = TRIES_PER_NODE * len(dispatcher.routing.nodes)
+    async with (
+        _connected(node, way, core.tls, headers) as link,
+        aclosing(_chunks(link, request, headers, tries)) as chunks,
+    ):
+        for sequence in count():
+            async with asyncio.timeout_at(deadline_s):
+                chunk = await anext(chunks, None)
+            deadline_s = dispatcher.loop.time() + max(timeout_s, SILENCE_S_MIN)
+            if chunk is None:
+                raise CodecError("the stream ended before the partition did")
+            rows, at = chunk.rows, chunk.position
+            if chunk.sequence != sequence or chunk.checksum != checksum(rows):
+                raise CodecError(f"chunk {sequence} did not arrive as it was sent")
+            if chunk.HasField("position") != (sequence == 0):
+                raise CodecError("only the first chunk has a position")
+            if sequence == 0:
+                yield SectionStart(partition, Index(at.applied_index), Term(at.term), at.revision)
+            tally.add(rows)
+            yield rows
+            if chunk.HasField("totals"):
+                end = tally.end()
+                if (end.records, end.rows_hash) != (chunk.totals.records, chunk.totals.rows_hash):
+                    raise CodecError("the chunks are not all that was sent")
+                yield end
+                return
+
+
+async def _chunks(
+    link: ClientLink, request: admin_pb2.BackupRequest, headers: Headers, tries: int
+) -> AsyncGenerator[admin_pb2.BackupChunk, None]:
+    """The answers to `request`. Calls again while a gRPC proxy chooses another node."""
+    message = request.SerializeToString()
+    for tries_left in reversed(range(tries)):
+        call = link.read_stream(BACKUP.path, message, BACKUP.response.FromString, headers)
+        try:
+            while (chunk := await call.read()) is not None:
+                yield chunk
+            return
+        except CallFailed as error:
+            if not (is_misrouted(error) and tries_left and link.is_open):
+                raise
+
+
+@asynccontextmanager
+async def _connected(
+    node: NodeInfo, way: str, tls: Credentials | None, headers: Headers
+) -> AsyncGenerator[ClientLink, None]:
+    """A connection to the node: behind an endpoint the next one may end at another node."""
+    for _ in range(DIALS_MAX):
+        try:
+            link = await connect(way, CONNECT_TIMEOUT_S, is_direct=False, tls=tls)
+        except FAILURES as problem:
+            raise CallFailed(Code.UNAVAILABLE, f"cannot connect: {problem}") from None
+        link.keep_alive(IDLE_S, ANSWER_S)
+        try:
+            if way == node.address or await _node_behind(link, headers) == node.node_id:
+                yield link
+                return
+        finally:
+            link.lose("the backup needs it no more")
+    raise TimeoutError
+
+
+async def _node_behind(link: ClientLink, headers: Headers) -> str:
+    answer = link.unary(STATUS.path, b"", ASK_TIMEOUT_S, STATUS.response.FromString, headers)
+    try:
+        said: admin_pb2.StatusResponse = await answer
+    except CallFailed as error:
+        if not is_misrouted(error):
+            raise
+        return ""
+    return said.node_id

@@ -1,0 +1,149 @@
+"""Where a key goes, who has it, and what a read of it would do now, drawn from what nodes say."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
+from kvstore.client.txn.resolve import holder_of
+from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.partition.ranges import partition_of_hash, range_of_partition
+from kvstore.codec.routing import key_hash
+from kvstore.codec.steps import Holder
+from kvstore.codec.tags import routing_key
+from kvstore.codec.text import to_json
+from kvstore.errors import KVStoreError
+
+if TYPE_CHECKING:
+    from kvstore.client import AsyncClient
+
+
+async def explain(
+    client: AsyncClient, key: bytes, token: str | None = None, max_staleness_s: float | None = None
+) -> dict[str, Any]:
+    """Asks the cluster, and returns the object of `explain_key` with the transaction that holds the
+    key. `token` says what a session has seen. Raises InvalidArgument for a key that cannot be."""
+    await client.locate(key)
+    holder: Holder | None = None
+    with suppress(KVStoreError):  # without a leader nobody knows
+        holder = await holder_of(client, key)
+    min_index = None
+    if token is not None:
+        await client.merge_token(token)
+        min_index = client.index_of(key)
+    found = explain_key(key, await client.status(), min_index, max_staleness_s)
+    return {**found, "held_by": holder and _held(holder)}
+
+
+def _held(holder: Holder) -> dict[str, object]:
+    since_s = holder.since_ms / 1000
+    return {"transaction": holder.name.hex(), "since_s": since_s, "home": holder.home}
+
+
+def explain_key(
+    key: bytes, status: ClusterStatus, min_index: int | None, max_staleness_s: float | None
+) -> dict[str, Any]:
+    """The object that --output json prints (docs/cli.md).
+
+    `min_index` is what a session has seen of the partition; None: there is no token.
+    """
+    hashed, tag, partitions = key_hash(key), routing_key(key), len(status.partitions)
+    partition = partition_of_hash(hashed, partitions)
+    first, end = range_of_partition(PartitionId(partition), partitions)
+    group = status.partitions[partition]
+    nodes = {node.node_id: node for node in status.nodes}
+    replicas = [_replica(nodes[name], group) for name in group.replicas]
+    up = {each["node"]: each["applied_index"] for each in replicas if each["role"] != "down"}
+    reads = {
+        "linearizable": _linearizable(group, len(up)),
+        "session": _session(group, up, min_index),
+        "stale": _stale(group, tuple(up), max_staleness_s),
+    }
+    return {
+        "key": to_json(key),
+        "tag": None if tag == key else to_json(tag),
+        "hash": f"0x{hashed:016x}",
+        "partition": partition,
+        "partitions": partitions,
+        "range": {"first": f"0x{first:016x}", "last": f"0x{end - 1:016x}"},
+        "leader": group.leader,
+        "term": group.term,
+        "commit_index": group.commit_index,
+        "replicas": replicas,
+        "reads": {level: read._asdict() for level, read in reads.items()},
+    }
+
+
+def _replica(node: NodeStatus, group: GroupStatus) -> dict[str, Any]:
+    name = node.node_id
+    leads = name == group.leader
+    return {
+        "node": name,
+        "address": node.address,
+        "role": "down" if node.problem else "leader" if leads else "follower",
+        "applied_index": (group.applied or {}).get(name),
+        "lag": 0 if leads else (group.lag or {}).get(name),
+        "problem": node.problem,
+    }
+
+
+class Read(NamedTuple):
+    """The prospects of a read at one level."""
+
+    asks: tuple[str, ...]
+    """The nodes that may answer it now."""
+    ready: bool | None
+    """True: a node would answer without waiting. None: the nodes do not say enough."""
+    why: str
+
+
+def _linearizable(group: GroupStatus, up: int) -> Read:
+    leader, members = group.leader, len(group.replicas)
+    needed = members // 2 + 1
+    if leader is None:
+        why = "no node that answered leads the partition; a read waits for one until its timeout"
+        return Read((), False, why)
+    if up < needed:
+        why = (
+            f"{leader} leads, but {needed} of {members} replicas have to confirm that and {up} "
+            "answered; a read waits for more until its timeout"
+        )
+        return Read((leader,), False, why)
+    why = (
+        f"{leader} leads: it makes sure of that with {needed} of {members} replicas (ReadIndex), "
+        "and answers when it has applied all that was committed before"
+    )
+    return Read((leader,), True, why)
+
+
+def _session(group: GroupStatus, up: dict[str, int | None], min_index: int | None) -> Read:
+    if not up:
+        return Read((), False, "no replica answered")
+    if not min_index:
+        seen = "there is no token" if min_index is None else "the token has nothing of it"
+        why = f"{seen}: a session that has seen nothing of the partition takes any replica's state"
+        return Read(tuple(up), True, why)
+    able = tuple(name for name, applied in up.items() if (applied or 0) >= min_index)
+    if not able:
+        why = (
+            f"the token asks for index {min_index}, which no replica that answered has applied; a "
+            "read waits for one until its timeout"
+        )
+        return Read((), False, why)
+    behind = ", ".join(name for name in group.replicas if name not in able)
+    others = f"; {behind} cannot now" if behind else ""
+    return Read(able, True, f"the token asks for index {min_index} or later{others}")
+
+
+def _stale(group: GroupStatus, up: tuple[str, ...], max_staleness_s: float | None) -> Read:
+    bound = "--max-staleness" if max_staleness_s is None else f"{max_staleness_s:g} s"
+    if not up:
+        return Read((), False, "no replica answered")
+    if group.leader is None or len(up) <= len(group.replicas) // 2:
+        why = (
+            f"only a replica that heard of a leader in the last {bound} answers: none can be asked"
+        )
+        return Read(up, None, why)
+    why = f"any replica; one that last heard of the leader more than {bound} ago asks it first"
+    return Read(up, True, why)

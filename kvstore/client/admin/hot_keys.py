@@ -1,0 +1,164 @@
+"""Hot keys, and what helps where one partition carries far more than its share.
+
+Each node knows its own hot keys. A key that is read from several replicas is hot on several nodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, Literal, get_args
+
+from kvstore.client.transport.connection import Connections
+from kvstore.client.transport.retry import Verdict, judge
+from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.partition.map import ClusterMap, NodeInfo
+from kvstore.cluster.partition.ranges import partition_of_hash
+from kvstore.codec.routing import key_hash
+from kvstore.codec.tags import routing_key
+from kvstore.codec.text import to_cell
+from kvstore.errors import InvalidArgument, KVStoreError, Unavailable
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.methods import Method
+from kvstore.net.status import CallFailed
+
+if TYPE_CHECKING:
+    from kvstore.client.admin.status import GroupStatus
+
+HOT_KEYS: Final = Method(pb.HotKeysRequest, pb.HotKeysResponse)
+HotBy = Literal["reads", "writes", "bytes"]
+LIMIT_MAX: Final = 64
+"""Nodes know so many hot keys."""
+
+_TIMES_ITS_SHARE: Final = 4
+_SHARE_MIN: Final = 0.1
+"""Less than that of all operations never is a problem, however many partitions there are."""
+_PER_S_MIN: Final = 100
+"""A cluster that does less has no hot partitions: a few operations prove nothing."""
+_STANDS_OUT: Final = 0.3
+_KEYS_NAMED: Final = 3
+
+
+@dataclass(frozen=True, slots=True)
+class HotKey:
+    """A key that is asked for often. The figures are estimates of the last minute or two."""
+
+    key: bytes
+    partition: PartitionId
+    per_s: float
+    """Reads, writes or bytes."""
+    share: float
+    """Its part of all reads, writes or bytes of the cluster, from 0 to 1."""
+
+
+@dataclass(frozen=True, slots=True)
+class HotSpot:
+    """A partition that carries far more than its share."""
+
+    partition: PartitionId
+    share: float
+    """Its part of all operations of the cluster, from 0 to 1."""
+    keys: tuple[HotKey, ...]
+    """The hottest of its keys, the first one first."""
+    advice: str
+    """A sentence on how to help."""
+
+
+async def ask_hot_keys(
+    connections: Connections, cluster_map: ClusterMap, by: HotBy, limit: int, timeout_s: float
+) -> tuple[HotKey, ...]:
+    """The hottest keys of the nodes that answer. Raises Unavailable if none does, PermissionDenied
+    if the user may not read all keys."""
+    if by not in get_args(HotBy):
+        raise InvalidArgument(f"by is {by!r}; it must be one of {get_args(HotBy)}")
+    if not 1 <= limit <= LIMIT_MAX:
+        raise InvalidArgument(f"limit is {limit}; it must be from 1 to {LIMIT_MAX}")
+    request = pb.HotKeysRequest(by=f"HOT_BY_{by.upper()}")
+
+    async def ask(node: NodeInfo) -> pb.HotKeysResponse | CallFailed:
+        try:
+            return await connections.to(node.address).call(HOT_KEYS, request, timeout_s)
+        except CallFailed as error:
+            return error  # down, or of an older release
+
+    heard = await asyncio.gather(*map(ask, cluster_map.nodes))
+    answers = [each for each in heard if isinstance(each, pb.HotKeysResponse)]
+    if not answers:
+        failures = [judge(each) for each in heard if isinstance(each, CallFailed)]
+        for failure in failures:
+            if failure.verdict in (Verdict.DENIED, Verdict.STRANGER):
+                raise failure.error()
+        reasons = "; ".join(sorted({failure.detail for failure in failures}))
+        raise Unavailable(f"no node says which keys are hot: {reasons}")
+    all_per_s = sum(answer.total_per_s for answer in answers)
+    per_s: dict[bytes, float] = {}
+    for answer in answers:
+        for each in answer.keys:
+            per_s[each.key] = per_s.get(each.key, 0) + each.per_s
+    partitions = len(cluster_map.partitions)
+    hottest = sorted(per_s, key=lambda key: (-per_s[key], key))[:limit]
+    return tuple(
+        HotKey(
+            key,
+            PartitionId(partition_of_hash(key_hash(key), partitions)),
+            per_s[key],
+            min(1.0, per_s[key] / all_per_s),
+        )
+        for key in hottest
+    )
+
+
+async def ask_hot_spots(
+    connections: Connections,
+    cluster_map: ClusterMap,
+    groups: Sequence[GroupStatus],
+    timeout_s: float,
+) -> tuple[HotSpot, ...]:
+    """The partitions that carry far more than their share, the hottest first. Asks for keys only if
+    there are any. `groups` are all partitions."""
+    rates = [group.reads_per_s + group.writes_per_s for group in groups]
+    total = sum(rates)
+    hot_from = max(_SHARE_MIN, _TIMES_ITS_SHARE / len(rates)) * total
+    hot = [place for place, rate in enumerate(rates) if rate >= hot_from]
+    if total < _PER_S_MIN or not hot:
+        return ()
+    read: Sequence[HotKey] = ()
+    written: Sequence[HotKey] = ()
+    problem = ""
+    try:
+        read, written = await asyncio.gather(
+            ask_hot_keys(connections, cluster_map, "reads", LIMIT_MAX, timeout_s),
+            ask_hot_keys(connections, cluster_map, "writes", LIMIT_MAX, timeout_s),
+        )
+    except KVStoreError as error:
+        problem = f"its keys have to be known first: {error}"
+    spots = []
+    for place in sorted(hot, key=lambda place: -rates[place]):
+        group = groups[place]
+        is_read = group.reads_per_s >= group.writes_per_s
+        own = [each for each in (read if is_read else written) if each.partition == place]
+        per_s = max(group.reads_per_s, group.writes_per_s)
+        advice = problem or advice_on(own, per_s, is_read=is_read)
+        spots.append(
+            HotSpot(PartitionId(place), rates[place] / total, tuple(own[:_KEYS_NAMED]), advice)
+        )
+    return tuple(spots)
+
+
+def advice_on(keys: Sequence[HotKey], per_s: float, *, is_read: bool) -> str:
+    """Says what helps a partition that has these hot keys and so many reads or writes."""
+    if not keys:
+        return "none of its keys stands out"
+    if keys[0].per_s >= _STANDS_OUT * per_s:
+        if is_read:
+            return (
+                "let clients keep what they read (near_cache_bytes), or read from any replica"
+                " (consistency session or stale)"
+            )
+        return "write the key less often, or split it into several keys and read them together"
+    tags = [routing_key(each.key) for each in keys[:_KEYS_NAMED]]
+    if len(tags) > 1 and len(set(tags)) == 1:
+        tag = to_cell(tags[0])
+        return f"its hot keys share the tag {{{tag}}}, which keeps them together: use finer tags"
+    return "none of its keys stands out"

@@ -1,0 +1,103 @@
+"""Asks nodes for their metrics, for programs that show them: see docs/metrics.md."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from kvstore.client.transport.connection import Connections
+from kvstore.client.transport.retry import judge
+from kvstore.cluster.ids import NodeId
+from kvstore.cluster.partition.map import ClusterMap, NodeInfo
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.methods import Method
+from kvstore.net.status import CallFailed
+from kvstore.system.histogram import BOUNDS_S, Histogram
+
+METRICS: Final = Method(pb.MetricsRequest, pb.MetricsResponse)
+_LINE: Final = re.compile(r"([a-z0-9_]+)(?:\{(.*)\})? (\S+)")
+_LABEL: Final = re.compile(r'([a-z]+)="((?:[^"\\]|\\.)*)"')
+_ESCAPED: Final = re.compile(r"\\(.)")
+
+Labels = frozenset[tuple[str, str]]
+"""Names with their values."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeMetrics:
+    """The figures of one node at one moment."""
+
+    node_id: NodeId
+    problem: str | None
+    """Why it did not answer; None: it did."""
+    figures: Mapping[str, Mapping[Labels, float]]
+    """By name, and by labels with their values."""
+
+    def total(self, name: str, **labels: str) -> float:
+        """Returns the sum of all figures of this name that have these labels; 0 without any."""
+        return sum(figure for _, figure in self._matching(name, labels))
+
+    def by(self, label: str, name: str, **labels: str) -> dict[str, float]:
+        """Returns the same for each value of `label`."""
+        found: dict[str, float] = {}
+        for own, figure in self._matching(name, labels):
+            value = dict(own)[label]
+            found[value] = found.get(value, 0.0) + figure
+        return found
+
+    def histogram(self, name: str, **labels: str) -> Histogram:
+        """Returns the histogram of this name, all that have these labels together."""
+        together = Histogram()
+        up_to = self.by("le", f"{name}_bucket", **labels)
+        before = 0.0
+        for place, bound in enumerate((*BOUNDS_S, "+Inf")):
+            seen = up_to.get(str(bound), before)
+            together.counts[place] = round(seen - before)
+            before = seen
+        together.sum_s = self.total(f"{name}_sum", **labels)
+        return together
+
+    def _matching(self, name: str, labels: Mapping[str, str]) -> Iterator[tuple[Labels, float]]:
+        wanted = labels.items()
+        for own, figure in self.figures.get(name, {}).items():
+            if wanted <= own:
+                yield own, figure
+
+
+async def ask_metrics(
+    connections: Connections, cluster_map: ClusterMap, timeout_s: float
+) -> tuple[NodeMetrics, ...]:
+    """Asks every node of the map; never fails, but says which nodes did not answer, and why."""
+
+    async def ask(node: NodeInfo) -> NodeMetrics:
+        try:
+            answer = await connections.to(node.address).call(
+                METRICS, pb.MetricsRequest(), timeout_s
+            )
+        except CallFailed as error:
+            return NodeMetrics(node.node_id, judge(error).detail, {})
+        return NodeMetrics(node.node_id, None, figures_in(answer.text))
+
+    return tuple(await asyncio.gather(*map(ask, cluster_map.nodes)))
+
+
+def figures_in(text: str) -> dict[str, dict[Labels, float]]:
+    """The figures in a text that system/exposition.py wrote."""
+    figures: dict[str, dict[Labels, float]] = {}
+    for line in text.splitlines():
+        found = _LINE.fullmatch(line)
+        if found is not None:
+            name, within, figure = found.groups()
+            labels = frozenset(
+                (label, _ESCAPED.sub(_unescaped, value))
+                for label, value in _LABEL.findall(within or "")
+            )
+            figures.setdefault(name, {})[labels] = float(figure)
+    return figures
+
+
+def _unescaped(found: re.Match[str]) -> str:
+    return "\n" if found[1] == "n" else found[1]

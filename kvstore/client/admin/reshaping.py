@@ -1,0 +1,42 @@
+"""Asks the cluster to drain or to remove nodes, or to pause balance."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, Literal, get_args
+
+from kvstore.client.admin.leaders import ChangeRun
+from kvstore.cluster.ids import NodeId
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.errors import InvalidArgument
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.methods import Method
+
+RESHAPE: Final = Method(pb.ReshapeRequest, pb.ReshapeResponse)
+
+ShapeChange = Literal["drain", "undrain", "remove", "remove-dead", "pause", "resume"]
+
+
+class ReshapeRun(ChangeRun):
+    """One request."""
+
+    async def run(self, change: ShapeChange, node_id: str, *, dry_run: bool) -> bool:
+        """Whether it is done; False: others still take over what the node held, so ask again."""
+        known = get_args(ShapeChange)
+        if change not in known:
+            raise InvalidArgument(f"change is {change!r}; it must be one of {known}")
+        name = change.upper().replace("-", "_")
+        request = pb.ReshapeRequest(change=f"CHANGE_{name}", node_id=node_id, is_dry_run=dry_run)
+        return await self._taken(partial(self._ask, request))
+
+    async def _ask(self, request: pb.ReshapeRequest, cluster_map: ClusterMap) -> bool | None:
+        node = cluster_map.node(NodeId(request.node_id))
+        if node is not None and not request.replica_id:
+            # A later node of the same name is not the one that was meant.
+            request.replica_id = node.replica
+        request.seen_epoch = cluster_map.epoch
+        while True:
+            answer = await self._answer(RESHAPE, request, cluster_map)
+            if answer is None or not answer.HasField("newest_epoch"):
+                return None if answer is None else answer.is_done
+            request.seen_epoch = answer.newest_epoch  # the map changes whenever a partition moves

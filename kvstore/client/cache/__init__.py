@@ -1,0 +1,1 @@
+"""The near cache, which a watch keeps up to date."""

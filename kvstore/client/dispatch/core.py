@@ -1,0 +1,224 @@
+"""What the clients of one connection share: how to connect, the dispatcher, and their end."""
+
+from __future__ import annotations
+
+from asyncio import AbstractEventLoop, Semaphore, Task, current_task, get_running_loop, wait
+from collections.abc import Callable, Sequence
+from functools import partial
+from random import Random, SystemRandom
+from threading import get_ident
+from typing import TYPE_CHECKING, Any, Final, cast
+from weakref import WeakValueDictionary
+
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.responses import AnsweredLane
+from kvstore.client.transport.channel import DirectChannel, OpenChannel
+from kvstore.client.transport.connection import Suspects
+from kvstore.client.transport.fork import tell_in_child
+from kvstore.errors import ClientClosed, ConfigurationError, InvalidArgument
+from kvstore.operations.arguments import checked_timeout_s
+from kvstore.security.login import NO_LOGIN, Login
+from kvstore.security.tls import Credentials, Tls
+from kvstore.spelling.values import checked_address, split_list
+
+if TYPE_CHECKING:
+    from kvstore.client.cache.near_cache import NearCache
+    from kvstore.client.metrics import ClientMetrics
+    from kvstore.client.traces import ClientTraces
+    from kvstore.client.txn.key_queue import Lines
+    from kvstore.client.watch.feeds import Feeds
+
+ENDPOINTS_DEFAULT: Final = "127.0.0.1:7001"
+ENDPOINTS_MAX: Final = 64
+TIMEOUT_S_DEFAULT: Final = 5.0
+ENDINGS_S_MAX: Final = 1.0
+"""A client that is closed waits so long for the parts of its transactions. Then the nodes see to
+them."""
+
+Begun = tuple[Dispatcher, float]
+"""A dispatcher that has a map, and the deadline of a call on its loop's clock."""
+
+
+class Core:
+    """Connects at the first call; after `close` every call raises ClientClosed."""
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str],
+        timeout_s: float,
+        random: Random | None,
+        suspects: Suspects,
+        open_channel: OpenChannel,
+        boot_time: Callable[[], float],
+        tls: Tls | None = None,
+        metrics: ClientMetrics | None = None,
+        login: Login = NO_LOGIN,
+        traces: ClientTraces | None = None,
+    ) -> None:
+        """See AsyncClient."""
+        self.endpoints = parsed_endpoints(endpoints)
+        self.timeout_s = checked_timeout_s(timeout_s)
+        # Processes that fork must not write under the same identity.
+        self.random = SystemRandom() if random is None else random
+        self.boot_time = boot_time
+        self.tls = _credentials(tls)
+        """Of all its connections; None: they are not encrypted."""
+        if self.tls is not None and open_channel is DirectChannel:
+            open_channel = partial(DirectChannel, tls=self.tls)
+        self.login = login
+        """What it shows with each call."""
+        if login is not NO_LOGIN:
+            open_channel = partial(cast("Any", open_channel), login=login)
+        if metrics is not None:
+            open_channel = metrics.measuring(open_channel)
+        self._connect: Callable[..., Dispatcher] = partial(
+            Dispatcher, self.endpoints, suspects, open_channel, make_lane=AnsweredLane
+        )
+        if traces is not None:
+            self._connect = traces._connecting(self.endpoints, suspects, open_channel)
+        self.dispatcher: Dispatcher | None = None
+        """None: no call has begun yet."""
+        self.feeds: Feeds | None = None
+        """Of the dispatcher; None: nothing was watched yet."""
+        self.near_cache: NearCache | None = None
+        """None: the client was asked for none."""
+        self.endings: set[Task[None]] = set()
+        """Of transactions that are decided, and have parts that are not done yet."""
+        self.lines: Lines = {}
+        """Of transactions that want the same keys."""
+        self.lock_rooms: WeakValueDictionary[bytes, Semaphore] = WeakValueDictionary()
+        """By lock, while somebody waits for it: bounds the client's places in its queue."""
+        self.behind_callers: Callable[[Callable[[], object]], object] | None = None
+        """See Dispatcher. `Client` sets it, because its callers are threads and not on the loop."""
+        self.survives_forks = False
+        """The child of a fork connects anew: whoever owns this gives it another event loop."""
+        self._is_inherited = False
+        """The connections are the parent's, from which this process was forked."""
+        self._seen: tuple[str, list[int]] | None = None
+        """What the parent had seen: its cluster, and how far each partition was."""
+        self._thread = 0
+        """In which the dispatcher's event loop was seen last."""
+        self._is_closed = False
+        tell_in_child(self, Core._on_fork)
+
+    def __repr__(self) -> str:
+        state = "open"
+        if self._is_closed:
+            state = "closed"
+        elif self.dispatcher is None or not self.dispatcher.partitions:
+            state = "not connected yet"
+        return f"{','.join(self.endpoints)}, {state}"
+
+    def begun(self, timeout_s: float | None) -> Begun | None:
+        """What `begin` gives; None where that has to be waited for, as by the first call."""
+        dispatcher = self.dispatcher
+        if dispatcher is None or not dispatcher.is_started:
+            return None
+        loop = dispatcher.loop
+        # In Python 3.11, `get_running_loop` makes a system call: a twentieth of a get.
+        if self._thread != get_ident() or current_task(loop) is None:
+            return None
+        if timeout_s is None:
+            return dispatcher, loop.time() + self.timeout_s
+        return dispatcher, loop.time() + checked_timeout_s(timeout_s)
+
+    async def begin(self, timeout_s: float | None) -> Begun:
+        """Connects where needed. `timeout_s` is that of the whole call, None: the client's."""
+        if self._is_closed:
+            raise ClientClosed("the client is closed; nothing was done")
+        if self._is_inherited:
+            raise RuntimeError(
+                "this AsyncClient was used before the process was forked, and its connections are "
+                "the parent's; make one in the child, or use Client, which goes on in both"
+            )
+        loop = get_running_loop()
+        deadline_s = loop.time() + self.patience_s(timeout_s)
+        if self.dispatcher is None:
+            self.dispatcher = self._connect(random=self.random, seen=self._seen)
+            if self.behind_callers is not None:
+                self.dispatcher.behind_callers = self.behind_callers
+        _check_loop(self.dispatcher, loop)
+        self._thread = get_ident()
+        await self.dispatcher.start(deadline_s)
+        return self.dispatcher, deadline_s
+
+    async def refreshed(self, timeout_s: float | None) -> Begun:
+        """Like `begin`, with a map that was asked for anew."""
+        dispatcher, deadline_s = await self.begin(timeout_s)
+        await dispatcher.refresh(deadline_s)
+        return dispatcher, deadline_s
+
+    def patience_s(self, timeout_s: float | None) -> float:
+        """How long a call may take that is given `timeout_s`."""
+        return self.timeout_s if timeout_s is None else checked_timeout_s(timeout_s)
+
+    async def close(self) -> None:
+        """Ends all calls and connections; may be called twice."""
+        if self.dispatcher is not None and not self._is_inherited:
+            _check_loop(self.dispatcher, get_running_loop())
+            if self.near_cache is not None:
+                await self.near_cache.close()
+            if self.feeds is not None:
+                await self.feeds.close()
+            await self._await_endings()
+            await self.dispatcher.close()
+            await self._await_endings()  # their steps have failed, so they end at once
+        self._is_closed = True
+
+    async def _await_endings(self) -> None:
+        if self.endings:
+            await wait(self.endings, timeout=ENDINGS_S_MAX)
+
+    def _on_fork(self) -> None:
+        # Else parent and child would write under the same identities.
+        self.random = SystemRandom()
+        self.feeds = None
+        self.endings = set()
+        self.lines = {}
+        self.lock_rooms = WeakValueDictionary()
+        if self.near_cache is not None:
+            self.near_cache = self.near_cache.anew()
+        if self.dispatcher is None:
+            return
+        self.dispatcher.is_started = False
+        if self.survives_forks:
+            self._seen, self.dispatcher = self.dispatcher.seen, None
+        else:
+            self._is_inherited = True
+
+
+def _credentials(tls: Tls | None) -> Credentials | None:
+    if tls is not None and not isinstance(tls, Tls):
+        raise InvalidArgument(f"tls must be a Tls, not {type(tls).__name__}")
+    try:
+        return None if tls is None else Credentials(tls)
+    except ConfigurationError as problem:
+        raise InvalidArgument(str(problem)) from None
+
+
+def _check_loop(dispatcher: Dispatcher, loop: AbstractEventLoop) -> None:
+    if dispatcher.loop is not loop:
+        raise RuntimeError(
+            "this AsyncClient was first used on another event loop, and its connections live "
+            "there; make one client for each loop, or use Client from many threads"
+        )
+
+
+def parsed_endpoints(endpoints: str | Sequence[str]) -> tuple[str, ...]:
+    """The "host:port" addresses in `endpoints`, in order, each once; else InvalidArgument."""
+    if isinstance(endpoints, str):
+        endpoints = (endpoints,)
+    elif not isinstance(endpoints, Sequence) or not all(
+        isinstance(each, str) for each in endpoints
+    ):
+        raise InvalidArgument(
+            "endpoints must be 'host:port,host:port' or a sequence of such strings, "
+            f"not {type(endpoints).__name__}"
+        )
+    names = dict.fromkeys(name for each in endpoints for name in split_list(each))
+    if not 1 <= len(names) <= ENDPOINTS_MAX:
+        raise InvalidArgument(f"{len(names)} endpoints; the limit is 1 to {ENDPOINTS_MAX}")
+    try:
+        return tuple(map(checked_address, names))
+    except ValueError as problem:
+        raise InvalidArgument(f"endpoint {problem}") from None

@@ -1,0 +1,448 @@
+"""The heart of the client, one per event loop: takes operations, and brings them to whom to ask.
+
+An operation that is not done is in the queue of its partition (`outbox`), or in a call under way
+(`lane`); in both, or in two calls, only a write that is sent a second time while nobody knows what
+became of the first (`write_queue`). So whether a write was sent is never in doubt, and with it what
+an error says.
+
+A queue that holds operations is in one of two places: with the lane to the node to ask, or parked
+until a backoff is over or another leader is known.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from random import Random
+from typing import Any, Final
+
+from kvstore.client.consistency import Receipt, ReceiptFuture
+from kvstore.client.dispatch.deadlines import Deadlines, time_left
+from kvstore.client.dispatch.lane import Lane, Queue
+from kvstore.client.dispatch.last_results import releasing_write
+from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX, Outbox, PartitionQueue
+from kvstore.client.dispatch.read_sections import AHEAD, Bound, ReadSection, ScanSection
+from kvstore.client.dispatch.routing import Routing
+from kvstore.client.dispatch.sections import (
+    OPERATION_COST_BYTES,
+    LateSection,
+    Section,
+    WriteSection,
+)
+from kvstore.client.dispatch.write_queue import Session, WriteQueue
+from kvstore.client.transport.channel import OpenChannel
+from kvstore.client.transport.connection import Connections, Suspects
+from kvstore.client.transport.map_refresh import Refresher
+from kvstore.client.transport.retry import (
+    backoff_s,
+    closed,
+    expired_under_way,
+    expired_while_held,
+)
+from kvstore.cluster import levels
+from kvstore.cluster.ids import PartitionId, ReplicaId
+from kvstore.cluster.partition.map import NodeInfo
+from kvstore.cluster.partition.ranges import partition_of_hash
+from kvstore.codec.routing import key_hash
+from kvstore.errors import ClientClosed, Unavailable
+from kvstore.generated.kvstore.v1 import map_pb2
+from kvstore.net.wire.map import leaders_from_wire
+
+HELD_S_MIN: Final = 0.002
+HELD_S_MAX: Final = 0.03
+"""Between two tries of a write whose key a transaction holds, give or take a half. A leader keeps
+new readers away from such a key only briefly, so the write has to come back soon."""
+
+
+class Dispatcher:
+    """See the module. There are no queues until a first map is adopted."""
+
+    writes: Outbox[WriteSection]
+    reads: Outbox[ReadSection]
+
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        suspects: Suspects,
+        open_channel: OpenChannel,
+        make_lane: Callable[[Dispatcher, type[Section], NodeInfo], Lane],
+        random: Random,
+        seen: tuple[str, list[int]] | None,
+    ) -> None:
+        """`seen`: the id of a cluster, and what sessions know of it from the beginning."""
+        self.loop = asyncio.get_running_loop()
+        self.behind_callers: Callable[[Callable[[], object]], object] = self.loop.call_soon
+        """Calls a function when the callers that were just woken have asked for more."""
+        self.connections = Connections(suspects, open_channel)
+        self.routing = Routing(random, self.loop.time, self.connections.is_down)
+        self.refresher = Refresher(self.connections, self._addresses, self.adopt, random)
+        self.partitions = 0
+        """Their number; 0: no map is known."""
+        self.is_started = False
+        """A map is known, and the client is open: operations may come in."""
+        self.closed = False
+        self.other_sessions: list[tuple[PartitionId, Session]] = []
+        """Sessions that threads have used without the dispatcher, and left to it at the end."""
+        self._endpoints = endpoints
+        self._random = random
+        self._make_lane = make_lane
+        self._seen = seen
+        self._outboxes: dict[type[Section], Outbox[Any]] = {}
+        self._lanes: dict[tuple[ReplicaId, type[Section]], Lane] = {}
+        self._retiring: dict[Lane, asyncio.Task[None]] = {}
+        """Lanes to nodes that left the map."""
+        self._deadlines = Deadlines(self.loop, self._sweep)
+        self._held: dict[asyncio.Future[Any], int] = {}
+        """How often a transaction held the key of a write, by the write's future."""
+        self._paused: dict[WriteSection, asyncio.TimerHandle] = {}
+        """Writes that wait until their keys are free, each with the time when they are sent again.
+        """
+
+    @property
+    def lanes(self) -> list[Lane]:
+        """All of them."""
+        return [*self._lanes.values(), *self._retiring]
+
+    @property
+    def _queues(self) -> list[Queue]:
+        return [queue for outbox in self._outboxes.values() for queue in outbox.queues]
+
+    # --- what callers ask
+
+    def write(
+        self,
+        code: int,
+        key: bytes,
+        argument: bytes,
+        deadline_s: float,
+        receipts: list[Receipt] | None = None,
+    ) -> asyncio.Future[Any]:
+        """Queues a write. `receipts` takes a receipt.
+
+        The result of a put or delete is its revision; of others, the revision and the answer.
+        """
+        queue = self.writes.queues[partition_of_hash(key_hash(key), self.partitions)]
+        future = self._add(queue, key, len(argument), deadline_s, receipts)
+        section = queue.section
+        section.codes.append(code)
+        section.arguments.append(argument)
+        return future
+
+    def write_late(
+        self,
+        code: int,
+        key: bytes,
+        argument: bytes,
+        deadline_s: float,
+        beat_s: float,
+        receipts: list[Receipt] | None = None,
+    ) -> asyncio.Future[Any]:
+        """The same for a write that no caller waits for. With all others of that kind it is sent at
+        the next multiple of `beat_s`; 0: at once."""
+        queue = self._outbox(LateSection).queues[self.partition_of(key)]
+        if beat_s:
+            self._send_by(queue, self.loop.time() // beat_s * beat_s + beat_s)
+        elif queue.timer is not None and not queue.failures:
+            self.resubmit(queue)
+        future = self._add(queue, key, len(argument), deadline_s, receipts)
+        queue.section.codes.append(code)
+        queue.section.arguments.append(argument)
+        return future
+
+    def take_over(self, partition: PartitionId, section: WriteSection) -> None:
+        """Sends a write again, which may have been applied: its stamp says whose it is."""
+        queue = self.writes.queues[partition]
+        queue.give_back(section)
+        self._deadlines.note(min(section.deadlines))
+        if not queue.listed:
+            self._lane_for(queue).enlist(queue)
+
+    def _send_by(self, queue: Queue, due_s: float) -> None:
+        """Has `queue` wait until then, unless it is to be sent sooner or is parked."""
+        if queue.timer is not None and not queue.failures and due_s < queue.due_s:
+            queue.timer.cancel()
+            queue.listed = False
+        if not queue.listed:
+            queue.listed = True
+            queue.due_s = due_s
+            queue.timer = self.loop.call_at(due_s, self.resubmit, queue)
+
+    def read(self, key: bytes, deadline_s: float) -> asyncio.Future[bytes | None]:
+        """Queues a read; the result is the stored record."""
+        queue = self.reads.queues[partition_of_hash(key_hash(key), self.partitions)]
+        return self._add(queue, key, 0, deadline_s)
+
+    def ask(
+        self,
+        kind: type[Section],
+        partition: PartitionId,
+        question: bytes,
+        deadline_s: float,
+        bound: Bound = 0,
+        receipts: list[Receipt] | None = None,
+    ) -> asyncio.Future[Any]:
+        """Queues a key to be read, or an encoded scan; the result is what `kind` gives.
+
+        `bound` is what the kind asks for at least.
+        """
+        floor = self.routing.floors[partition]
+        if bound is None:
+            bound = floor
+        elif not isinstance(bound, int):
+            bound = bound.get(partition, 0)
+        outbox = self._outbox(AHEAD.get(kind, kind) if bound > floor else kind)
+        queue = outbox.queues[partition]
+        future = self._add(queue, question, 0, deadline_s, receipts)
+        queue.section.bounds.append(bound)
+        return future
+
+    def partition_of(self, key: bytes) -> PartitionId:
+        """Where `key` lives."""
+        return partition_of_hash(key_hash(key), self.partitions)
+
+    def _add(
+        self,
+        queue: Queue,
+        key: bytes,
+        argument_bytes: int,
+        deadline_s: float,
+        receipts: list[Receipt] | None = None,
+    ) -> asyncio.Future[Any]:
+        outbox = queue.outbox
+        cost = len(key) + argument_bytes + OPERATION_COST_BYTES
+        if outbox.cost_bytes + cost > OUTBOX_BYTES_MAX:
+            outbox.make_room(cost, self.loop.time())
+        outbox.cost_bytes += cost
+        section = queue.section
+        future: asyncio.Future[Any]
+        if receipts is None:
+            future = self.loop.create_future()
+        else:
+            future = ReceiptFuture(receipts, self.loop)
+            section.wants_receipt = True
+        section.keys.append(key)
+        section.deadlines.append(deadline_s)
+        section.futures.append(future)
+        if not queue.listed:
+            self._lane_for(queue).enlist(queue)
+        if deadline_s < self._deadlines.next_s:
+            self._deadlines.note(deadline_s)
+        return future
+
+    def _outbox(self, kind: type[Section]) -> Outbox[Any]:
+        """The queues of a kind, made when it is first needed."""
+        outbox = self._outboxes.get(kind)
+        if outbox is None:
+            make_queue = self._make_write_queue if kind.is_write else PartitionQueue
+            outbox = self._outboxes[kind] = Outbox(kind, self.partitions, make_queue)
+        return outbox
+
+    def _make_write_queue(self, partition: PartitionId, outbox: Outbox[Any]) -> WriteQueue:
+        return WriteQueue(
+            partition,
+            outbox,
+            random=self._random,
+            known_index=self.routing.floors.__getitem__,
+            knows_holds=lambda: self.routing.map.level >= levels.ELASTIC,
+        )
+
+    # --- where queues are
+
+    def _lane_for(self, queue: Queue) -> Lane:
+        kind, routing = queue.outbox.kind, self.routing
+        node = (routing.reader if kind.is_anywhere else routing.target)(queue.partition)
+        lane = self._lanes.get((node.replica, kind))
+        if lane is None:
+            lane = self._lanes[node.replica, kind] = self._make_lane(self, kind, node)
+        return lane
+
+    def resubmit(self, queue: Queue) -> None:
+        """Brings a queue to the lane of whom to ask now, wherever it is."""
+        if queue.timer is not None:
+            queue.timer.cancel()
+            queue.timer = None
+            queue.listed = False
+        if queue.lane is not None and queue.lane is not self._lane_for(queue):
+            queue.lane.unlist(queue)
+        if not queue.listed and queue.waits:
+            self._lane_for(queue).enlist(queue)
+
+    def park(self, queue: Queue, at_least_s: float = 0.0) -> None:
+        """Keeps a queue whose partition failed off every lane until its backoff is over, which is
+        behind `at_least_s`, so that not all come back together."""
+        if queue.lane is not None:
+            queue.lane.unlist(queue)
+        if queue.timer is None and queue.waits:
+            queue.listed = True
+            delay_s = at_least_s + backoff_s(max(1, queue.failures), self._random)
+            queue.timer = self.loop.call_later(delay_s, self.resubmit, queue)
+
+    def pause(self, queue: Queue, section: WriteSection, usual_s: float) -> None:
+        """Keeps operations whose keys a transaction holds for about as long as it takes to end:
+        `usual_s` is what a call takes. Those that come back again wait for longer."""
+        held = self._held
+        for future in section.futures:
+            if future not in held:
+                future.add_done_callback(held.pop)
+            held[future] = held.get(future, 0) + 1
+        tries = max([held[future] for future in section.futures])
+        delay_s = min(HELD_S_MAX, max(HELD_S_MIN, usual_s) * 2.0 ** min(tries - 1, 8))
+        delay_s *= self._random.uniform(0.5, 1.5)
+        self._paused[section] = self.loop.call_later(delay_s, self._go_on, queue, section)
+
+    def _go_on(self, queue: Queue, section: WriteSection) -> None:
+        del self._paused[section]
+        section.was_held = False
+        queue.give_back(section)
+        self.resubmit(queue)
+
+    def learn(self, leaders: Mapping[PartitionId, ReplicaId]) -> None:
+        """Takes hints of who leads, and moves queues that this concerns, parked ones too."""
+        for partition in self.routing.learn(leaders):
+            for kind, outbox in self._outboxes.items():
+                queue = outbox.queues[partition]
+                if queue.listed and not kind.is_anywhere:
+                    self.resubmit(queue)
+
+    # --- the map
+
+    async def start(self, deadline_s: float) -> None:
+        """Waits for the first map; raises Unavailable when `deadline_s` is past."""
+        self._check_open()
+        if not self.partitions:
+            await self._ask_for_map(
+                "no cluster map before the deadline, nothing was done", deadline_s
+            )
+
+    async def refresh(self, deadline_s: float) -> None:
+        """Asks for the map anew; raises Unavailable when nobody answers before `deadline_s`."""
+        await self.start(deadline_s)
+        await self._ask_for_map("no answer before the deadline", deadline_s)
+
+    async def _ask_for_map(self, problem: str, deadline_s: float) -> None:
+        left = time_left(self.loop, deadline_s)
+        while True:
+            remaining_s = next(left)
+            if remaining_s <= 0:
+                raise Unavailable(f"{problem}; asked: {self.refresher.report()}")
+            round_ = self.refresher.request()
+            done, _ = await asyncio.wait((round_,), timeout=remaining_s)
+            self._check_open()
+            if done and round_.result():
+                return
+            if done and self.refresher.refusal is not None:
+                raise self.refresher.refusal
+
+    def _check_open(self) -> None:
+        if self.closed:
+            raise ClientClosed("the client is closed; nothing was done")
+
+    def _addresses(self) -> list[str]:
+        """The addresses to ask for the map: the user's endpoints, then the nodes of the map."""
+        nodes = (node.address for node in self.routing.nodes.values())
+        return list(dict.fromkeys((*self._endpoints, *nodes)))
+
+    def adopt(self, message: map_pb2.ClusterMap) -> str | None:
+        """Takes a map where it is newer, and its leaders; else says what is wrong with it."""
+        before = self.routing.header
+        problem = self.routing.adopt(message)
+        if problem is None:
+            if not self.partitions:
+                self._begin()
+            if self.routing.header != before:
+                self._follow()
+            self.learn(leaders_from_wire(message))
+        return problem
+
+    def _begin(self) -> None:
+        floors = self.routing.floors
+        if self._seen is not None and self._seen[0] == self.routing.header[0]:
+            floors[:] = self._seen[1]
+        self.partitions = len(floors)
+        self.writes = self._outbox(WriteSection)
+        self.reads = self._outbox(ReadSection)
+        self._outbox(ScanSection)
+        self.is_started = not self.closed
+
+    def _follow(self) -> None:
+        """There is a newer map."""
+        routing = self.routing
+        self.connections.detours.follow(self._endpoints, routing.map)
+        for (replica, kind), lane in list(self._lanes.items()):
+            node = routing.nodes.get(replica)
+            if node is None or node.address != lane.connection.address:
+                # Calls under way end by themselves; nothing new goes this way.
+                del self._lanes[replica, kind]
+                self._retiring[lane] = self.loop.create_task(self._retire(lane))
+        for queue in self._queues:
+            if queue.lane is not None:
+                self.resubmit(queue)
+
+    async def _retire(self, lane: Lane) -> None:
+        await lane.drain()
+        del self._retiring[lane]
+        in_use = {other.connection.address for other in self.lanes}
+        await self.connections.keep_only({*self._addresses(), *in_use})
+
+    @property
+    def seen(self) -> tuple[str, list[int]] | None:
+        """For another one of the same client to begin with."""
+        return (self.routing.header[0], self.routing.floors) if self.partitions else self._seen
+
+    # --- deadlines and the end
+
+    def _sweep(self, now_s: float) -> float:
+        earliest_s = math.inf
+        for lane in self.lanes:
+            is_write = lane.kind.is_write
+            for queue, section in lane.under_way:
+                error = partial(expired_under_way, lane.name, is_write, queue.failure)
+                earliest_s = min(earliest_s, section.expire(now_s, error))
+        for queue in self._queues:
+            earliest_s = min(earliest_s, queue.expire(now_s))
+        for paused in self._paused:
+            earliest_s = min(earliest_s, paused.expire(now_s, expired_while_held))
+        return earliest_s
+
+    async def _release_results(self) -> None:
+        """Waits briefly while partitions drop the large results that they keep for this client."""
+        sessions, self.other_sessions = self.other_sessions, []
+        sessions += [
+            (each.partition, each.session) for each in self._queues if isinstance(each, WriteQueue)
+        ]
+        releases = []
+        for partition, session in sessions:
+            section = releasing_write(session, self.loop)
+            if section is not None:
+                releases += section.futures
+                self.take_over(partition, section)
+        if releases:
+            await asyncio.gather(*releases, return_exceptions=True)
+
+    async def close(self) -> None:
+        """Ends every operation with an error that says whether it was sent, and all connections."""
+        if self.is_started:
+            await self._release_results()
+        if self.closed:
+            return
+        self.closed = True
+        self.is_started = False
+        self._deadlines.close()
+        for queue in self._queues:
+            queue.close()
+            if queue.timer is not None:
+                queue.timer.cancel()
+        for paused, timer in self._paused.items():
+            timer.cancel()
+            paused.fail(closed)
+        self._paused.clear()
+        for lane in self.lanes:
+            doubt = f"{lane.name} had the write" if lane.kind.is_write else None
+            for _, section in lane.under_way:
+                section.fail(partial(closed, doubt))
+        lanes = asyncio.gather(*(lane.close() for lane in self.lanes))
+        await asyncio.gather(lanes, self.refresher.close())
+        await asyncio.gather(*self._retiring.values())
+        await self.connections.close()

@@ -1,0 +1,401 @@
+"""A lane: carries the queues of one kind to one node, in as few calls as there is need for.
+
+It sends at once when nothing is under way and gathers while a call is: batching needs no delay. The
+call that gathers behind it is the *main* call. Where very many operations wait there are two, each
+with half of the partitions: nodes work on one while the client sees to the callers of the other.
+
+When a main call is under way for longer than calls usually take, one of its partitions may be stuck
+and hold back the answers of all. It then no longer stops the next main call; its partitions become
+*suspects*, and each of them travels alone, as a *probe*, until a call that carries it is answered.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from kvstore.client.dispatch.deadlines import CATCH_UP_S_MAX
+from kvstore.client.dispatch.outbox import PartitionQueue
+from kvstore.client.dispatch.routing import Routing
+from kvstore.client.dispatch.sections import PAGE_BYTES_MAX, Section, WriteSection
+from kvstore.client.transport.channel import BATCH, CONNECT_TIMEOUT_S
+from kvstore.client.transport.connection import Connection
+from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.partition.map import NodeInfo
+from kvstore.codec.limits import MESSAGE_BYTES_MAX
+from kvstore.generated.kvstore.v1 import kv_pb2
+
+CALLS_MAX: Final = 8
+"""Under way at once on one lane; probes leave one of them to the main call."""
+MAINS_MAX: Final = 2
+CALL_BYTES_MAX: Final = 8 << 20
+SMALL_CALLS_S: Final = 60.0
+"""After a proxy has refused a large call, calls stay smaller for so long."""
+CALL_OPERATIONS_MAX: Final = 16_384
+HALVES_OPERATIONS_MIN: Final = 512
+"""Where so many wait, a main call takes half of the partitions; what a call costs by itself does
+not show any more then."""
+SECOND_OPERATIONS_MIN: Final = 192
+"""So many have to wait for other partitions than those of a main call, for a second beside it."""
+READ_ANSWER_BYTES_AIM: Final = 8 << 20
+OVERDUE_S_MIN: Final = 0.02
+OVERDUE_S_MAX: Final = 0.5
+OVERDUE_FACTOR: Final = 4
+"""A call is overdue when it takes this many times the usual; busy clusters are no stuck ones."""
+LAST_TRY_S: Final = 0.1
+"""A write that was refused so far, for certain, and has less time left than this or than a call may
+take, is not sent again: under way when its time runs out, a certain answer would turn into an
+unknown one. Where it is unknown already, another try can only help."""
+OUTLIVES_S: Final = 0.1
+"""A call ends behind its callers: they are told who has what they asked for."""
+SLOW_S: Final = 0.5
+"""A call under way for so long makes the client ask others who leads, and send its writes there."""
+WRITE_TIMEOUT_S: Final = 2.0
+"""Of a first try, and twice as much of each that follows: a write cannot be sent in smaller parts
+the second time, and on a slow way it would never get through."""
+WRITE_BYTES_PER_S: Final = 1 << 20
+"""What the way to a node is expected to carry; large calls get so much more time."""
+
+Queue = PartitionQueue[Any]
+Parts = list[tuple[Queue, Section]]
+"""The load of a call: sections, each with its queue."""
+
+
+def batch_request(
+    routing: Routing, kind: int, partitions: list[PartitionId], bodies: list[bytes]
+) -> kv_pb2.BatchRequest:
+    """A request with a section of one kind for each partition."""
+    cluster_id, epoch = routing.header
+    return kv_pb2.BatchRequest(
+        cluster_id=cluster_id,
+        map_epoch=epoch,
+        partition_ids=partitions,
+        kinds=[kind] * len(partitions),  # type: ignore[list-item]  # its number
+        bodies=bodies,
+    )
+
+
+class Call:
+    """One Batch call under way."""
+
+    __slots__ = ("answer", "parts", "started_s")
+
+    def __init__(self, parts: Parts, started_s: float) -> None:
+        self.parts = parts
+        self.started_s = started_s
+        self.answer: asyncio.Future[kv_pb2.BatchResponse] | None = None
+
+
+class Lane(ABC):
+    """One kind of operations to one node; see the module. `AnsweredLane` knows what
+    answers mean."""
+
+    def __init__(
+        self,
+        routing: Routing,
+        connection: Connection,
+        kind: type[Section],
+        node: NodeInfo,
+        behind_callers: Callable[[Callable[[], object]], object],
+    ) -> None:
+        """`behind_callers` is that of Dispatcher."""
+        self._routing = routing
+        self._loop = asyncio.get_running_loop()
+        self.kind = kind
+        self.node = node
+        self.name = f"{node.node_id} ({node.address})"
+        """For messages."""
+        self.connection = connection
+        self.operations_max = CALL_OPERATIONS_MAX
+        """In one call. For reads and scans it follows the size of the answers."""
+        self._bytes_max = CALL_BYTES_MAX
+        """Of one call, unless it has a single section that cannot be split."""
+        self._small_until_s = 0.0
+        self._queues: dict[PartitionId, Queue] = {}
+        self._calls: dict[Call, None] = {}
+        self._mains: dict[Call, None] = {}
+        self._suspects: dict[PartitionId, Call | None] = {}
+        """With the probe that is under way for each."""
+        self._usual_s = 0.0
+        self._watch: asyncio.TimerHandle | None = None
+        self._connecting: asyncio.Task[None] | None = None
+        self._flush_scheduled = False
+        self._behind_callers = behind_callers
+
+    @property
+    def under_way(self) -> Parts:
+        """All sections under way, in the order in which they were sent."""
+        return [part for call in self._calls for part in call.parts]
+
+    def enlist(self, queue: Queue) -> None:
+        """Will come for this queue, at the end of this turn of the event loop if it can."""
+        queue.listed = True
+        queue.lane = self
+        self._queues[queue.partition] = queue
+        self._schedule_flush()
+
+    def unlist(self, queue: Queue) -> None:
+        """Will not come for this queue any more."""
+        del self._queues[queue.partition]
+        queue.listed = False
+        queue.lane = None
+
+    @abstractmethod
+    def _answered(self, parts: Parts, response: kv_pb2.BatchResponse) -> None:
+        """The node answered."""
+
+    @abstractmethod
+    def _failed(self, parts: Parts, error: BaseException) -> None:
+        """The call raised `error`."""
+
+    @abstractmethod
+    def _unreachable(self, queues: list[Queue]) -> None:
+        """There is no connection; nothing of `queues`, which are off the lane, was sent."""
+
+    @abstractmethod
+    def _slow(self, parts: Parts) -> None:
+        """These are under way for long; said again and again while they are."""
+
+    async def close(self) -> None:
+        """Ends what is under way; the callers were told."""
+        if self._watch is not None:
+            self._watch.cancel()
+        self._queues.clear()
+        for task in self._tasks():
+            task.cancel()
+        await self.drain()
+
+    async def drain(self) -> None:
+        """Waits until nothing is under way any more."""
+        while tasks := self._tasks():
+            await asyncio.wait(tasks)
+
+    def _tasks(self) -> list[asyncio.Future[Any]]:
+        answers = [call.answer for call in self._calls]
+        return [each for each in (*answers, self._connecting) if each and not each.done()]
+
+    # --- sending
+
+    def _schedule_flush(self) -> None:
+        if not self._flush_scheduled:
+            self._flush_scheduled = True
+            self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._flush_scheduled = False
+        if not self._queues or self._connecting is not None:
+            return
+        if not self.connection.is_ready():
+            # What is handed to a channel without a connection may or may not go out later. Held
+            # back here, it is certain that it was not sent.
+            self._connecting = self._loop.create_task(self._connect())
+            return
+        if self._bytes_max < CALL_BYTES_MAX and self._loop.time() >= self._small_until_s:
+            self._bytes_max = CALL_BYTES_MAX
+        while self._queues and len(self._mains) < MAINS_MAX and len(self._calls) < CALLS_MAX:
+            main = self._send(self._gather())
+            if main is None:
+                break
+            self._mains[main] = None
+        if self._suspects:
+            self._probe()
+        if self._calls and self._watch is None:
+            self._watch = self._loop.call_later(self._overdue_s, self._check_overdue)
+
+    def _gather(self) -> Parts:
+        """What the next main call carries: a section of each queue, within bounds."""
+        parts: Parts = []
+        free = self._free()
+        room = self._bytes_max
+        waiting = sum([len(queue.section) for queue in free])
+        if self._mains and waiting < SECOND_OPERATIONS_MIN:
+            return parts
+        rest_min = waiting // 2 if waiting >= HALVES_OPERATIONS_MIN and not self._mains else -1
+        is_single = self.kind.is_single
+        count = min(self.operations_max, self._pages_max()) if is_single else self.operations_max
+        for queue in free:
+            if waiting <= rest_min:
+                break  # they go with the other call
+            while count > 0 and (not parts or queue.least_cost_bytes() < room):
+                section = self._take(queue, room, 1 if is_single else count)
+                if section is None:
+                    break
+                parts.append((queue, section))
+                room -= section.cost_bytes()
+                count -= len(section)
+                waiting -= len(section)
+                if not is_single:
+                    break  # one log entry for each partition and call
+        return parts
+
+    def _pages_max(self) -> int:
+        """How many fit in half a message, at their largest."""
+        limits = self._routing.limits
+        record_bytes_max = limits.value_bytes_max + limits.key_bytes_max
+        return max(1, MESSAGE_BYTES_MAX // 2 // max(PAGE_BYTES_MAX, record_bytes_max))
+
+    def _free(self) -> list[Queue]:
+        """Those that wait, and are neither in a main call nor suspects."""
+        queues, suspects = self._queues, self._suspects
+        if not self._mains and not suspects:
+            return list(queues.values())
+        taken = {queue.partition for main in self._mains for queue, _ in main.parts}
+        taken |= suspects.keys()
+        return [each for each in queues.values() if each.partition not in taken]
+
+    def _take(self, queue: Queue, room: int, count: int) -> Section | None:
+        if queue.failures and self.kind.is_write:
+            # What is in doubt is left to those who see to deadlines: another try can only help.
+            now_s = self._loop.time() - CATCH_UP_S_MAX
+            queue.expire(now_s, CATCH_UP_S_MAX + max(LAST_TRY_S, self._overdue_s))
+            if not queue.waits:
+                # All were in a hurry. The next one finds out anew how it is, or none ever would.
+                queue.failures = 0
+        room = min(room, self._routing.limits.batch_bytes_max)
+        if queue.operations_max:
+            count = min(count, queue.operations_max)
+        section: Section | None = queue.take(room, count)
+        if queue.waits:
+            # The others first next time.
+            self._queues[queue.partition] = self._queues.pop(queue.partition)
+        elif queue.listed:
+            self.unlist(queue)
+        return section
+
+    def _send(self, parts: Parts) -> Call | None:
+        if not parts:
+            return None
+        now = self._loop.time()
+        call = Call(parts, now)
+        latest = max([max(section.deadlines) for _, section in parts])
+        self._calls[call] = None
+        # What is overdue and has not ended yet was kept back by the program itself.
+        left_s = latest - now + OUTLIVES_S if latest > now else CATCH_UP_S_MAX
+        try:
+            request = self._request(parts)
+            timeout_s = min(left_s, self._patience_s(parts, request))
+            answer = self.connection.call(BATCH, request, timeout_s)
+            call.answer = asyncio.ensure_future(answer, loop=self._loop)
+        except Exception as error:  # as below
+            call.answer = self._loop.create_future()
+            call.answer.set_exception(error)
+        call.answer.add_done_callback(partial(self._settle, call))
+        return call
+
+    def _settle(self, call: Call, answer: asyncio.Future[kv_pb2.BatchResponse]) -> None:
+        if answer.cancelled():
+            return  # the client is closed, or the event loop ends: `close` tells the callers
+        try:
+            error = answer.exception()
+            if error is None:
+                self._answered(call.parts, answer.result())
+            else:  # every way to fail is one of the callers' outcomes
+                self._failed(call.parts, error)
+        finally:
+            self._ended(call)
+
+    def _request(self, parts: Parts) -> kv_pb2.BatchRequest:
+        partitions = [queue.partition for queue, _ in parts]
+        bodies = [section.body() for _, section in parts]
+        return batch_request(self._routing, self.kind.wire, partitions, bodies)
+
+    def _patience_s(self, parts: Parts, request: kv_pb2.BatchRequest) -> float:
+        """How long to wait for an answer before the operations are sent again."""
+        if not self.kind.is_write:
+            return self.kind.timeout_s
+        first_s = WRITE_TIMEOUT_S + sum(map(len, request.bodies)) / WRITE_BYTES_PER_S
+        tries = max(section.tries for _, section in parts if isinstance(section, WriteSection))
+        return min(self.kind.timeout_s, first_s * 2.0 ** min(tries - 1, 8))
+
+    def _ended(self, call: Call) -> None:
+        del self._calls[call]
+        took_s = min(self._loop.time() - call.started_s, OVERDUE_S_MAX)
+        self._usual_s += (took_s - self._usual_s) / 8
+        self._mains.pop(call, None)
+        if self._suspects:
+            for queue, _ in call.parts:
+                if self._suspects.get(queue.partition) in (None, call):
+                    self._suspects.pop(queue.partition, None)
+        if not self._flush_scheduled:
+            # What the callers that were just woken ask for next goes with it.
+            self._flush_scheduled = True
+            self._behind_callers(self._flush)
+
+    # --- connecting
+
+    async def _connect(self) -> None:
+        try:
+            connected = await self.connection.connected(CONNECT_TIMEOUT_S)
+        finally:
+            self._connecting = None
+        if connected:
+            self._flush()
+            return
+        queues = list(self._queues.values())
+        for queue in queues:
+            self.unlist(queue)
+        self._unreachable(queues)
+
+    # --- calls that take long
+
+    @property
+    def _overdue_s(self) -> float:
+        return min(OVERDUE_S_MAX, max(OVERDUE_S_MIN, OVERDUE_FACTOR * self._usual_s))
+
+    def _check_overdue(self) -> None:
+        self._watch = None
+        if not self._calls:
+            return
+        now = self._loop.time()
+        due_s = self._overdue_s
+        for main in list(self._mains):  # the oldest first
+            left_s = self._overdue_s - (now - main.started_s)
+            if left_s > 0:
+                due_s = min(due_s, left_s)
+                continue
+            del self._mains[main]
+            for queue, _ in main.parts:
+                self._suspects.setdefault(queue.partition, None)
+            self._schedule_flush()
+        slow = [each for each in self._calls if now - each.started_s >= SLOW_S]
+        if slow:
+            self._slow([part for call in slow for part in call.parts])
+        self._watch = self._loop.call_later(max(due_s, 0.001), self._check_overdue)
+
+    def _probe(self) -> None:
+        for partition, queue in list(self._queues.items()):
+            if len(self._calls) >= CALLS_MAX - 1:
+                return
+            if partition not in self._suspects or self._suspects[partition] is not None:
+                continue
+            count = 1 if self.kind.is_single else self.operations_max
+            section = self._take(queue, self._bytes_max, count)
+            if section is not None:
+                self._suspects[partition] = self._send([(queue, section)])
+
+    # --- sizes of calls
+
+    def _learn_request_too_large(self, parts: Parts) -> bool:
+        """A proxy has refused a call; whether its operations can go in smaller ones."""
+        first = parts[0][1]
+        if len(parts) == 1 and (len(first) == 1 or first.doubt is not None):
+            return False
+        cost_bytes = sum([section.cost_bytes() for _, section in parts])
+        self._bytes_max = min(self._bytes_max, cost_bytes // 2)
+        self._small_until_s = self._loop.time() + SMALL_CALLS_S
+        return True
+
+    def _learn_answer_size(self, operations: int, answer_bytes: int) -> None:
+        """Reads and scans: aims at answers of READ_ANSWER_BYTES_AIM, by halves and doubles."""
+        if answer_bytes > READ_ANSWER_BYTES_AIM:
+            self.operations_max = max(1, operations // 2)
+        elif operations >= self.operations_max and answer_bytes < READ_ANSWER_BYTES_AIM // 4:
+            self.operations_max = min(CALL_OPERATIONS_MAX, self.operations_max * 2)
+
+    def _learn_too_large(self, operations: int) -> bool:
+        """Reads and scans: an answer of so many was too large; whether fewer can be asked for."""
+        self.operations_max = max(1, min(self.operations_max, operations) // 2)
+        return operations > 1

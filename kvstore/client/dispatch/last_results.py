@@ -1,0 +1,45 @@
+"""Releases the large results that partitions keep for a client that is being closed.
+
+A partition keeps a result, with any values in it, until a later command of the same session says
+that the client has it (docs/exactly-once.md). After the last write, that takes one more command.
+"""
+
+from __future__ import annotations
+
+from asyncio import AbstractEventLoop
+from typing import Final
+
+from kvstore.client.dispatch.sections import WriteSection
+from kvstore.client.dispatch.write_queue import Session
+from kvstore.codec.command import OperationKind
+from kvstore.codec.transaction import (
+    Comparison,
+    Operations,
+    Relation,
+    Subject,
+    Transaction,
+    encode_transaction,
+    number_operand,
+)
+
+RELEASE_TIMEOUT_S: Final = 1.0
+"""If the command fails, a leader drops the results some minutes later."""
+
+
+def releasing_write(session: Session, loop: AbstractEventLoop) -> WriteSection | None:
+    """A sealed command of `session` that changes no key; None if it has no large result."""
+    if session.large is None or session.open:
+        return None
+    _, key = session.large
+    comparison = Comparison(key, Subject.VERSION, Relation.EQUAL, number_operand(0))
+    section = WriteSection()
+    section.keys.append(key)
+    section.codes.append(OperationKind.TRANSACTION)
+    section.arguments.append(
+        encode_transaction(Transaction([comparison], Operations(), Operations()))
+    )
+    section.deadlines.append(loop.time() + RELEASE_TIMEOUT_S)
+    section.futures.append(loop.create_future())
+    session.seal(section, 0)
+    section.lost = "the client is closing"  # only a section in doubt keeps its session for certain
+    return section

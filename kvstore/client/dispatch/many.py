@@ -1,0 +1,173 @@
+"""Many keys in one call: queued in one pass, without a task for each.
+
+Where this is compiled, arguments that break a rule get as far as their checks only as Any.
+"""
+
+from __future__ import annotations
+
+from asyncio import CancelledError, Future, ensure_future
+from collections.abc import Callable, Iterable, Mapping
+from itertools import islice
+from typing import Any, Final
+
+from kvstore.client.consistency import Receipt, checked_receipts
+from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX
+from kvstore.client.dispatch.read_sections import ReceiptReads, kind_of_reads
+from kvstore.client.dispatch.sections import OPERATION_COST_BYTES
+from kvstore.codec.change import Action, Change
+from kvstore.codec.command import OperationKind
+from kvstore.errors import BatchFailed, InvalidArgument, KVStoreError, Outcome
+from kvstore.operations import Put
+from kvstore.operations.arguments import as_bytes, checked_ttl_ms
+from kvstore.operations.operation import encoded, result_of
+
+AT_ONCE_BYTES: Final = OUTBOX_BYTES_MAX // 8
+"""Of keys and values that one call has under way: it leaves room for others."""
+
+_PUT: Final = int(OperationKind.PUT)
+
+
+async def get_each(
+    core: Core, prefix: bytes, keys: Any, consistency: Any, receipts: Any, timeout_s: Any
+) -> dict[bytes, bytes]:
+    """The records of those of `keys` that exist; see AsyncClient.get_many. `prefix` stands before
+    all keys, and is not named."""
+    kind, bound = kind_of_reads(consistency)
+    receipts = checked_receipts(receipts)
+    is_plain = kind is ReceiptReads and receipts is None
+    if isinstance(keys, bytes | str) or not isinstance(keys, Iterable):
+        raise InvalidArgument(
+            f"keys must be several, in a list or the like, not {type(keys).__name__}"
+        )
+    wanted = dict.fromkeys([prefix + as_bytes("key", key) for key in keys], b"")
+    dispatcher, deadline_s = await core.begin(timeout_s)
+    for key in wanted:
+        dispatcher.routing.limits.check_key(key)
+    near = None if is_plain or receipts is not None else core.near_cache
+    records: dict[bytes, Any] = {}
+    if near is not None:
+        records = near.records(wanted, consistency)
+        if near.hits >= near.pause_at:
+            await near.pause()
+
+    def ask(key: bytes, _argument: bytes) -> Future[Any]:
+        if is_plain:
+            return dispatcher.read(key, deadline_s)
+        asked = dispatcher.ask(kind, dispatcher.partition_of(key), key, deadline_s, bound)
+        return asked if near is None else ensure_future(near.read(dispatcher, key, asked))
+
+    given: dict[Receipt, None] = {}
+    unknown = {key: b"" for key in wanted if key not in records}
+    for key, answer in (await for_each(unknown, ask)).items():
+        if isinstance(answer, KVStoreError):
+            raise answer
+        records[key] = answer
+        if not is_plain:
+            records[key], receipt = answer
+            given[receipt] = None
+    if receipts is not None:
+        receipts.extend(given)
+    found = {key[len(prefix) :]: records[key] for key in wanted}
+    return {key: record for key, record in found.items() if record is not None}
+
+
+async def put_each(
+    core: Core, prefix: bytes, items: Any, ttl: Any, receipts: Any, timeout_s: Any
+) -> dict[bytes, int]:
+    """The revisions of all `items`, or BatchFailed; see AsyncClient.put_many."""
+    if not isinstance(items, Mapping):
+        raise InvalidArgument(f"items must be a mapping, not {type(items).__name__}")
+    pairs = {
+        prefix + as_bytes("key", key): as_bytes("value", value) for key, value in items.items()
+    }
+    if len(pairs) != len(items):
+        raise InvalidArgument("a key stands in items twice, as bytes and as str")
+    lifetime_ms = checked_ttl_ms(ttl)
+    receipts = checked_receipts(receipts)
+    dispatcher, deadline_s = await core.begin(timeout_s)
+    limits = dispatcher.routing.limits
+    for key, value in pairs.items():
+        limits.check_key(key)
+        limits.check_value(value)
+
+    def ask(key: bytes, value: bytes) -> Future[Any]:
+        if lifetime_ms is None:
+            return dispatcher.write(_PUT, key, value, deadline_s, receipts)
+        kind, argument = encoded(key, Change(Action.PUT, value, lifetime_ms=lifetime_ms), limits)
+        return dispatcher.write(kind, key, argument, deadline_s, receipts)
+
+    done: dict[bytes, int] = {}
+    failed: dict[bytes, KVStoreError] = {}
+    for full, answer in (await for_each(pairs, ask)).items():
+        key = full[len(prefix) :]
+        outcome = answer if lifetime_ms is None else _settled(key, answer)
+        if isinstance(outcome, KVStoreError):
+            failed[key] = outcome
+        else:
+            done[key] = outcome
+    if not failed:
+        return done
+    unknown = sum(each.outcome is Outcome.UNKNOWN for each in failed.values())
+    key, first = next(iter(failed.items()))
+    raise BatchFailed(
+        f"{len(done)} keys were written, {len(failed) - unknown} were not and {unknown} may have "
+        f"been; the first of these, {key!r}: {first}",
+        done,
+        failed,
+    ) from first
+
+
+def _settled(key: bytes, answer: Any) -> int | KVStoreError:
+    """The revision of a put with a lifetime, whose `answer` may be a refusal."""
+    if isinstance(answer, KVStoreError):
+        return answer
+    try:
+        result_of(Put(key, b""), *answer)
+    except KVStoreError as problem:
+        return problem
+    return int(answer[0])
+
+
+async def for_each(
+    pairs: dict[bytes, bytes], ask: Callable[[bytes, bytes], Future[Any]]
+) -> dict[bytes, Any]:
+    """Asks for each key with its argument, a part of them at a time.
+
+    Gives what came of each, in order: an answer, or a KVStoreError.
+    """
+    outcomes: dict[bytes, Any] = {}
+    refused: KVStoreError | None = None
+    while len(outcomes) < len(pairs) and refused is None:
+        asked: dict[bytes, Future[Any]] = {}
+        room = AT_ONCE_BYTES
+        for key, argument in islice(pairs.items(), len(outcomes), None):
+            if room <= 0:
+                break
+            room -= len(key) + len(argument) + OPERATION_COST_BYTES
+            try:
+                asked[key] = ask(key, argument)
+            except KVStoreError as problem:
+                # The queue is full of what others do: the rest would fare no better.
+                refused = problem
+                break
+        await _collect(asked, outcomes)
+    return outcomes if refused is None else dict.fromkeys(pairs, refused) | outcomes
+
+
+async def _collect(asked: dict[bytes, Future[Any]], outcomes: dict[bytes, Any]) -> None:
+    """Waits for each of `asked`, and puts its answer or KVStoreError into `outcomes`.
+
+    One response settles many futures, so this wakes about once for each node. `asyncio.gather`
+    would cost a callback of the event loop for every key.
+    """
+    try:
+        for key, future in asked.items():
+            try:
+                outcomes[key] = await future
+            except KVStoreError as problem:
+                outcomes[key] = problem
+    except (Exception, CancelledError):
+        for future in asked.values():
+            future.cancel()  # also keeps asyncio from logging an error that nobody has read
+        raise

@@ -1,0 +1,357 @@
+"""What a node's answer, or its silence, means for the operations that were sent to it.
+
+| what happened | writes | reads |
+| --- | --- | --- |
+| refused by the node, or never sent | tried again, then definite | tried again |
+| sent, and no answer | tried again under the same stamp, then unknown | tried again elsewhere |
+| answered, but no room for it in the message | the same | tried again |
+| invalid, or too large for a proxy | halved, until one fails alone | the same |
+
+And of writes alone, where the partition itself refuses a command:
+
+| it says | never in doubt | in doubt: an earlier try may have been applied |
+| --- | --- | --- |
+| session unknown | a new session, and tried again at once | SessionExpired |
+| window full | tried again | tried again |
+| forgotten | unknown | unknown |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from itertools import compress
+from typing import Final
+
+from kvstore.client.consistency import Receipt
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.lane import Lane, Parts, Queue
+from kvstore.client.dispatch.read_sections import IndexScans, StaleReads
+from kvstore.client.dispatch.sections import Section, WriteSection
+from kvstore.client.dispatch.write_queue import WriteQueue
+from kvstore.client.transport.retry import Failure, Verdict, judge
+from kvstore.cluster.ids import PartitionId, ReplicaId
+from kvstore.cluster.partition.map import NodeInfo
+from kvstore.codec.byteslist import CodecError, decode_places
+from kvstore.codec.results import CommandOutcome, Refusal
+from kvstore.errors import (
+    InvariantViolation,
+    KVStoreError,
+    OutcomeUnknown,
+    PermissionDenied,
+    SessionExpired,
+)
+from kvstore.generated.kvstore.v1 import kv_pb2
+from kvstore.net.status import CallFailed
+
+REDIRECTS_MAX: Final = 2
+"""Followed at once, in a row; then with backoff, so that nodes that disagree are not hammered."""
+
+_OK: Final = int(kv_pb2.SECTION_STATUS_OK)
+_VERDICTS: Final[dict[int, Verdict]] = {
+    kv_pb2.SECTION_STATUS_UNAVAILABLE: Verdict.AGAIN,
+    kv_pb2.SECTION_STATUS_OVERLOADED: Verdict.OVERLOADED,
+    kv_pb2.SECTION_STATUS_UNKNOWN: Verdict.UNKNOWN,
+    kv_pb2.SECTION_STATUS_EXPIRED: Verdict.EXPIRED,
+    kv_pb2.SECTION_STATUS_DENIED: Verdict.DENIED,
+}
+"""What a section's status means; UNKNOWN where a newer node says what is not listed."""
+
+
+class AnsweredLane(Lane):
+    """Settles callers, or gives operations back for another try."""
+
+    def __init__(self, dispatcher: Dispatcher, kind: type[Section], node: NodeInfo) -> None:
+        connection = dispatcher.connections.to(node.address)
+        super().__init__(dispatcher.routing, connection, kind, node, dispatcher.behind_callers)
+        self._dispatcher = dispatcher
+
+    def _ask_for_map(self) -> None:
+        self._dispatcher.refresher.request(self.connection.address)
+
+    # --- whole calls
+
+    def _unreachable(self, queues: list[Queue]) -> None:
+        """See Lane. Others are tried."""
+        failure = Failure(f"no connection to {self.name}{self.connection.advice}")
+        for queue in queues:
+            self._blame(queue)
+            queue.failed(failure)
+            self._dispatcher.park(queue)
+        self._ask_for_map()
+
+    def _slow(self, parts: Parts) -> None:
+        """See Lane. Others may lead by now: what waits can go there, and writes that were sent."""
+        self._ask_for_map()
+        for queue, section in parts:
+            leader = self._routing.routes[queue.partition].leader
+            if leader is None or leader == self.node.replica:
+                continue
+            if isinstance(queue, WriteQueue) and isinstance(section, WriteSection):
+                doubt = f"{self.name} had the write and does not lead any more"
+                if queue.recall(section, doubt):
+                    self._dispatcher.resubmit(queue)
+
+    def _failed(self, parts: Parts, error: BaseException) -> None:
+        """See Lane."""
+        if not isinstance(error, CallFailed) and any(_why_not_encoded(each) for _, each in parts):
+            self._not_encoded(parts)
+            return
+        failure = judge(error, self.name)
+        if failure.request_too_large and self._learn_request_too_large(parts):
+            for queue, section in parts:
+                self._regroup(queue, section)
+            return
+        if not self.kind.is_write:
+            # Also where it took too long: the answer may have been on its way for all that time.
+            fewer = self._learn_too_large(sum([len(section) for _, section in parts]))
+            if failure.too_large and fewer:
+                for queue, section in parts:
+                    queue.give_back(section)
+                    self._dispatcher.resubmit(queue)
+                return
+            if failure.too_large:
+                failure = Failure(failure.detail, Verdict.OVERLOADED)
+        for queue, section in parts:
+            self._section_failed(queue, section, failure)
+        self._ask_for_map()
+
+    def _not_encoded(self, parts: Parts) -> None:
+        """The call was not sent, because some of its sections cannot be encoded."""
+        for queue, section in parts:
+            problem = _why_not_encoded(section)
+            if problem:
+                self._invalid(queue, section, problem)
+            else:
+                self._regroup(queue, section)
+
+    def _answered(self, parts: Parts, response: kv_pb2.BatchResponse) -> None:
+        """See Lane. Each section is answered for itself."""
+        statuses, results = response.statuses[:], response.results[:]
+        if not len(statuses) == len(results) == len(parts):
+            problem = f"{len(statuses)} sections answered of {len(parts)}"
+            self._failed(parts, CodecError(problem))
+            return
+        if response.HasField("map"):
+            self._dispatcher.adopt(response.map)
+        if not self.kind.is_write:
+            operations = sum([len(section) for _, section in parts])
+            self._learn_answer_size(operations, sum(map(len, results)))
+        indexes = response.indexes[:]
+        for number, (queue, section) in enumerate(parts):
+            if statuses[number] != _OK:
+                self._refused(queue, section, response, number)
+                continue
+            if number < len(indexes):
+                self._note_index(queue.partition, indexes[number])
+                if section.wants_receipt:
+                    section.receipt = self._receipt(queue.partition, response, number)
+            try:
+                rest = section.answer(results[number])
+            except CodecError as error:
+                self._section_failed(queue, section, judge(error, self.name))
+                continue
+            if isinstance(rest, Refusal):
+                self._not_applied(queue, section, rest)
+                continue
+            queue.succeeded()
+            if rest is not section:
+                queue.settle(section)
+            if isinstance(rest, WriteSection) and rest.was_held:
+                self._dispatcher.pause(queue, rest, self._usual_s)
+            elif rest is not None:
+                queue.give_back(rest)
+                self._dispatcher.resubmit(queue)
+
+    def _note_index(self, partition: PartitionId, index: int) -> None:
+        """Later session reads must not see less than this answer."""
+        if self.kind is not IndexScans:
+            self._routing.note_index(partition, index)
+        if self.kind.is_write:
+            self._routing.note_write(partition, index)
+        elif self.kind.is_anywhere:
+            self._routing.answered(self.node.replica)
+
+    def _receipt(
+        self, partition: PartitionId, response: kv_pb2.BatchResponse, number: int
+    ) -> Receipt | None:
+        """Where an answer stands; None: the node does not say."""
+        if not len(response.indexes) == len(response.terms) == len(response.revisions):
+            return None
+        term, revision = response.terms[number], response.revisions[number]
+        index, level = response.indexes[number], self.kind.level
+        return Receipt(self.node.node_id, partition, term, revision, index, level)
+
+    # --- sections that were not done
+
+    def _refused(
+        self, queue: Queue, section: Section, response: kv_pb2.BatchResponse, number: int
+    ) -> None:
+        status = response.statuses[number]
+        if status == kv_pb2.SECTION_STATUS_NOT_LEADER:
+            leader = response.leaders[number] if number < len(response.leaders) else 0
+            self._redirected(queue, section, ReplicaId(leader))
+            return
+        detail = response.details[number] if number < len(response.details) else ""
+        said = f"{self.name}, partition {queue.partition}: {detail or 'no details'}"
+        if status == kv_pb2.SECTION_STATUS_DENIED:
+            self._denied(queue, section, response.results[number], said)
+        elif status == kv_pb2.SECTION_STATUS_INVALID:
+            self._invalid(queue, section, said)
+        elif status == kv_pb2.SECTION_STATUS_NO_ROOM:
+            if queue.returned(section, said):
+                # Others of the call were answered: each try gets further than the one before.
+                self._try_again(queue, section, Failure(said, Verdict.OVERLOADED), at_once=True)
+        elif status == kv_pb2.SECTION_STATUS_BEHIND:
+            queue.failed(Failure(said))
+            least_bound = min(section.bounds, default=0)
+            queue.give_back(section)
+            if isinstance(queue.section, StaleReads):
+                # The replica may be fresh enough for those that shared the section.
+                queue.operations_max = queue.section.put_lenient_first(least_bound)
+            self._routing.behind(queue.partition, self.node.replica)
+            if self._routing.has_readers(queue.partition):
+                self._dispatcher.resubmit(queue)
+            else:
+                self._dispatcher.park(queue)
+        else:
+            verdict = _VERDICTS.get(status, Verdict.UNKNOWN)
+            self._section_failed(queue, section, Failure(said, verdict))
+            if verdict in (Verdict.AGAIN, Verdict.UNKNOWN):
+                self._ask_for_map()
+
+    def _invalid(self, queue: Queue, section: Section, said: str) -> None:
+        """An operation breaks a rule, and the answer does not say which. So the section is sent in
+        halves until that operation is alone."""
+        if len(section) > 1 and section.doubt is None:
+            queue.operations_max = len(section) // 2
+            self._regroup(queue, section)
+        else:
+            self._section_failed(queue, section, Failure(said, Verdict.INVALID))
+
+    def _regroup(self, queue: Queue, section: Section) -> None:
+        """A try was not applied. Its operations go again at once, in new sections unless an earlier
+        try may have been applied."""
+        if not queue.returned(section, None):
+            return
+        if section.doubt is None:
+            queue.settle(section)
+            section = section.without([False] * len(section))
+        queue.give_back(section)
+        self._dispatcher.resubmit(queue)
+
+    def _denied(self, queue: Queue, section: Section, result: bytes, said: str) -> None:
+        """The user may not do all of a section: those who asked for that are told, and the others
+        go on without them."""
+        failure = Failure(said, Verdict.DENIED)
+        places = frozenset(decode_places(result))
+        if section.doubt is not None:
+            self._section_failed(queue, section, failure)
+        elif queue.returned(section, None):
+            denied = [place in places or not places for place in range(len(section))]
+            for place in compress(range(len(section)), denied):
+                future = section.futures[place]
+                if not future.done():
+                    named = "" if self.kind.is_single else f": {section.keys[place]!r}"
+                    future.set_exception(PermissionDenied(f"{said}{named}"))
+            queue.settle(section)
+            queue.give_back(section.without(denied))
+            self._dispatcher.resubmit(queue)
+
+    def _redirected(self, queue: Queue, section: Section, leader: ReplicaId) -> None:
+        partition, replica = queue.partition, self.node.replica
+        hint = {partition: leader} if leader else {}
+        if not queue.returned(section, None):
+            self._routing.blame(partition, replica)
+            self._dispatcher.learn(hint)
+            return
+        # A leader that said why it cannot serve tells the user more than others that do not lead.
+        not_leader = Failure(f"{self.name} does not lead partition {partition}")
+        self._blame(queue)
+        queue.failed(queue.failure or not_leader)
+        queue.give_back(section)
+        self._dispatcher.learn(hint)
+        is_known = self._routing.routes[partition].leader is not None
+        if not leader or not is_known:
+            self._ask_for_map()
+        if is_known and leader != replica and queue.failures <= REDIRECTS_MAX:
+            self._dispatcher.resubmit(queue)
+        else:
+            self._dispatcher.park(queue)
+
+    def _not_applied(self, queue: Queue, section: Section, refusal: Refusal) -> None:
+        """The partition's state machine refused a command, for certain and for all replicas."""
+        wanted = queue.returned(section, None)
+        if not isinstance(queue, WriteQueue) or not isinstance(section, WriteSection):
+            raise InvariantViolation(f"{section!r} was answered with {refusal}")
+        is_unknown = refusal.outcome is CommandOutcome.SESSION_UNKNOWN
+        if is_unknown:
+            queue.renew(section, refusal.index)
+        if not wanted:
+            return
+        said = f"{self.name}, partition {queue.partition}"
+        if refusal.outcome is CommandOutcome.FORGOTTEN:
+            problem = f"{said}: this client had given the write up; it may have been applied"
+            self._end(queue, section, partial(OutcomeUnknown, problem))
+        elif is_unknown and section.doubt is not None:
+            words = (
+                f"the session of this client in partition {queue.partition} was forgotten while "
+                f"the outcome of the write was open ({section.doubt}); it may have been applied, "
+                "and is not sent again because it could then be applied twice"
+            )
+            self._end(queue, section, partial(SessionExpired, words))
+        else:
+            failure = Failure(f"{said}: {refusal.outcome.name.lower().replace('_', ' ')}")
+            self._try_again(queue, section, failure, at_once=is_unknown)
+
+    def _section_failed(self, queue: Queue, section: Section, failure: Failure) -> None:
+        """Tells the callers, or keeps the operations for another try."""
+        verdict = failure.verdict
+        if not queue.returned(section, failure.detail if verdict is Verdict.UNKNOWN else None):
+            if verdict in (Verdict.AGAIN, Verdict.UNKNOWN):
+                self._routing.blame(queue.partition, self.node.replica)
+        elif failure.is_final:
+            self._end(queue, section, failure.error)
+        else:
+            if verdict is not Verdict.OVERLOADED:
+                self._blame(queue)
+            self._try_again(queue, section, failure)
+
+    def _blame(self, queue: Queue) -> None:
+        """The node did not serve a partition."""
+        if self.kind.is_anywhere:
+            # The leader is known as well as before.
+            self._routing.silent(self.node.replica)
+        else:
+            self._routing.blame(queue.partition, self.node.replica)
+
+    def _try_again(
+        self, queue: Queue, section: Section, failure: Failure, *, at_once: bool = False
+    ) -> None:
+        queue.failed(failure)
+        queue.give_back(section)
+        if at_once and queue.failures <= REDIRECTS_MAX:
+            self._dispatcher.resubmit(queue)
+        else:
+            self._dispatcher.park(queue, failure.again_in_s)
+
+    def _end(self, queue: Queue, section: Section, error: Callable[[], KVStoreError]) -> None:
+        """It is not sent again: tells the callers what is known."""
+        if section.doubt is not None:
+            problem = error()
+            if not isinstance(problem, OutcomeUnknown):
+                words = (
+                    f"{section.doubt}; tried again: {problem}; the first try may have been applied"
+                )
+                error = partial(OutcomeUnknown, words)
+        section.fail(error)
+        queue.settle(section)
+
+
+def _why_not_encoded(section: Section) -> str:
+    """Empty if `section` can be encoded."""
+    try:
+        section.body()
+    except Exception as problem:  # codecs raise several kinds, such as struct.error
+        return f"the operation cannot be encoded: {problem}; nothing was applied"
+    return ""

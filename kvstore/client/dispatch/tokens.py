@@ -1,0 +1,118 @@
+"""What a client has seen, as a token that others can go on from.
+
+Anybody can write a token, and one outlives the data that it was made of where those are replaced by
+older ones. So what it says of a partition is no more than a claim. It counts for nothing, neither
+for reads nor for the sessions of writes, before the partition has confirmed it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Final
+
+from kvstore.client.consistency import Receipt
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.read_sections import IndexScans, SessionScans
+from kvstore.client.dispatch.routing import Routing
+from kvstore.client.dispatch.sections import Section
+from kvstore.cluster.ids import PartitionId
+from kvstore.codec.byteslist import CodecError
+from kvstore.codec.scan import Scan, encode_scan
+from kvstore.codec.tokens import decode_session_token, encode_session_token
+from kvstore.errors import InvalidArgument, Unavailable
+
+LEADERS_S_MAX: Final = 1.0
+"""For so long only leaders are asked, who know at once what cannot be; then all replicas, of which
+one may know that it can."""
+NOTHING: Final = encode_scan(Scan(b"", b"\0", 1, 1, keys_only=True))
+"""A scan of no key: its answer says only where it stands."""
+
+
+def token_of(dispatcher: Dispatcher | None) -> str:
+    """A token of all that the client has seen; None: it has not begun, and has seen nothing."""
+    if dispatcher is None:
+        return encode_session_token("", {})
+    routing = dispatcher.routing
+    seen = {partition: index for partition, index in enumerate(routing.floors) if index}
+    return encode_session_token(routing.header[0], seen)
+
+
+async def merge_token(dispatcher: Dispatcher, deadline_s: float, token: object) -> None:
+    """Has the client go on from `token` once the partitions in it have confirmed what it says.
+
+    Raises InvalidArgument where it is no token of this cluster or names what cannot be, and
+    Unavailable where none can say so in time.
+    """
+    routing = dispatcher.routing
+    seen = _indexes(routing, token)
+    if claims := {each: index for each, index in seen.items() if index > routing.floors[each]}:
+        await confirm(dispatcher, claims, deadline_s)
+    for partition, index in seen.items():
+        routing.note_write(partition, index)
+
+
+async def confirm(
+    dispatcher: Dispatcher, claims: Mapping[PartitionId, int], deadline_s: float
+) -> None:
+    """Has the client go on from `claims` once their partitions have confirmed them."""
+    now_s = dispatcher.loop.time()
+    soon_s = min(now_s + LEADERS_S_MAX, (now_s + deadline_s) / 2)
+    found = await _ask(dispatcher, claims, IndexScans, soon_s)
+    silent = {each: claims[each] for each in claims if isinstance(found[each], Unavailable)}
+    if silent:
+        found |= await _ask(dispatcher, silent, SessionScans, deadline_s)
+    for partition, index in found.items():
+        if isinstance(index, BaseException):
+            raise index
+        if index < claims[partition]:
+            raise InvalidArgument(
+                f"the session token names index {claims[partition]} of partition {partition}, "
+                f"which is at {index}: it is forged, or older data have taken the place of those "
+                "that it was made of"
+            )
+    for partition, claim in claims.items():
+        dispatcher.routing.note_index(partition, claim)
+
+
+def _indexes(routing: Routing, token: object) -> dict[PartitionId, int]:
+    """The log indexes that `token` names, by partition.
+
+    Raises InvalidArgument where it is no token of this cluster.
+    """
+    if not isinstance(token, str):
+        raise InvalidArgument(f"token must be a str, not {type(token).__name__}")
+    try:
+        cluster_id, seen = decode_session_token(token)
+    except CodecError as problem:
+        raise InvalidArgument(f"the session token cannot be used: {problem}") from problem
+    if not seen:
+        return {}
+    own = routing.header[0]
+    if cluster_id != own:
+        raise InvalidArgument(f"the session token is of cluster {cluster_id}, not of {own}")
+    floors = routing.floors
+    if max(seen) >= len(floors):
+        raise InvalidArgument(
+            f"the session token names partition {max(seen)}; there are {len(floors)}"
+        )
+    return {PartitionId(each): index for each, index in seen.items()}
+
+
+async def _ask(
+    dispatcher: Dispatcher,
+    claims: Mapping[PartitionId, int],
+    kind: type[Section],
+    deadline_s: float,
+) -> dict[PartitionId, int | BaseException]:
+    """The index at which each partition is, or why it does not say."""
+    receipts: dict[PartitionId, list[Receipt]] = {partition: [] for partition in claims}
+    asked = [
+        dispatcher.ask(kind, partition, NOTHING, deadline_s, claim, receipt)
+        for (partition, claim), receipt in zip(claims.items(), receipts.values(), strict=True)
+    ]
+    answers = await asyncio.gather(*asked, return_exceptions=True)
+    return {
+        partition: answer if isinstance(answer, BaseException) else receipts[partition][0].index
+        for partition, answer in zip(claims, answers, strict=True)
+    }

@@ -1,0 +1,1 @@
+"""Locks with fencing tokens, and the queues of their waiters."""

@@ -1,0 +1,1 @@
+"""Scans, counts and range deletes, merged over all partitions."""

@@ -1,0 +1,1 @@
+"""`Client`, the blocking client for threads, on top of `AsyncClient`."""

@@ -1,0 +1,192 @@
+"""An event loop in a thread of its own, for callers that have none.
+
+The child of a fork has neither that thread nor any use for that loop: its first call starts others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import selectors
+import socket
+import threading
+from collections.abc import Callable, Coroutine, Generator
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from kvstore.client.scan.scan import AsyncScan, next_of
+from kvstore.client.sync.handover import Handover
+from kvstore.client.transport.fork import cut_off, tell_in_child
+from kvstore.errors import ClientClosed, Unavailable
+
+T = TypeVar("T")
+
+SCAN_STEP: Final = 256
+"""Entries of a scan that cross from the event loop's thread to the caller's at a time."""
+PASSED_OVER_MAX: Final = 8
+_CLOSE_TIMEOUT_S: Final = 5.0
+
+
+class Background:
+    """An event loop in a daemon thread, started by the first call."""
+
+    def __init__(self) -> None:
+        self._closed = False
+        self._begin()
+        tell_in_child(self, Background._on_fork)
+
+    def _begin(self) -> None:
+        # Taken again by the thread that has it when the client is collected at that moment.
+        self._lock = threading.RLock()
+        self._selector: selectors.BaseSelector | None = None
+        """The loop's: it has every descriptor that the loop waits for."""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self.handover: Handover | None = None
+        """None: the loop was not started."""
+        self._stop: asyncio.Event | None = None
+        self._thread: threading.Thread | None = None
+        self.process = object()
+        """Stands for this process: another one in the child of a fork."""
+
+    def _on_fork(self) -> None:
+        selector = self._selector
+        self._begin()
+        if isinstance(selector, selectors.EpollSelector) and (watched := selector.get_map()):
+            # The selector, too: what is taken out of it here would be missing in the parent.
+            cut_off([selector.fileno(), *(key.fd for key in watched.values())])
+
+    def run(self, job: Coroutine[Any, Any, T]) -> T:
+        """The result of `job`, run on the loop; cancels it when the caller is interrupted."""
+        try:
+            result: T = (self.handover or self.start()).ask(partial(asyncio.create_task, job))
+        except (ClientClosed, Unavailable, RuntimeError):
+            job.close()  # it may not have begun
+            raise
+        return result
+
+    def behind_callers(self, function: Callable[[], object]) -> None:
+        """Has the loop, which asks for it, call `function` behind the callers that it has woken."""
+        if self.handover is not None:
+            self.handover.behind_callers(function)
+
+    def call(self, function: Callable[[], object]) -> None:
+        """Has the loop call `function` soon, if it runs. Nobody waits for that."""
+        with contextlib.suppress(RuntimeError):  # it was closed meanwhile
+            if self._loop is not None:
+                self._loop.call_soon_threadsafe(function)
+
+    def iterate(self, source: AsyncScan[T]) -> Generator[T, None, None]:
+        """The items of `source`, fetched in steps; closes it in the end."""
+        return self._iterate(source, self.process)
+
+    def _iterate(self, source: AsyncScan[T], process: object) -> Generator[T, None, None]:
+        """`process` is the one in which `source` was made."""
+        try:
+            more = True
+            while more:
+                if self.process is not process:
+                    raise RuntimeError(
+                        "this scan is the parent's, from which the process was forked; begin "
+                        "another one here, which may go on behind its cursor"
+                    )
+                step = self.run(next_of(source, SCAN_STEP))
+                more = len(step) == SCAN_STEP
+                yield from step
+        finally:
+            if self.process is process and self.handover is not None:
+                # Not waited for: a generator may be collected on any thread.
+                with contextlib.suppress(ClientClosed):
+                    self.handover.begin(lambda: asyncio.ensure_future(_close(source)))
+
+    def close(self, last: Coroutine[Any, Any, None]) -> None:
+        """Runs `last` on the loop, then ends it and its thread."""
+        with self._lock:
+            first, self._closed = not self._closed, True
+        loop, stop, thread = self._loop, self._stop, self._thread
+        if not first or loop is None or stop is None or thread is None or self.handover is None:
+            last.close()
+            return
+        self.handover.close()
+        ending = asyncio.run_coroutine_threadsafe(last, loop)
+        if threading.current_thread() is thread:
+            # A client that nobody has closed was collected there: it cannot wait for itself.
+            ending.add_done_callback(lambda _: stop.set())
+            return
+        try:
+            ending.result(_CLOSE_TIMEOUT_S)
+        finally:
+            loop.call_soon_threadsafe(stop.set)
+            thread.join(_CLOSE_TIMEOUT_S)
+
+    def start(self) -> Handover:
+        """Starts the loop and its thread, unless they run. Raises Unavailable if the process has
+        too many open files, and may be called again then."""
+        with self._lock:
+            if self.handover is not None:
+                return self.handover
+            if self._closed:
+                raise ClientClosed("the client is closed; nothing was done")
+            try:
+                loop, self._selector = _new_loop()
+            except OSError as problem:
+                raise Unavailable(f"{problem.strerror}; nothing was done") from problem
+            loop.set_exception_handler(_quiet)
+            self._stop = asyncio.Event()
+            handover = Handover(loop)
+            self._thread = threading.Thread(
+                target=_work, args=(loop, self._stop, handover), name="kvstore-client", daemon=True
+            )
+            try:
+                self._thread.start()
+                handover.loop_thread = self._thread.ident
+            except BaseException:  # such as Ctrl-C; the next call starts another thread
+                loop.call_soon_threadsafe(self._stop.set)
+                raise
+            self._loop, self.handover = loop, handover
+            return handover
+
+
+async def _close(scan: AsyncScan[Any]) -> None:
+    # An interrupted caller leaves a fetch under way. That is cancelled, which closes the scan.
+    with contextlib.suppress(RuntimeError):
+        await scan.aclose()
+
+
+def _work(loop: asyncio.AbstractEventLoop, stop: asyncio.Event, handover: Handover) -> None:
+    try:
+        with asyncio.Runner(loop_factory=lambda: loop) as runner:
+            runner.run(stop.wait())
+    finally:
+        handover.end()
+
+
+class _Selector(selectors.DefaultSelector):
+    """Looks for news less often while there is work to do: each time, the thread gives the
+    interpreter's lock away, and then has to wait for it."""
+
+    _passed_over = 0
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        if timeout is not None and timeout <= 0 and self._passed_over < PASSED_OVER_MAX:
+            self._passed_over += 1
+            return []
+        self._passed_over = 0
+        return super().select(timeout)
+
+
+def _new_loop() -> tuple[asyncio.AbstractEventLoop, selectors.BaseSelector]:
+    selector = _Selector()
+    try:
+        # A loop that finds no descriptors left would complain once more when it is collected.
+        for end in socket.socketpair():
+            end.close()
+        return asyncio.SelectorEventLoop(selector), selector
+    except OSError:
+        selector.close()
+        raise
+
+
+def _quiet(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    # Loops of one process share gRPC's wake-up socket, and one may find it emptied by another.
+    if not isinstance(context.get("exception"), BlockingIOError):
+        loop.default_exception_handler(context)

@@ -1,0 +1,258 @@
+"""Operations on one key, by threads.
+
+The client of a program without asyncio runs on an event loop in a thread of its own. Threads run
+the methods of AsyncClient for one key themselves: `BlockingCalls` takes the place of the client's
+Core and Dispatcher, and hands only the operation over to the event loop.
+
+That wakes two threads, which takes as long as a third of a get. So a thread that calls alone waits
+at a socket of its own instead (direct.py), and threads that get at the same time do so
+together (shared_reads.py). All unusual cases are left to the real dispatcher. A write that got no
+answer goes there under its stamp, so it takes effect once.
+
+This module is compiled, so arguments that break a rule get as far as their checks only as Any.
+"""
+
+from __future__ import annotations
+
+import time
+from asyncio import Future
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from kvstore.client.dispatch.read_sections import ReadSection
+from kvstore.client.dispatch.sections import Section, WriteSection
+from kvstore.client.dispatch.write_queue import Session
+from kvstore.client.sync.direct import PATIENCE_S, InDoubt, NotDone, OwnSockets
+from kvstore.client.sync.shared_reads import Group, SharedReads
+from kvstore.client.transport.retry import closed
+from kvstore.client.values import V
+from kvstore.cluster import levels
+from kvstore.cluster.ids import PartitionId
+from kvstore.codec.byteslist import CodecError
+from kvstore.codec.results import CommandOutcome, Refusal
+from kvstore.errors import ClientClosed
+
+if TYPE_CHECKING:
+    from kvstore.client.async_client import AsyncClient
+    from kvstore.client.consistency import Receipt
+    from kvstore.client.dispatch.core import Core
+    from kvstore.client.sync.background import Background
+
+CALLS_BEFORE: Final = 8
+"""So many calls go by the event loop first: shorter programs need no more connections."""
+CROWDED_S: Final = 0.1
+"""For so long after two threads have met, none calls alone: their calls are sent together."""
+WRITING_S: Final = 0.02
+"""For so long after a write by the event loop, gets go there, too: two ways at once are slower."""
+
+
+class AskLoop(Exception):
+    """The client has not begun: the method has to run on the event loop."""
+
+
+class BlockingCalls:
+    """See the module. Of one Client, for all of its threads."""
+
+    near_cache: Final = None
+
+    def __init__(self, core: Core, background: Background) -> None:
+        self._core = core
+        self._background = background
+        self._calls = 0
+        self._crowded_until_s = 0.0
+        self._writing_until_s = 0.0
+        self._sockets = OwnSockets(core, background)
+        self._begin()
+
+    def _begin(self) -> None:
+        self._shared = SharedReads(self._sockets)
+        self._sessions: dict[PartitionId, Session] = {}
+        """Without that of a write that is under way."""
+
+    def on_fork(self) -> None:
+        """Leaves connections and sessions to the parent."""
+        self._sockets.on_fork()
+        self._begin()
+
+    def close(self) -> None:
+        """Ends the connections, and leaves the sessions to the dispatcher, which closes next."""
+        self._sockets.close()
+        dispatcher = self._core.dispatcher
+        for partition in list(self._sessions):
+            session = self._sessions.pop(partition, None)  # unless a thread has just taken it
+            if session is not None and dispatcher is not None:
+                dispatcher.other_sessions.append((partition, session))
+
+    def _is_alone(self, now_s: float) -> bool:
+        """Whether no other thread calls. This one then has the turn at the sockets."""
+        if self._calls < CALLS_BEFORE:
+            self._calls += 1
+            return False
+        if now_s < self._crowded_until_s or not self._sockets.are_usable(now_s):
+            return False
+        if not self._sockets.turn.acquire(False):
+            self._crowded_until_s = now_s + CROWDED_S
+            return False
+        return True
+
+    def get(self, client: AsyncClient[V], key: Any, timeout_s: Any) -> V | None:
+        """The same as a linearizable `client.get`, without its coroutines. Threads run one after
+        the other, so each step of one delays all."""
+        full: Any = key if type(key) is client._exact else client._full(key)
+        try:
+            _, deadline_s = self.begun(timeout_s)
+        except AskLoop:
+            return self._background.run(client.get(key, timeout_s=timeout_s))
+        self.routing.limits.check_key(full)
+        record = self._record(full, deadline_s)
+        return None if record is None else client._value_of(key, record)
+
+    # --- as Core
+
+    def begun(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
+        """See Core."""
+        dispatcher = self._core.dispatcher
+        if dispatcher is None or not dispatcher.is_started:
+            raise AskLoop
+        self._dispatcher = dispatcher
+        self.routing = dispatcher.routing
+        core = self._core
+        patience_s = core.timeout_s if timeout_s is None else core.patience_s(timeout_s)
+        return self, time.monotonic() + patience_s
+
+    async def begin(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
+        """See Core."""
+        return self.begun(timeout_s)
+
+    # --- as Dispatcher
+
+    def partition_of(self, key: bytes) -> PartitionId:
+        """See Dispatcher."""
+        return self._dispatcher.partition_of(key)
+
+    async def ask(self, *question: Any) -> Any:
+        """See Dispatcher."""
+        return self._ask_loop(partial(self._dispatcher.ask, *question))
+
+    async def read(self, key: bytes, deadline_s: float) -> bytes | None:
+        """See Dispatcher."""
+        return self._record(key, deadline_s)
+
+    def _record(self, key: bytes, deadline_s: float) -> bytes | None:
+        now_s = time.monotonic()
+        try:
+            if self._is_alone(now_s):
+                try:
+                    return self._read(key, deadline_s)
+                finally:
+                    self._sockets.end_turn()
+            group = self._group(now_s, deadline_s)
+            if group is not None:
+                return group.read(key)
+        except (NotDone, InDoubt, CodecError):
+            pass
+        except BaseException:  # whatever a signal handler raises
+            self._sockets.drop_turn()
+            raise
+        record: bytes | None = self._ask_loop(partial(self._dispatcher.read, key, deadline_s))
+        return record
+
+    def _group(self, now_s: float, deadline_s: float) -> Group | None:
+        """The threads to read with; None: there are none, or no time for a second try."""
+        if not self._writing_until_s <= now_s < self._crowded_until_s:
+            return None
+        if deadline_s - now_s < PATIENCE_S or not self._sockets.are_usable(now_s):
+            return None
+        group = self._shared.group(self._dispatcher, now_s)
+        if group is not None:
+            self._crowded_until_s = max(self._crowded_until_s, group.company_s + CROWDED_S)
+        return group
+
+    async def write(
+        self,
+        code: int,
+        key: bytes,
+        argument: bytes,
+        deadline_s: float,
+        receipts: list[Receipt] | None = None,
+    ) -> Any:
+        """See Dispatcher."""
+        now_s = time.monotonic()
+        try:
+            if receipts is None and self._is_alone(now_s):
+                try:
+                    return self._write(code, key, argument, deadline_s)
+                finally:
+                    self._sockets.end_turn()
+        except NotDone:
+            pass
+        except BaseException:  # as in `_record`
+            self._sockets.drop_turn()
+            raise
+        self._writing_until_s = now_s + WRITING_S
+        return self._ask_loop(
+            partial(self._dispatcher.write, code, key, argument, deadline_s, receipts)
+        )
+
+    def _ask_loop(self, begin: Callable[[], Future[Any]]) -> Any:
+        background = self._background
+        return (background.handover or background.start()).ask(begin)
+
+    # --- a thread that calls alone
+
+    def _read(self, key: bytes, deadline_s: float) -> bytes | None:
+        section = ReadSection()
+        partition = self._add(section, key, deadline_s)
+        result = self._sockets.ask(self._dispatcher, partition, section, deadline_s)
+        if section.answer(result) is not None:
+            raise NotDone
+        record: bytes | None = section.futures[0].result()
+        return record
+
+    def _write(self, code: int, key: bytes, argument: bytes, deadline_s: float) -> Any:
+        section = WriteSection()
+        partition = self._add(section, key, deadline_s)
+        section.codes.append(code)
+        section.arguments.append(argument)
+        section.knows_holds = self.routing.map.level >= levels.ELASTIC
+        session = self._sessions.pop(partition, None) or Session(self._core.random)
+        session.seal(section, self.routing.floors[partition])
+        rest: Section | Refusal | None = section
+        doubt: str | None = None
+        try:
+            result = self._sockets.ask(self._dispatcher, partition, section, deadline_s)
+            rest = section.answer(result)
+        except (InDoubt, CodecError) as problem:
+            doubt = str(problem)
+        if isinstance(rest, Refusal) and rest.outcome is CommandOutcome.FORGOTTEN:
+            doubt = "the partition has forgotten the write"
+        if doubt is not None:
+            return self._hand_over(partition, section, doubt)
+        if rest is not None:
+            raise NotDone
+        if section.stamp is not None:
+            session.settle(section.stamp)
+        self._sessions[partition] = session
+        return section.futures[0].result()
+
+    def _add(self, section: Section, key: bytes, deadline_s: float) -> PartitionId:
+        section.keys.append(key)
+        section.deadlines.append(deadline_s)
+        # Nobody else knows of it, unless it is handed over.
+        section.futures.append(self._dispatcher.loop.create_future())
+        return self._dispatcher.partition_of(key)
+
+    def _hand_over(self, partition: PartitionId, section: WriteSection, doubt: str) -> Any:
+        """Has the dispatcher see to a write that may have been applied, and waits for it."""
+        section.lost = doubt
+        section.tries = 1
+
+        def again() -> Future[Any]:
+            self._dispatcher.take_over(partition, section)
+            return section.futures[0]
+
+        try:
+            return self._ask_loop(again)
+        except ClientClosed:
+            raise closed(doubt) from None

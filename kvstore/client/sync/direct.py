@@ -1,0 +1,223 @@
+"""Connections at which the threads of a `Client` wait themselves, without the event loop.
+
+One thread at a time has the turn to use them. They serve the usual case only; all others raise
+NotDone or InDoubt, and are left to the dispatcher. An exception may come at any moment, as by
+Ctrl-C: a connection that it interrupts is not used again.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from threading import RLock
+from typing import TYPE_CHECKING, Final
+
+from google.protobuf.message import DecodeError
+
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.lane import batch_request
+from kvstore.client.dispatch.routing import Routing
+from kvstore.client.dispatch.sections import Section
+from kvstore.client.transport.channel import BATCH
+from kvstore.client.transport.fork import cut_off
+from kvstore.client.transport.retry import Verdict, judge
+from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.partition.map import NodeInfo
+from kvstore.generated.kvstore.v1 import kv_pb2
+from kvstore.net.http2.blocking import REQUEST_BYTES_MAX, BlockingConnection, NoAnswer
+from kvstore.net.http2.calls import status_in
+from kvstore.net.http2.headers import decode, request_block
+from kvstore.net.status import NODE_KEY, CallFailed
+from kvstore.security.tls_contexts import encrypted_to_node
+
+if TYPE_CHECKING:
+    from kvstore.client.dispatch.core import Core
+    from kvstore.client.sync.background import Background
+
+TROUBLE_S: Final = 1.0
+"""After a call has failed, all calls go by the event loop, which finds out whom to ask."""
+PATIENCE_S: Final = 0.5
+"""A node that takes longer may be paused or cut off."""
+FAILURES: Final = (OSError, ValueError, DecodeError)
+"""These come of a connection that breaks, or of an answer that makes no sense."""
+_CONNECT_S: Final = 0.25
+_IDLE_S: Final = 10.0
+"""A connection that was not used for so long may have been forgotten on the way."""
+CONNECTIONS_MAX: Final = 16
+_TIMEOUT_MS: Final = round(PATIENCE_S * 1000)
+
+OK: Final = int(kv_pb2.SECTION_STATUS_OK)
+_REFUSED: Final = frozenset(
+    (
+        kv_pb2.SECTION_STATUS_NOT_LEADER,
+        kv_pb2.SECTION_STATUS_UNAVAILABLE,
+        kv_pb2.SECTION_STATUS_OVERLOADED,
+        kv_pb2.SECTION_STATUS_INVALID,
+        kv_pb2.SECTION_STATUS_DENIED,
+    )
+)
+"""After any other status, a write may have been applied."""
+
+
+class NotDone(Exception):
+    """An operation was not carried out, and the dispatcher may do it."""
+
+
+class InDoubt(Exception):
+    """A request was sent, and may have been carried out."""
+
+
+class OwnSockets:
+    """See the module."""
+
+    def __init__(self, core: Core, background: Background) -> None:
+        self._core = core
+        self._background = background
+        self._not_before_s = 0.0
+        self._is_off = core.tls is not None and core.tls.files.is_optional
+        """All goes by the event loop, which tries both."""
+        self._connections: dict[tuple[str, tuple[str, int]], BlockingConnection] = {}
+        """By a node's address and the place where it answers: a proxy is the place of many."""
+        self.turn = RLock()
+        """The thread that acquires it has to call `end_turn`."""
+
+    def are_usable(self, now_s: float) -> bool:
+        """Whether a thread should try them."""
+        return now_s >= self._not_before_s and not self._is_off
+
+    def end_turn(self) -> None:
+        """Lets another thread have them."""
+        if self._is_off:
+            self._drop_connections()
+        self.turn.release()
+
+    def drop_turn(self) -> None:
+        """Ends the turn if this thread has it. An interrupt may have come before `end_turn`."""
+        with suppress(RuntimeError):
+            self.turn.release()
+
+    def on_fork(self) -> None:
+        """Leaves the connections to the parent."""
+        cut_off([each.fileno() for each in self._connections.values() if each.fileno() >= 0])
+        self._drop_connections()
+        self.turn = RLock()
+
+    def close(self) -> None:
+        """Ends all connections. A call under way goes to the event loop, which ends it."""
+        self._is_off = True
+        for connection in list(self._connections.values()):
+            connection.hang_up()
+        if self.turn.acquire(blocking=False):
+            self.end_turn()
+
+    # --- for the thread that has the turn
+
+    def ask(
+        self, dispatcher: Dispatcher, partition: PartitionId, section: Section, deadline_s: float
+    ) -> bytes:
+        """The result of one section. Raises NotDone or InDoubt."""
+        node = leader_of(dispatcher.routing, partition)
+        if node is None:
+            raise NotDone
+        request = batch_of(dispatcher.routing, section.wire, [partition], [section.body()])
+        connection = self.connection_to(dispatcher, node)
+        patience_s = min(PATIENCE_S, deadline_s - time.monotonic())
+        if patience_s <= 0:
+            raise NotDone
+        try:
+            data = _answer(connection, self.opening(connection, node), request, patience_s)
+            response = self.response_in(dispatcher, data, [partition])
+        except FAILURES as problem:
+            self._not_before_s = time.monotonic() + TROUBLE_S
+            raise InDoubt(f"{node.node_id} ({node.address}): {problem}") from None
+        status = response.statuses[0]
+        if status in _REFUSED:
+            raise NotDone
+        if status != OK:
+            raise InDoubt(", ".join(response.details))
+        return response.results[0]
+
+    def opening(self, connection: BlockingConnection, node: NodeInfo) -> bytes:
+        """The header block of a call to `node`."""
+        more = (*self._core.login.headers, (NODE_KEY, node.node_id))
+        return request_block(BATCH.path, connection.authority, _TIMEOUT_MS, more, connection.scheme)
+
+    def response_in(
+        self, dispatcher: Dispatcher, data: bytes, partitions: Sequence[PartitionId]
+    ) -> kv_pb2.BatchResponse:
+        """Reads the answer to a call, and learns its map and indexes. Raises one of FAILURES."""
+        response = kv_pb2.BatchResponse.FromString(data)
+        if response.HasField("map"):
+            self._background.call(partial(dispatcher.adopt, response.map))
+        statuses = response.statuses[:]
+        if not len(statuses) == len(response.results) == len(partitions):
+            raise ValueError(f"{len(statuses)} sections answered of {len(partitions)}")
+        for partition, status, index in zip(partitions, statuses, response.indexes, strict=False):
+            if status == OK:
+                dispatcher.routing.note_index(partition, index)
+        return response
+
+    def connection_to(self, dispatcher: Dispatcher, node: NodeInfo) -> BlockingConnection:
+        """A connection to where the event loop has one, too. Raises NotDone."""
+        place = dispatcher.connections.place_of(node.address)
+        if place is None:
+            raise NotDone
+        key = (node.address, place)
+        connection = self._connections.get(key)
+        now_s = time.monotonic()
+        if connection is not None:
+            if connection.is_usable and now_s - connection.used_s < _IDLE_S:
+                connection.used_s = now_s
+                return connection
+            del self._connections[key]
+            connection.close()
+        if len(self._connections) >= CONNECTIONS_MAX:
+            self._drop_connections()
+        try:
+            connection = self._connect(dispatcher.connections.to(node.address).endpoint, place)
+        except OSError:
+            self._not_before_s = now_s + TROUBLE_S
+            raise NotDone from None
+        self._connections[key] = connection
+        return connection
+
+    def _connect(self, endpoint: str, place: tuple[str, int]) -> BlockingConnection:
+        """Connects to `place` under the name in `endpoint`, as the event loop has done."""
+        tls = self._core.tls
+        secure = None if tls is None else partial(encrypted_to_node, tls.calling())
+        host = endpoint.rpartition(":")[0].strip("[]")
+        return BlockingConnection((host, place[1]), _CONNECT_S, secure, place[0])
+
+    def _drop_connections(self) -> None:
+        while self._connections:
+            self._connections.popitem()[1].close()
+
+
+def leader_of(routing: Routing, partition: PartitionId) -> NodeInfo | None:
+    """The node to ask; None: nobody has answered for this partition yet."""
+    leader = routing.routes[partition].leader
+    return None if leader is None or not routing.floors[partition] else routing.nodes.get(leader)
+
+
+def batch_of(
+    routing: Routing, kind: int, partitions: list[PartitionId], bodies: list[bytes]
+) -> bytes:
+    """`batch_request`, encoded. Raises NotDone for a large one."""
+    request = batch_request(routing, kind, partitions, bodies).SerializeToString()
+    if len(request) >= REQUEST_BYTES_MAX:
+        raise NotDone
+    return request
+
+
+def _answer(
+    connection: BlockingConnection, opening: bytes, request: bytes, patience_s: float
+) -> bytes:
+    try:
+        return connection.call(opening, request, patience_s)
+    except NoAnswer as end:
+        failure = judge(CallFailed(*status_in(decode(end.trailers))))
+        if failure.verdict is not Verdict.UNKNOWN:
+            raise NotDone from None
+        raise InDoubt(failure.detail) from None

@@ -1,0 +1,165 @@
+"""The client's way to one node: a seam. Direct channels are the rule; simulation opens others."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final, Protocol
+
+from kvstore.client.transport.fork import cut_off, tell_in_child
+from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2
+from kvstore.net.http2.dialer import Dialer
+from kvstore.net.http2.endings import NOT_READ
+from kvstore.net.methods import Method, Q, R
+from kvstore.net.status import CallFailed, Code
+from kvstore.security.login import NO_LOGIN, Login
+from kvstore.security.tls import Credentials
+
+CONNECT_TIMEOUT_S: Final = 1.0
+"""The client waits so long for a connection before it tries other nodes."""
+_ASK_TIMEOUT_S: Final = 1.0
+_BACKOFF_S_MIN: Final = 0.1
+_BACKOFF_S_MAX: Final = 1.0
+IDLE_S: Final = 20.0
+ANSWER_S: Final = 5.0
+"""A node that vanished without closing its connections is noticed in less than half a minute."""
+
+BATCH: Final = Method(kv_pb2.BatchRequest, kv_pb2.BatchResponse)
+GET_MAP: Final = Method(admin_pb2.GetMapRequest, admin_pb2.GetMapResponse)
+STATUS: Final = Method(admin_pb2.StatusRequest, admin_pb2.StatusResponse)
+
+
+class Channel(Protocol):
+    """The client's way to one address.
+
+    It connects when first asked whether it is ready, and again whenever the connection is lost.
+    """
+
+    def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
+        """The response to `request`; raises CallFailed, also where the channel is closed under the
+        call."""
+
+    def is_ready(self) -> bool:
+        """Whether what is sent now goes out on an open connection; if not, begins to connect."""
+
+    def is_down(self) -> bool:
+        """Whether an attempt to connect failed, so lately that it is too early for the next one."""
+
+    async def connected(self, timeout_s: float) -> bool:
+        """Connects; False as soon as an attempt fails, or when `timeout_s` are over."""
+
+    async def close(self) -> None:
+        """Ends the connection, and what is under way on it."""
+
+
+class DirectChannel:
+    """See Channel."""
+
+    def __init__(
+        self, address: str, tls: Credentials | None = None, login: Login = NO_LOGIN
+    ) -> None:
+        """Without `tls` the connection is not encrypted. Each call shows `login`."""
+        self._login = login
+        self._dialer = Dialer(
+            address,
+            connect_timeout_s=CONNECT_TIMEOUT_S,
+            backoff_s_min=_BACKOFF_S_MIN,
+            backoff_s_max=_BACKOFF_S_MAX,
+            idle_s=IDLE_S,
+            answer_s=ANSWER_S,
+            tls=tls,
+        )
+        tell_in_child(self, DirectChannel._on_fork)
+
+    def _on_fork(self) -> None:
+        """The connection is the parent's: whatever an event loop closes in the child leaves it."""
+        link = self._dialer.link
+        if link is not None:
+            cut_off([link.transport.get_extra_info("socket").fileno()])
+
+    def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
+        """See Channel."""
+        if self._login.may_change:
+            return self._call_renewed(method, request, timeout_s)
+        return self._call(method, request, timeout_s)
+
+    async def _call_renewed(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
+        """Calls again where the token was refused, and there is a newer one by now."""
+        shown = self._login.headers
+        try:
+            return await self._call(method, request, timeout_s)
+        except CallFailed as error:
+            if error.code is not Code.UNAUTHENTICATED or not self._login.renewed(shown):
+                raise
+        return await self._call(method, request, timeout_s)
+
+    def _call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
+        link = self._dialer.link
+        if link is None:
+            return self._connect_and_call(method, request, timeout_s)
+        decode = method.response.FromString
+        headers = self._login.headers + method.headers
+        answer = link.unary(method.path, request.SerializeToString(), timeout_s, decode, headers)
+        self._dialer.expect()
+        return answer
+
+    async def _connect_and_call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
+        loop = asyncio.get_running_loop()
+        end_s = loop.time() + timeout_s
+        if not await self._dialer.connected(timeout_s):
+            problem = self._dialer.problem or f"no connection within {timeout_s:g} s"
+            raise CallFailed(Code.UNAVAILABLE, problem, NOT_READ)
+        return await self._call(method, request, max(0.001, end_s - loop.time()))
+
+    def place(self) -> tuple[str, int] | None:
+        """The host's address and the port at the other end; None: there is no connection."""
+        link = self._dialer.link
+        peer = None if link is None else link.transport.get_extra_info("peername")
+        return None if peer is None else (peer[0], peer[1])
+
+    def is_ready(self) -> bool:
+        """See Channel."""
+        if self._dialer.link is not None:
+            return True
+        self._dialer.start()
+        return False
+
+    def is_down(self) -> bool:
+        """See Channel."""
+        return self._dialer.is_down
+
+    async def connected(self, timeout_s: float) -> bool:
+        """See Channel."""
+        return await self._dialer.connected(timeout_s)
+
+    async def close(self) -> None:
+        """See Channel."""
+        await self._dialer.close()
+
+
+async def call_once(channel: Channel, method: Method[Q, R], request: Q, timeout_s: float) -> R:
+    """The response to a call for which `channel` was opened; closes it."""
+    try:
+        return await channel.call(method, request, timeout_s)
+    finally:
+        await channel.close()
+
+
+async def ask_node(channel: Channel, method: Method[Q, R], request: Q) -> R | None:
+    """The response to a question for which `channel` was opened; None: there is none soon."""
+    try:
+        return await call_once(channel, method, request, _ASK_TIMEOUT_S)
+    except CallFailed:
+        return None
+
+
+OpenChannel = Callable[[str], Channel]
+"""Makes the channel to an address, "host:port"; nothing is sent before it is used."""
+
+
+async def ask_nodes(
+    open_channel: OpenChannel, addresses: Iterable[str], method: Method[Q, R], request: Q
+) -> list[R | None]:
+    """The responses of several nodes, asked at once. They are in the order of `addresses`."""
+    asked = (ask_node(open_channel(address), method, request) for address in addresses)
+    return await asyncio.gather(*asked)

@@ -1,0 +1,1 @@
+"""Transactions: reads, buffered writes, two-phase commit and retries."""

@@ -1,0 +1,68 @@
+"""The steps of a transaction over several partitions, as calls to them."""
+
+from __future__ import annotations
+
+from asyncio import gather
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from kvstore.client.dispatch.read_sections import ReadSection
+from kvstore.cluster import levels
+from kvstore.codec.byteslist import CodecError
+from kvstore.codec.command import OperationKind
+from kvstore.codec.steps import (
+    Fate,
+    Holder,
+    decode_fate,
+    decode_holder,
+    decode_step_answer,
+    encode_abort,
+)
+from kvstore.errors import Unavailable
+from kvstore.generated.kvstore.v1 import kv_pb2
+
+if TYPE_CHECKING:
+    from kvstore.client.async_client import AsyncClient
+
+
+class FateReads(ReadSection):
+    """Each caller names a transaction by its id, and gets its fate as one partition knows it."""
+
+    wire: ClassVar[int] = kv_pb2.SECTION_KIND_FATES
+
+
+class HolderReads(ReadSection):
+    """Each caller names a key, and gets the transaction that holds it."""
+
+    wire: ClassVar[int] = kv_pb2.SECTION_KIND_HOLDERS
+
+
+async def holder_of(client: AsyncClient[Any], key: bytes) -> Holder | None:
+    """The transaction over several partitions that holds `key`."""
+    dispatcher, deadline_s = await client._core.begin(None)
+    if dispatcher.routing.map.level < levels.ELASTIC:
+        return None
+    held = await dispatcher.ask(HolderReads, dispatcher.partition_of(key), key, deadline_s)
+    return None if held is None else decode_holder(held)
+
+
+async def fates_of(
+    client: AsyncClient, key: bytes, names: Sequence[bytes], timeout_s: float
+) -> list[Fate | None]:
+    """What the partition of `key` knows of the transactions `names`; None: nothing."""
+    dispatcher, deadline_s = await client._core.begin(timeout_s)
+    partition = dispatcher.partition_of(key)
+    asked = [dispatcher.ask(FateReads, partition, name, deadline_s) for name in names]
+    return [None if each is None else decode_fate(each) for each in await gather(*asked)]
+
+
+async def abort(client: AsyncClient, home: bytes, name: bytes, timeout_s: float) -> Fate:
+    """Has the partition of the key `home` abort the transaction `name`, unless that has ended.
+    Returns how it ended."""
+    dispatcher, deadline_s = await client._core.begin(timeout_s)
+    step = encode_abort(name)
+    _, answer = await dispatcher.write(OperationKind.ABORT, home, step, deadline_s)
+    try:
+        return decode_fate(decode_step_answer(answer).rest)
+    except CodecError as problem:
+        raise Unavailable(f"the partition of {home!r} cannot abort it now: {problem}") from problem

@@ -1,0 +1,296 @@
+"""Transactions as functions: reads first, and writes that are held back until the end."""
+
+from __future__ import annotations
+
+from asyncio import Future
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, Self
+
+from kvstore.client.dispatch.core import Begun, Core
+from kvstore.client.txn.compare import changed_key, parts_read, read_records
+from kvstore.client.txn.key_queue import Turn
+from kvstore.client.txn.parts import Part, Parts, check_limits
+from kvstore.client.txn.transaction_writes import TransactionWrites
+from kvstore.client.txn.two_phase import TwoPhase, not_applied, require_level
+from kvstore.client.values import ByKey, V
+from kvstore.codec.change import Change, ChangeStatus, changed_value, decode_answer
+from kvstore.codec.command import OperationKind
+from kvstore.codec.record import Record
+from kvstore.codec.transaction import (
+    Branch,
+    change_of,
+    decode_transaction_answer,
+    encode_transaction,
+)
+from kvstore.errors import (
+    DeadlineExceeded,
+    InvalidArgument,
+    KVStoreError,
+    OutcomeUnknown,
+    TransactionConflict,
+)
+from kvstore.operations import Append, Delete, Increment, Put, Touch
+from kvstore.operations.arguments import as_bytes
+from kvstore.operations.operation import Write, refusal
+from kvstore.operations.transaction import encoded_operation
+
+if TYPE_CHECKING:
+    from kvstore.client.async_client import AsyncClient
+    from kvstore.client.dispatch.dispatcher import Dispatcher
+    from kvstore.codec.change import Fence
+
+
+class AsyncTransaction(TransactionWrites[V]):
+    """Reads and writes that take effect at one moment, all or none. See `AsyncClient.run`.
+
+    A read sees the writes before it in the same transaction. Writes are held back until the end, so
+    they return nothing. Keys may be in any partitions.
+    """
+
+    def __init__(
+        self,
+        client: AsyncClient[V],
+        fence: Fence | None,
+        timeout_s: float | None,
+        turn: Turn | None = None,
+    ) -> None:
+        """Made by `AsyncClient.begin` and `run`. `run` gives a `turn`, to queue for keys."""
+        self._client = client
+        self._core: Core = client._core
+        self._fence = fence
+        self._timeout_s = timeout_s
+        self._begun: Begun | None = None
+        self._found: dict[bytes, Record | None] = {}
+        """What was read of the cluster, by key."""
+        self._writes: list[tuple[OperationKind, bytes, bytes]] = []
+        self._mine: dict[bytes, list[Change]] = {}
+        """The writes to each key."""
+        self._is_over = False
+        self._may_commit = turn is None
+        """False while a function of `run` has it."""
+        self._has_sent_writes = False
+        self._is_committed = False
+        self._failure: Exception | None = None
+        """Why the commit has failed, or OutcomeUnknown while it is under way."""
+        self._turn = turn
+        self._is_free: Future[None] | None = None
+        """Done when it holds no keys any more; None: it never held any."""
+
+    def __repr__(self) -> str:
+        state = "over" if self._is_over else "open"
+        done = f"{len(self._found)} keys read, {len(self._writes)} writes"
+        return f"<{type(self).__name__}, {state}: {done}>"
+
+    async def __aenter__(self) -> Self:
+        if self._begun is not None:
+            raise InvalidArgument(
+                "the transaction has begun already; call `kv.begin()` again for another one"
+            )
+        self._begun = await self._core.begin(self._timeout_s)
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_error: object) -> None:
+        if kind is None:
+            await self.commit()
+        self._is_over = True
+
+    # --- what it reads
+
+    async def get(self, key: bytes | str) -> V | None:
+        """Returns the value of `key`, or None."""
+        return (await self.get_many([key])).get(as_bytes("key", key))
+
+    async def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
+        """Returns the values of `keys` by key, in their order, without those that do not exist."""
+        if isinstance(keys, bytes | str):
+            raise InvalidArgument(f"keys must be several, in a list or the like, not {keys!r}")
+        named = {as_bytes("key", key): self._client._full(key) for key in keys}
+        await self._read([full for full in named.values() if full not in self._found])
+        values: ByKey[V] = ByKey()
+        for name, full in named.items():
+            value = self._client._as_value(name, self._present(full))
+            if value is not None:
+                values[name] = value
+        return values
+
+    async def _read(self, keys: Iterable[bytes]) -> None:
+        dispatcher, deadline_s = self._open()
+        for key in keys:
+            dispatcher.routing.limits.check_key(key)
+        wanted = list(keys)
+        if not wanted:
+            return
+        if self._turn is not None and not self._found and self._turn.is_wanted(wanted):
+            now_s = dispatcher.loop.time()
+            await self._turn.take(wanted, now_s + (deadline_s - now_s) / 2)
+        records = await read_records(dispatcher, wanted, deadline_s)
+        self._open()  # another task may have ended it, and the commit has not checked these reads
+        for key, record in records.items():
+            self._found.setdefault(key, record)  # the first, if two tasks have read it at once
+
+    @property
+    def _keys(self) -> list[bytes]:
+        """All that it has read or is going to write, with the client's prefix."""
+        return [*self._found, *self._mine]
+
+    def _present(self, key: bytes) -> bytes | None:
+        """The value of `key` after the writes so far; raises the error of one that is refused."""
+        record = self._found[key]
+        value = None if record is None else record.value
+        for change in self._mine.get(key, ()):
+            answer, value = changed_value(change, value)
+            if answer.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
+                raise refusal(f"key {self._named(key)!r}", answer)
+        return value
+
+    def _named(self, key: bytes) -> bytes:
+        """`key` as the program calls it."""
+        return key[len(self._client._prefix) :]
+
+    # --- what it writes
+
+    def do(self, operation: Write[Any]) -> None:
+        """Does one operation: Put, Delete, Increment, Append or Touch."""
+        dispatcher, _ = self._open()
+        prefix = self._client._prefix
+        if not isinstance(operation, Put | Delete | Increment | Append | Touch):
+            raise InvalidArgument(
+                "operation must be a Put, Delete, Increment, Append or Touch, "
+                f"not {type(operation).__name__}"
+            )
+        written = encoded_operation(prefix, operation, self._fence, dispatcher.routing.limits)
+        self._writes.append(written)
+        kind, key, argument = written
+        self._mine.setdefault(key, []).append(change_of(kind, argument))
+
+    # --- how it ends
+
+    def _open(self) -> Begun:
+        if self._is_committed:
+            raise InvalidArgument(
+                "the transaction is over and has committed; this call is no part of it"
+            )
+        if self._begun is None or self._is_over:
+            raise InvalidArgument(
+                "the transaction is over; its reads and writes belong into the function that `run` "
+                "is given, or into `async with kv.begin() as txn:`"
+            )
+        return self._begun
+
+    async def commit(self, *, in_order: bool = False) -> None:
+        """Commits before the end of a `begin` block, which does so otherwise.
+
+        Raises TransactionConflict if others have changed what was read, or are about to. A
+        transaction commits once: a second call, and the end of the block, report the same outcome
+        again. In a function of `run`, the call raises InvalidArgument: return instead.
+        """
+        if not self._may_commit:
+            raise InvalidArgument(
+                "`run` commits the transaction when its function returns; do not call `commit` "
+                "there. To commit by hand, use `kv.begin()`"
+            )
+        if self._failure is not None:
+            raise self._failure
+        if self._is_committed:
+            return
+        self._open()
+        self._failure = OutcomeUnknown(
+            "the commit was cancelled, or is still under way; the transaction may take effect"
+        )
+        try:
+            if self._writes:
+                await self._commit_writes(in_order=in_order)
+            else:
+                await self._confirm_reads(in_order=in_order)
+        except Exception as problem:
+            self._failure = problem
+            raise
+        self._failure, self._is_committed = None, True
+
+    async def _commit_writes(self, *, in_order: bool) -> None:
+        dispatcher, deadline_s = self._open()
+        self._is_over = True
+        parts = parts_read(dispatcher, self._found)
+        for written in self._writes:
+            parts.setdefault(dispatcher.partition_of(written[1]), Part()).add(*written)
+        check_limits(parts, dispatcher.routing.limits, len(self._client._prefix))
+        if dispatcher.loop.time() > deadline_s:
+            raise DeadlineExceeded(
+                "the transaction took longer than its timeout; nothing was applied. Give it a "
+                "larger `timeout_s`, or move slow work out of it"
+            )
+        self._has_sent_writes = True
+        await self._send(parts, in_order=in_order)
+
+    async def _send(self, parts: Parts, *, in_order: bool) -> None:
+        dispatcher, deadline_s = self._context
+        if len(parts) == 1:
+            (part,) = parts.values()
+            await self._commit_here(part, dispatcher, deadline_s)
+            return
+        require_level(dispatcher)
+        core, cut = self._core, len(self._client._prefix)
+        run = TwoPhase(dispatcher, core.random, parts, deadline_s, core.endings, cut)
+        self._is_free = run.is_free
+        await run.commit(in_order=in_order)
+
+    async def _confirm_reads(self, *, in_order: bool) -> None:
+        """Ends it without writes. Raises TransactionConflict unless all that was read was there at
+        one moment."""
+        self._is_over = True
+        dispatcher, deadline_s = self._context
+        states: set[tuple[int, int]] = set()
+        changed = await changed_key(dispatcher, self._found, deadline_s, states)
+        if changed is not None:
+            raise _has_changed(self._named(changed))
+        if len(states) <= 1 or None not in self._found.values():
+            return
+        # An absent key may have come and gone between two reads. Only the partitions can tell.
+        parts = parts_read(dispatcher, self._found)
+        check_limits(parts, dispatcher.routing.limits, len(self._client._prefix))
+        try:
+            await self._send(parts, in_order=in_order)
+        except OutcomeUnknown:
+            problem = "the reads of the transaction could not be confirmed in time"
+            raise not_applied(dispatcher, problem) from None
+
+    @property
+    def _context(self) -> Begun:
+        """The dispatcher and the deadline, also after the end."""
+        return self._begun or self._open()
+
+    async def changed(self) -> bytes | None:
+        """A key that is not any more as it was read; None: there is none."""
+        if self._begun is None:
+            return None
+        dispatcher, deadline_s = self._begun
+        changed = await changed_key(dispatcher, self._found, deadline_s)
+        return None if changed is None else self._named(changed)
+
+    async def _surely_changed(self) -> bytes | None:
+        """The key that has changed, as the partition says one has; None: it cannot be found out."""
+        if len(self._found) == 1:
+            return self._named(*self._found)
+        try:
+            return await self.changed()
+        except KVStoreError:
+            return None  # nothing was applied, whatever went wrong since
+
+    async def _commit_here(self, part: Part, dispatcher: Dispatcher, deadline_s: float) -> None:
+        """All keys are in one partition: one log entry is enough."""
+        dispatcher._check_open()
+        argument = encode_transaction(part.transaction)
+        _, answered = await dispatcher.write(
+            OperationKind.TRANSACTION, part.key, argument, deadline_s
+        )
+        answer = decode_transaction_answer(answered)
+        if answer.branch is Branch.ELSE:
+            raise _has_changed(await self._surely_changed())
+        if answer.branch is Branch.FAILED:
+            key = self._named(part.keys[answer.position])
+            raise refusal(f"key {key!r}", decode_answer(answer.body))
+
+
+def _has_changed(key: bytes | None) -> TransactionConflict:
+    what = "a key" if key is None else f"key {key!r}"
+    return TransactionConflict(f"{what} has changed since it was read; nothing was applied", key)

@@ -1,0 +1,174 @@
+"""Runs a function as a transaction, and tries again until it commits or its time is up."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from inspect import isawaitable
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from kvstore.client.txn.compare import ORDERED_FROM, REFUSALS, pause_s
+from kvstore.client.txn.key_queue import Turn
+from kvstore.client.txn.transaction import AsyncTransaction
+from kvstore.client.values import V
+from kvstore.errors import (
+    ClientClosed,
+    InvalidArgument,
+    KVStoreError,
+    OutcomeUnknown,
+    TransactionConflict,
+    Unavailable,
+)
+
+if TYPE_CHECKING:
+    from kvstore.client.async_client import AsyncClient
+    from kvstore.codec.change import Fence
+
+T = TypeVar("T")
+
+
+class Tries(Generic[V]):
+    """The tries of one transaction. Each begins with `next`, and ends with `commit` or `retries`.
+
+    Call `close` unless `commit` has returned True.
+    """
+
+    _last: AsyncTransaction[V]
+
+    def __init__(
+        self, client: AsyncClient[V], fence: Fence | None, timeout_s: float | None
+    ) -> None:
+        self._client = client
+        self._fence = fence
+        self._timeout_s = client._core.patience_s(timeout_s)
+        self._until_s = 0.0
+        self._count = 0
+        self._began_s = 0.0
+        self._turn = Turn(client._core.lines)
+        self._keys: dict[bytes, None] = {}
+        """Of the tries so far."""
+
+    async def next(self) -> AsyncTransaction[V]:
+        """Begins the next try."""
+        loop = asyncio.get_running_loop()
+        if not self._count:
+            self._until_s = loop.time() + self._timeout_s
+        else:
+            now_s = loop.time()
+            await self._turn.take(self._keys, now_s + (self._until_s - now_s) / 2)
+        self._began_s = loop.time()
+        left_s = max(self._until_s - self._began_s, 0.001)
+        self._last = AsyncTransaction(self._client, self._fence, left_s, self._turn)
+        self._count += 1
+        return await self._last.__aenter__()
+
+    def close(self) -> None:
+        """Ends the last try. Others get its keys as soon as it holds none any more."""
+        if self._count:
+            self._last._is_over = True
+            self._turn.end_after(self._last._is_free)
+
+    def check_finished(self, result: object, given: object) -> None:
+        """Raises InvalidArgument if the function, which got `given`, has not done its work but
+        returned a coroutine or generator that would do it."""
+        if isinstance(result, CoroutineType):
+            frame, kind = result.cr_frame, "a coroutine"
+        elif isinstance(result, GeneratorType):
+            frame, kind = result.gi_frame, "a generator"
+        elif isinstance(result, AsyncGeneratorType):
+            frame, kind = result.ag_frame, "an async generator"
+        else:
+            return
+        # A function may return a generator over values that it has read.
+        uses_it = frame is not None and any(each is given for each in frame.f_locals.values())
+        if self._last._keys and not uses_it:
+            return
+        if isinstance(result, CoroutineType):
+            result.close()  # or Python would warn that it was never awaited
+        raise InvalidArgument(
+            f"the function returned {kind} that has not run; nothing was applied. `Client.run` "
+            "takes a plain function, `AsyncClient.run` an `async def`, and neither may yield"
+        )
+
+    async def commit(self) -> bool:
+        """Commits the last try. False: others were faster, and it is time for the next try."""
+        self._last._may_commit = True
+        try:
+            await self._last.commit(in_order=self._is_ordered)
+        except REFUSALS as refused:
+            if not self._last._has_sent_writes or not await self.retries(refused):
+                raise
+            return False
+        except TransactionConflict as conflict:
+            await self._make_way(conflict)
+            return False
+        self.close()
+        return True
+
+    async def retries(self, problem: Exception) -> bool:
+        """Ends the last try, which has raised `problem`. True: its reads did not fit together, and
+        it is time for the next try. If that cannot be found out, or no time is left, the error that
+        says so has `problem` as its cause."""
+        if isinstance(problem, Unavailable | OutcomeUnknown | ClientClosed):
+            return False  # no read has caused these
+        try:
+            try:
+                await self._last._confirm_reads(in_order=self._is_ordered)
+            except TransactionConflict as conflict:
+                await self._make_way(conflict)
+                return True
+        except KVStoreError as failure:
+            failure.add_note(f"The last try raised {problem!r}, on reads that are not confirmed.")
+            raise failure from problem
+        return False
+
+    @property
+    def _is_ordered(self) -> bool:
+        return self._count > ORDERED_FROM
+
+    async def _make_way(self, conflict: TransactionConflict) -> None:
+        """Waits before the next try, if another program was faster. Raises TransactionConflict if
+        that try could not end in time: nobody would know what became of it."""
+        self._keys.update(dict.fromkeys(self._last._keys))
+        now_s = asyncio.get_running_loop().time()
+        took_s = now_s - self._began_s
+        wait_s = pause_s(self._count, took_s, self._client._core.random) if self._turn else 0.0
+        if now_s + wait_s + took_s >= self._until_s:
+            words = f"no try of {self._count} took effect in time; of the last: {conflict}"
+            raise TransactionConflict(words, conflict.key) from None
+        await asyncio.sleep(wait_s)
+
+
+async def run_until_done(
+    client: AsyncClient[V],
+    function: Callable[[AsyncTransaction[V]], Awaitable[T]],
+    fence: Fence | None,
+    timeout_s: float | None,
+) -> T:
+    """See `AsyncClient.run`."""
+    tries = Tries(client, fence, timeout_s)
+    try:
+        while True:
+            transaction = await tries.next()
+            try:
+                result: T = await _awaitable(function(transaction))
+                tries.check_finished(result, transaction)
+            except Exception as problem:
+                if not await tries.retries(problem):
+                    raise
+            else:
+                if await tries.commit():
+                    return result
+    except BaseException:
+        tries.close()
+        raise
+
+
+def _awaitable(returned: Any) -> Awaitable[Any]:
+    if not isawaitable(returned):
+        raise InvalidArgument(
+            f"the function returned {type(returned).__name__}, which cannot be awaited; nothing "
+            "was applied. `AsyncClient.run` takes an `async def` that does not yield"
+        )
+    return returned

@@ -1,0 +1,1 @@
+"""Watches: the changes of keys, polled from the nodes once for all watches of a client."""

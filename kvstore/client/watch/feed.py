@@ -1,0 +1,341 @@
+"""One stream of changes for all watches of a client that are up to date.
+
+Nodes keep nothing for those who follow. The feed asks each node for what is new in the partitions
+that it leads, in one call for all followers. The node answers when there is something. Followers
+that have missed something are read to alone, from the history, until they have caught up.
+
+Programs use `AsyncClient.watch`. This is the layer below, for parts of the library that follow many
+keys, such as a cache. `feeds_of` has the feeds of a client.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from asyncio import Future, Task, TimerHandle
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from functools import partial
+from random import Random
+from typing import Any, Final
+
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.watch.key_index import KeyRange, are_within
+from kvstore.client.watch.long_poll import StandingQuestion
+from kvstore.client.watch.poll import Questions, history_gone
+from kvstore.client.watch.subscribers import Deliver, Follower, Followers, PartitionAnswer
+from kvstore.cluster.ids import PartitionId, ReplicaId
+from kvstore.codec.byteslist import CodecError
+from kvstore.errors import CorruptionError, KVStoreError, PermissionDenied, Unavailable
+
+WAIT_MS: Final = 4000
+"""A node answers after this time even if nothing happened. So a node that hangs is noticed, and the
+positions of followers keep up with the history."""
+INTERVAL_S: Final = 0.004
+"""Between two questions to a node that has news: what happens meanwhile comes in one answer."""
+PAST_READERS_MAX: Final = 8
+"""So many followers are read to alone at the same time; others wait for their turn."""
+
+
+class Following:
+    """Somebody who follows some keys; made by `Feed.follow`."""
+
+    def __init__(self, feed: Feed, who: Follower, fail: Callable[[Exception], None]) -> None:
+        self._feed = feed
+        self.who = who
+        self.fail = fail
+        self.is_over = False
+        self.untold = set(who.seen)
+        """Partitions of which no node has told anything yet."""
+        self.problem: Exception | None = None
+        """What `fail` was told."""
+        self.is_in_doubt = False
+        """He may not be allowed to read his keys: he asks by himself before he joins others."""
+        self._started: Future[None] = asyncio.get_running_loop().create_future()
+
+    async def started(self, timeout_s: float) -> None:
+        """Waits until each partition was heard of once, or until there is no room for more.
+
+        Raises what `fail` was told by then, and Unavailable after `timeout_s`.
+        """
+        done, _ = await asyncio.wait((self._started,), timeout=max(0.0, timeout_s))
+        if self.problem is not None:
+            raise self.problem
+        if not done:
+            raise Unavailable(f"no changes can be watched yet: {self._feed.problem}")
+
+    def note_start(self) -> None:
+        """See `started`."""
+        if not self._started.done() and (not self.untold or self.who.is_full or self.is_over):
+            self._started.set_result(None)
+
+    @property
+    def progress(self) -> dict[int, int]:
+        """By partition, the revision up to which everything was delivered."""
+        return self._feed.followers.progress(self.who)
+
+    def resume(self) -> None:
+        """There is room again, after `deliver` returned False: it goes on where it stood."""
+        self._feed.resume(self)
+
+    def hurry(self) -> None:
+        """Asks at once how far the partitions are, and does not wait until something happens."""
+        self._feed.followers.leave(self.who)
+        self.resume()
+
+    def close(self) -> None:
+        """Delivers nothing more; may be called twice."""
+        self._feed.end(self)
+
+
+class Feed:
+    """See the module. One has the changes with or without values, and previous records."""
+
+    def __init__(
+        self, dispatcher: Dispatcher, random: Random, *, keys_only: bool, previous: bool
+    ) -> None:
+        self.followers = Followers(keys_only=keys_only)
+        self._dispatcher = dispatcher
+        self._loop = dispatcher.loop
+        self._questions = Questions(dispatcher, random, keys_only=keys_only, previous=previous)
+        self._sources = self._questions.sources
+        self._standing: dict[ReplicaId, StandingQuestion] = {}
+        self._arranging: TimerHandle | None = None
+        self._arranging_s = 0.0
+        """When. Handles of uvloop do not always tell it."""
+        self._followings: dict[Follower, Following] = {}
+        self._readers: dict[Follower, Task[None]] = {}
+        """Of those who are behind."""
+        self._turns = asyncio.Semaphore(PAST_READERS_MAX)
+
+    @property
+    def problem(self) -> str:
+        """Why the last answer was of no help."""
+        return self._sources.problem
+
+    def follow(
+        self,
+        ranges: Sequence[KeyRange],
+        positions: Mapping[int, int],
+        deliver: Deliver,
+        fail: Callable[[Exception], None],
+        *,
+        events_only: bool = False,
+    ) -> Following:
+        """Delivers what happens to the keys in `ranges`, after the revisions in `positions`.
+
+        `positions` names the partitions to follow. With `events_only`, news without events are not
+        delivered. `fail` is called once, if the stream cannot go on: with HistoryGone where the
+        cluster no longer has what comes next, with ClusterReplaced or ClientClosed, or with what a
+        node refused.
+        """
+        ranges_max = self.followers.ranges_max
+        who = Follower(ranges, positions, deliver, events_only=events_only, ranges_max=ranges_max)
+        following = self._followings[who] = Following(self, who, fail)
+        self._join(following)
+        self.resume(following)
+        self._arrange_soon()
+        return following
+
+    def _join(self, following: Following) -> None:
+        """Lets a follower join the others at once where it is not behind them. One that has paused
+        and is ahead of them asks a node first: the partition may have been rolled back."""
+        who, through = following.who, self.followers.through
+        for partition in () if following.is_in_doubt else who.behind & through.keys():
+            is_valid = partition in following.untold or who.seen[partition] == through[partition]
+            if is_valid and self.followers.join(who, partition):
+                following.untold.discard(partition)
+
+    def resume(self, following: Following) -> None:
+        """See Following."""
+        who = following.who
+        who.is_full = False
+        following.note_start()
+        reader = self._readers.get(who)
+        if who.behind and not following.is_over and (reader is None or reader.done()):
+            self._readers[who] = self._start(self._catch_up(following))
+
+    def end(self, following: Following) -> None:
+        """See Following."""
+        if following.is_over:
+            return
+        following.is_over = True
+        following.note_start()
+        del self._followings[following.who]
+        self.followers.leave(following.who)
+        reader = self._readers.pop(following.who, None)
+        if reader is not None:
+            reader.cancel()
+        self._arrange_soon()
+
+    def close(self, problem: KVStoreError) -> list[Task[None]]:
+        """Ends all with `problem`; gives the tasks that have yet to end."""
+        tasks = [each.task for each in self._standing.values() if each.task is not None]
+        tasks += self._readers.values()
+        for following in list(self._followings.values()):
+            self._fail(following, problem)
+        if self._arranging is not None:
+            self._arranging.cancel()
+        for task in tasks:
+            task.cancel()
+        return tasks
+
+    def _fail(self, following: Following, problem: Exception) -> None:
+        if not following.is_over:
+            following.problem = problem
+            self.end(following)
+            following.fail(problem)
+
+    def _start(self, job: Coroutine[Any, Any, None]) -> Task[None]:
+        task = self._loop.create_task(job)
+        task.add_done_callback(self._check)
+        return task
+
+    def _check(self, task: Task[None]) -> None:
+        """What nobody expected must not leave anybody waiting for ever."""
+        problem = None if task.cancelled() else task.exception()
+        if isinstance(problem, Exception):
+            for following in list(self._followings.values()):
+                self._fail(following, problem)
+
+    def _take(
+        self, replica: ReplicaId, answer: PartitionAnswer, take: Callable[[PartitionAnswer], None]
+    ) -> None:
+        try:
+            take(answer)
+        except (CodecError, CorruptionError) as problem:
+            self._sources.failed([answer.partition], replica, f"its changes are damaged: {problem}")
+
+    # --- for those who are up to date
+
+    def _arrange_soon(self, delay_s: float = 0.0) -> None:
+        when_s = self._loop.time() + delay_s
+        if self._arranging is not None:
+            if self._arranging_s <= when_s:
+                return
+            self._arranging.cancel()
+        self._arranging = self._loop.call_at(when_s, self._arrange)
+        self._arranging_s = when_s
+
+    def _arrange(self) -> None:
+        """Sees to it that a node is asked for each partition, with all ranges that are followed."""
+        self._arranging = None
+        wanted, waits_s = self._sources.of(self.followers.through)
+        for replica in self._standing.keys() - wanted.keys():
+            self._standing.pop(replica).drop()
+        for replica, partitions in wanted.items():
+            question = self._standing.setdefault(replica, StandingQuestion())
+            question.partitions, question.ranges = partitions, self.followers.ranges
+            if question.lacks_something():
+                grace_s = question.grace_s(self._loop.time())
+                if grace_s:
+                    self._arrange_soon(grace_s)
+                    continue
+                question.drop()
+            if question.task is None:
+                question.task = self._start(self._stream(replica, question))
+        if waits_s:
+            self._arrange_soon(waits_s)
+
+    async def _stream(self, replica: ReplicaId, question: StandingQuestion) -> None:
+        while True:
+            began_s = self._loop.time()
+            # The first ones have the most room in an answer: each in turn.
+            partitions = question.partitions = [*question.partitions[1:], *question.partitions[:1]]
+            through = self.followers.through
+            positions = {each: through[each] for each in partitions if each in through}
+            if not positions:
+                del self._standing[replica]
+                return
+            ranges = question.ask(positions, began_s)
+            try:
+                answers = await self._questions.ask(replica, positions, ranges, WAIT_MS)
+            except KVStoreError:
+                del self._standing[replica]
+                self._doubt_all(positions)
+                return
+            question.answered()
+            if not are_within(self.followers.ranges, ranges):
+                question.ranges = self.followers.ranges
+                for who in self.followers.part_with_new(positions, ranges):
+                    self._loop.call_soon(self.resume, self._followings[who])
+            for answer in answers:
+                if answer.gone:
+                    self._read_to_each(answer.partition)
+                else:
+                    self._take(replica, answer, self.followers.news)
+            self.followers.part_with_full()
+            untold = positions.keys() - {answer.partition for answer in answers}
+            if untold:
+                self.followers.lost(untold)
+            if untold or not self._is_well_placed(replica, positions):
+                del self._standing[replica]
+                self._arrange_soon()
+                return
+            if any(answer.records for answer in answers):
+                # Others on the event loop have their turn, also where that took long.
+                await asyncio.sleep(max(0.0, began_s + INTERVAL_S - self._loop.time()))
+
+    def _is_well_placed(self, replica: ReplicaId, partitions: Mapping[int, int]) -> bool:
+        target = self._dispatcher.routing.target
+        return all(target(PartitionId(each)).replica == replica for each in partitions)
+
+    def _doubt_all(self, partitions: Iterable[int]) -> None:
+        """The shared question was refused. The reason may be keys that nobody follows, or those of
+        one follower only, so each asks alone and gets its own error."""
+        if self.followers.narrow(self._followings):
+            self._arrange_soon()
+            return
+        for following in self._followings.values():
+            following.is_in_doubt = True
+        for partition in partitions:
+            self._read_to_each(partition)
+
+    def _read_to_each(self, partition: int) -> None:
+        """The history no longer has what the feed asks for. Each follower may have come further."""
+        for who in self.followers.current(partition):
+            self.followers.leave(who, [partition])
+            self.resume(self._followings[who])
+
+    # --- for those who are behind
+
+    async def _catch_up(self, following: Following) -> None:
+        who = following.who
+        while who.behind and not who.is_full:
+            before = who.seen.copy()
+            async with self._turns:
+                self._join(following)  # others may have begun meanwhile
+                asked, waits_s = self._sources.of(who.behind)
+                jobs = [self._read_past(following, *each) for each in asked.items()]
+                await asyncio.gather(*jobs)
+            following.note_start()
+            if before == who.seen and who.behind:
+                await asyncio.sleep(waits_s or INTERVAL_S)
+        self._arrange_soon()
+
+    async def _read_past(
+        self, following: Following, replica: ReplicaId, partitions: list[int]
+    ) -> None:
+        who = following.who
+        positions = {partition: who.seen[partition] for partition in partitions}
+        try:
+            answers = await self._questions.ask(replica, positions, who.asked, 0)
+        except KVStoreError as problem:
+            is_denied = isinstance(problem, PermissionDenied)
+            if not (is_denied and self.followers.narrow(self._followings)):
+                self._fail(following, problem)
+            return
+        following.is_in_doubt &= not answers
+        for answer in answers:
+            if following.is_over:
+                return
+            if not answer.gone:
+                self._take(replica, answer, partial(self.followers.past, who))
+                following.untold.discard(answer.partition)
+            elif answer.keeps_some or answer.partition not in following.untold:
+                self._fail(following, history_gone(answer.gone))
+            else:
+                # A partition begins to keep changes when it is first asked for them.
+                self._sources.not_yet(answer.partition, answer.gone)
+        self.followers.part_with_full()
+        following.note_start()
+        if not who.behind.issuperset(positions):
+            self._arrange_soon()  # the question under way may lack its keys

@@ -1,0 +1,93 @@
+"""What the watches of one client share: its feeds, and how far the partitions are now."""
+
+from __future__ import annotations
+
+import asyncio
+from asyncio import Future
+from collections.abc import Iterable
+from typing import Any, Final
+
+from kvstore.client.consistency import Receipt
+from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.read_sections import IndexScans
+from kvstore.client.dispatch.tokens import NOTHING
+from kvstore.client.watch.feed import Feed
+from kvstore.cluster.ids import PartitionId
+from kvstore.errors import ClientClosed
+
+SNAPSHOTS_MAX: Final = 4
+"""So many are read at the same time: each keeps a view of every partition on the nodes."""
+_SAME_S: Final = 0.05
+"""Deadlines that differ by less are one."""
+
+
+class Feeds:
+    """See the module; made by `feeds_of`."""
+
+    def __init__(self, core: Core, dispatcher: Dispatcher) -> None:
+        self._random = core.random
+        self._dispatcher = dispatcher
+        self._feeds: dict[tuple[bool, bool], Feed] = {}
+        self._asked: dict[int, tuple[float, Future[Any], list[Receipt]]] = {}
+        """Questions of this turn of the event loop, by partition, with their deadlines."""
+        self._is_closed = False
+        self.snapshots = asyncio.Semaphore(SNAPSHOTS_MAX)
+
+    def feed(self, *, keys_only: bool = False, previous: bool = False) -> Feed:
+        """The one that has changes without values, or also the records that were replaced."""
+        if self._is_closed:
+            raise ClientClosed("the client is closed; nothing can be watched")
+        kind = (keys_only, previous)
+        if kind not in self._feeds:
+            self._feeds[kind] = Feed(
+                self._dispatcher, self._random, keys_only=keys_only, previous=previous
+            )
+        return self._feeds[kind]
+
+    async def now(self, partitions: Iterable[int], deadline_s: float) -> dict[int, int]:
+        """The revisions at which `partitions` are: those of all writes acknowledged before.
+
+        Those who ask in the same turn of the event loop share the answers.
+        """
+        asked = {partition: self._ask(partition, deadline_s) for partition in partitions}
+        await asyncio.wait([future for future, _ in asked.values()])
+        found: dict[int, int] = {}
+        for partition, (future, receipts) in asked.items():
+            future.result()
+            found[partition] = receipts[0].revision
+        return found
+
+    def _ask(self, partition: int, deadline_s: float) -> tuple[Future[Any], list[Receipt]]:
+        if not self._asked:
+            self._dispatcher.loop.call_soon(self._asked.clear)
+        latest_s, future, receipts = self._asked.get(partition, (0.0, None, []))
+        if future is None or latest_s < deadline_s - _SAME_S:
+            receipts = []
+            future = self._dispatcher.ask(
+                IndexScans, PartitionId(partition), NOTHING, deadline_s, receipts=receipts
+            )
+            future.add_done_callback(_look_at)
+            self._asked[partition] = (deadline_s, future, receipts)
+        return future, receipts
+
+    async def close(self) -> None:
+        """Ends all that follow."""
+        self._is_closed = True
+        problem = ClientClosed("the client was closed")
+        tasks = [task for feed in self._feeds.values() for task in feed.close(problem)]
+        if tasks:
+            await asyncio.wait(tasks)
+
+
+def _look_at(future: Future[Any]) -> None:
+    """Else one that failed would be reported as overlooked if its callers have gone."""
+    if not future.cancelled():
+        future.exception()
+
+
+def feeds_of(core: Core, dispatcher: Dispatcher) -> Feeds:
+    """Those of a client, whose `dispatcher` is given."""
+    if core.feeds is None:
+        core.feeds = Feeds(core, dispatcher)
+    return core.feeds

@@ -1,0 +1,201 @@
+"""What a watch has read and its reader has not taken yet, with a bound.
+
+The event loop puts changes in, and one reader takes them out, perhaps in another thread. The place
+that the reader has come to travels with them: so it never runs ahead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import Any, Final, cast
+
+from kvstore.client.watch.change import Change
+from kvstore.cluster.ids import PartitionId
+
+BYTES_MAX: Final = 1 << 20
+"""Beyond this, nothing more is read for now. One answer of a node may come on top."""
+CHANGE_COST_BYTES: Final = 256
+"""Of each change, beside its key and value."""
+
+
+@dataclass(slots=True)
+class Place:
+    """See WatchCursor."""
+
+    revisions: dict[int, int] = field(default_factory=dict)
+    covered: bytes | None = None
+
+    def copy(self) -> Place:
+        """An independent copy."""
+        return Place(self.revisions.copy(), self.covered)
+
+
+Item = tuple[Change[Any], int] | Place
+"""A change with its log index (see `Inbox.put`), or a mark."""
+
+
+@dataclass(slots=True)
+class Checkpoint:
+    """Where the reader stood, and the items that have left the inbox since."""
+
+    place: Place
+    taken_bytes: int
+    items: list[Item] = field(default_factory=list)
+
+
+class Inbox:
+    """See the module. Belongs to the event loop on which it is made."""
+
+    def __init__(self) -> None:
+        self.place = Place()
+        """Behind what was taken last."""
+        self.problem: Exception | None = None
+        """Why nothing more will come."""
+        self.is_closed = False
+        self._is_open = False
+        self.on_room: Callable[[], None] | None = None
+        """Called when there is room again, after there was none."""
+        self.note_index: Callable[[PartitionId, int], None] | None = None
+        """Tells the session the log index of each change that the reader takes."""
+        self._loop = asyncio.get_running_loop()
+        self._items: deque[Item] = deque()
+        self._checkpoint: Checkpoint | None = None
+        # Each is written by one thread only.
+        self._put_bytes = self._taken_bytes = 0
+        self._is_full = False
+        self._is_paused = False
+        """The writer was told that there is no room, and has not been told otherwise."""
+        self._has_news = asyncio.Event()
+        self._has_room = asyncio.Event()
+
+    def __len__(self) -> int:
+        return len(self._items)
+
+    # --- for the event loop
+
+    def put(self, changes: Iterable[Change[Any]], index: int = 0) -> bool:
+        """Returns whether there is room for more. A replica that has applied `index` has all of
+        `changes`; 0 if the session has seen them already."""
+        for change in changes:
+            self._put_bytes += _cost_bytes(change)
+            self._items.append((change, index))
+        self._has_news.set()
+        if self._put_bytes - self._taken_bytes >= BYTES_MAX:
+            self._is_full = True
+            # The reader may have looked just before.
+            if self._put_bytes - self._taken_bytes < BYTES_MAX // 2:
+                self._is_full = False
+        self._is_paused |= self._is_full
+        return not self._is_full
+
+    def mark(self, place: Place) -> None:
+        """The reader is at `place` once it has taken what is there now."""
+        self._items.append(place)
+
+    def open(self) -> None:
+        """Lets the reader take what is there: it is clear now where the watch begins."""
+        self._is_open = True
+        self._has_news.set()
+
+    def forget(self) -> None:
+        """Drops what nobody has taken."""
+        self._items.clear()
+        self._put_bytes = self._taken_bytes
+        self._is_full = False
+
+    def end(self, problem: Exception | None = None) -> None:
+        """Nothing more comes; without a `problem`, nothing more is to be taken, either."""
+        if problem is None:
+            self.is_closed = True
+            self._has_room.set()
+        elif self.problem is None:
+            self.problem = problem
+        self._has_news.set()
+
+    async def room(self) -> None:
+        """Returns when there is room for more."""
+        while self._is_full and not self.is_closed:
+            self._has_room.clear()
+            await self._has_room.wait()
+
+    def _make_room(self) -> None:
+        self._is_paused = False
+        self._has_room.set()
+        if self.on_room is not None:
+            self.on_room()
+
+    async def wait(self) -> None:
+        """Returns when there is a change, or will never be one."""
+        if asyncio.get_running_loop() is not self._loop:
+            raise RuntimeError(
+                "this watch began on another event loop, or before the process was forked; begin "
+                "one here, which may go on behind its cursor"
+            )
+        while self.first() is None and self.problem is None and not self.is_closed:
+            if not self._items:
+                self._recover()
+            self._has_news.clear()
+            await self._has_news.wait()
+
+    def _recover(self) -> None:
+        """The inbox is empty. Completes what Ctrl-C may have cut off in `took`."""
+        self._put_bytes, self._is_full = self._taken_bytes, False
+        if self._is_paused:
+            self._make_room()
+
+    # --- for the reader
+
+    def first(self) -> Change[Any] | None:
+        """The next change, which stays."""
+        items = self._items
+        while items and self._is_open and not self.is_closed:
+            item = items[0]
+            if not isinstance(item, Place):
+                return item[0]
+            self.place = item.copy()
+            self._pop()
+        return None
+
+    def _pop(self) -> None:
+        if self._checkpoint is not None:
+            self._checkpoint.items.append(self._items[0])
+        self._items.popleft()
+
+    def checkpoint(self) -> Checkpoint:
+        """Records what the reader takes from now on, for `roll_back`."""
+        self._checkpoint = Checkpoint(self.place.copy(), self._taken_bytes)
+        return self._checkpoint
+
+    def roll_back(self, checkpoint: Checkpoint) -> None:
+        """Puts back what the reader has taken since `checkpoint`, because it was interrupted."""
+        taken = checkpoint.items
+        if taken and self._items and taken[-1] is self._items[0]:
+            taken.pop()  # the interrupt came in the middle of `_pop`
+        if any(not isinstance(each, Place) for each in taken):
+            self._items.extendleft(reversed(taken))
+            self.place, self._taken_bytes = checkpoint.place, checkpoint.taken_bytes
+
+    def took(self, change: Change[Any]) -> None:
+        """The reader has `change`, which was the first."""
+        _, index = cast("tuple[Change[Any], int]", self._items[0])
+        if self.note_index is not None:
+            self.note_index(PartitionId(change.partition), index)
+        self._pop()
+        if change.is_snapshot:
+            self.place.covered = change.key
+        else:
+            self.place.revisions[change.partition] = change.revision
+        self._taken_bytes += _cost_bytes(change)
+        if self._is_full and self._put_bytes - self._taken_bytes < BYTES_MAX // 2:
+            self._is_full = False
+            self._loop.call_soon_threadsafe(self._make_room)
+
+
+def _cost_bytes(change: Change[Any]) -> int:
+    size = CHANGE_COST_BYTES + len(change.key)
+    if change.value is not None:
+        size += len(change.value)
+    return size if change.previous is None else size + len(change.previous.value)

@@ -1,0 +1,214 @@
+"""The first part of `snapshot_and_watch`: all keys that there are, in byte order.
+
+What it has given stands as of one revision of each partition. It is read in *stints*. Each goes on
+where the last one ended, as of later revisions. Before that, it gives what happened between these
+revisions to the keys that were given already. So a snapshot may take longer than the cluster keeps
+changes, and the end of a view ends no more than a stint.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import aclosing, suppress
+from typing import Final
+
+from kvstore.client.consistency import Receipt
+from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.read_sections import ScanSection
+from kvstore.client.scan.ranges import Range
+from kvstore.client.scan.scan import begin_scan
+from kvstore.client.values import record_of
+from kvstore.client.watch.change import Change, ChangeKind
+from kvstore.client.watch.feed import Feed
+from kvstore.client.watch.feeds import Feeds
+from kvstore.client.watch.inbox import Inbox, Place
+from kvstore.client.watch.poll import require_reached
+from kvstore.client.watch.subscribers import PartitionProgress
+from kvstore.cluster.ids import PartitionId
+from kvstore.codec.scan import Page, Scan, encode_scan
+from kvstore.errors import ResourceExhausted, ScanExpired, Unavailable
+
+STINT_S: Final = 10.0
+PAUSE_S: Final = 0.2
+"""After a stint that was interrupted."""
+SMALL_BYTES: Final = 1 << 20
+"""Where there is less, one page of each partition has it all, and no view is needed."""
+
+Row = tuple[bytes, bytes]
+"""A key and its record, which is empty where only keys are wanted."""
+
+
+class Snapshot:
+    """See the module. Fills an inbox."""
+
+    def __init__(
+        self,
+        core: Core,
+        dispatcher: Dispatcher,
+        feeds: Feeds,
+        feed: Feed,
+        inbox: Inbox,
+        wanted: Range,
+        place: Place,
+        partitions: Sequence[int],
+    ) -> None:
+        """Goes on at `place`. `partitions` are those that may have keys in `wanted`."""
+        self._core = core
+        self._dispatcher = dispatcher
+        self._feeds = feeds
+        self._feed = feed
+        self._inbox = inbox
+        self._wanted = wanted
+        self._place = place
+        self._partitions = partitions
+        self._is_small = True
+        """As far as it is known."""
+
+    async def read(self, patience_s: float, on_begin: Callable[[], None]) -> dict[int, int]:
+        """Gives all that is missing, and returns the revisions behind which changes follow.
+
+        `patience_s` is for the beginning, until `on_begin` is called, and for each page.
+        """
+        has_begun = False
+
+        def begin() -> None:
+            nonlocal has_begun
+            has_begun = True
+            on_begin()
+
+        while self._place.covered is not None:
+            try:
+                await self._stint(patience_s, begin)
+            except (ScanExpired, Unavailable, ResourceExhausted):
+                if not has_begun:
+                    raise
+                self._dispatcher.routing.require_own_cluster()
+                await asyncio.sleep(PAUSE_S)
+            await self._inbox.room()
+        return self._place.revisions
+
+    async def _stint(self, patience_s: float, on_begin: Callable[[], None]) -> None:
+        rest = self._wanted
+        if self._place.covered:
+            rest = rest.beyond(self._place.covered)
+        if rest.is_empty or (self._is_small and await self._read_small(rest, patience_s, on_begin)):
+            self._move(self._place.revisions, None)
+        else:
+            self._is_small = False
+            async with self._feeds.snapshots:
+                if await self._read_large(rest, patience_s, on_begin):
+                    self._move(self._place.revisions, None)
+
+    def _move(self, revisions: dict[int, int], covered: bytes | None) -> None:
+        self._place = Place(revisions, covered)
+        self._inbox.mark(Place(revisions.copy(), covered))
+
+    async def _read_small(
+        self, rest: Range, patience_s: float, on_begin: Callable[[], None]
+    ) -> bool:
+        """Reads one page of each partition; False: there is more."""
+        bytes_max = max(1, SMALL_BYTES // len(self._partitions))
+        question = encode_scan(Scan(rest.start, rest.end, 0, bytes_max, rest.keys_only))
+        deadline_s = self._dispatcher.loop.time() + patience_s
+        receipts: dict[int, list[Receipt]] = {each: [] for each in self._partitions}
+        pages: list[Page] = await asyncio.gather(
+            *(
+                self._dispatcher.ask(
+                    ScanSection, PartitionId(each), question, deadline_s, receipts=receipts[each]
+                )
+                for each in self._partitions
+            )
+        )
+        if any(page.more for page in pages):
+            return False
+        revisions = {each: receipt.revision for each, (receipt,) in receipts.items()}
+        await self._go_to(revisions, patience_s, on_begin)
+        self._inbox.put([self._change(row) for row in sorted(_rows(pages))])
+        return True
+
+    async def _read_large(
+        self, rest: Range, patience_s: float, on_begin: Callable[[], None]
+    ) -> bool:
+        """Reads from a view of each partition, for a while; False: there is more."""
+        loop = self._dispatcher.loop
+        scan = begin_scan(
+            self._core,
+            b"",
+            lambda key, record: (key, record),
+            (rest, rest.cursor()),
+            consistent=True,
+            timeout_s=patience_s,
+        )
+        async with aclosing(scan):
+            row = await anext(scan, None)
+            revisions = {each: scan.revisions[each] for each in self._partitions}
+            await self._go_to(revisions, patience_s, on_begin)
+            until_s = loop.time() + STINT_S
+            while row is not None:
+                has_room = self._inbox.put((self._change(row),))
+                self._place.covered = row[0]
+                if not has_room:
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout_at(until_s):
+                            await self._inbox.room()
+                if loop.time() > until_s:
+                    return False
+                row = await anext(scan, None)
+        return True
+
+    def _change(self, row: Row) -> Change[bytes]:
+        key, stored = row
+        partition = self._dispatcher.partition_of(key)
+        if not stored:
+            revision = self._place.revisions[partition]
+            return Change(ChangeKind.PUT, key, None, revision, partition, is_snapshot=True)
+        record = record_of(key, stored)
+        revision = record.mod_revision
+        return Change(ChangeKind.PUT, key, record.value, revision, partition, is_snapshot=True)
+
+    # --- from one stint to the next
+
+    async def _go_to(
+        self, revisions: dict[int, int], patience_s: float, on_begin: Callable[[], None]
+    ) -> None:
+        """Has what was given stand as of `revisions`: gives the changes up to there."""
+        before, covered = self._place.revisions, self._place.covered
+        require_reached(before, revisions)
+        left = {each for each, at in revisions.items() if covered and before[each] < at}
+        if covered and left:
+            done = self._dispatcher.loop.create_future()
+
+            def deliver(news: PartitionProgress) -> bool:
+                latest = revisions[news.partition]
+                has_room = self._inbox.put([x for x in news.events if x.revision <= latest])
+                if news.through_revision >= latest:
+                    left.discard(news.partition)
+                if not left and not done.done():
+                    done.set_result(None)
+                return has_room
+
+            def fail(problem: Exception) -> None:
+                if not done.done():
+                    done.set_exception(problem)
+                    done.exception()  # `started` may raise it first, and then nobody asks
+
+            given = (self._wanted.start, covered + b"\0")
+            positions = {each: before[each] for each in left}
+            following = self._feed.follow([given], positions, deliver, fail)
+            self._inbox.on_room = following.resume
+            try:
+                await following.started(patience_s)
+                on_begin()
+                await done
+            finally:
+                self._inbox.on_room = None
+                following.close()
+        on_begin()
+        self._move(revisions, covered)
+
+
+def _rows(pages: Sequence[Page]) -> Iterator[Row]:
+    for page in pages:
+        yield from zip(page.keys, page.records or [b""] * len(page.keys), strict=True)

@@ -1,0 +1,179 @@
+"""Asks nodes what happened in their partitions, and remembers who was of no help."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from random import Random
+from typing import Final
+
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.transport.channel import CONNECT_TIMEOUT_S
+from kvstore.client.transport.retry import Verdict, judge
+from kvstore.client.watch.key_index import KeyRange
+from kvstore.client.watch.sources import Sources
+from kvstore.client.watch.subscribers import PartitionAnswer
+from kvstore.cluster.ids import PartitionId, ReplicaId
+from kvstore.errors import HistoryGone
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.net.methods import Method
+from kvstore.net.status import CallFailed, Code
+
+EVENTS: Final = Method(pb.EventsRequest, pb.EventsResponse)
+LATE_S: Final = 1.0
+"""A node that takes longer than it was asked to by this much does not answer."""
+NOBODY_CAN_WATCH: Final = "nobody can watch this cluster"
+"""Nodes of all releases begin their refusal with these words if they keep no history."""
+_OK: Final = pb.PartitionEvents.STATUS_OK
+_GONE: Final = pb.PartitionEvents.STATUS_GONE
+_REFUSALS: Final = (Verdict.INVALID, Verdict.STRANGER, Verdict.DENIED)
+"""Other nodes would say the same."""
+
+
+class Questions:
+    """The questions of one feed."""
+
+    def __init__(
+        self, dispatcher: Dispatcher, random: Random, *, keys_only: bool, previous: bool
+    ) -> None:
+        self.sources = Sources(dispatcher.routing, random, dispatcher.loop.time)
+        self._dispatcher = dispatcher
+        self._keys_only = keys_only
+        self._previous = previous
+        self._refused_by: dict[int, set[ReplicaId]] = {}
+        """By partition: the replicas that have said since the last answer that nobody can watch."""
+
+    async def ask(
+        self,
+        replica: ReplicaId,
+        positions: Mapping[int, int],
+        ranges: Sequence[KeyRange],
+        wait_ms: int,
+    ) -> list[PartitionAnswer]:
+        """What `replica` says of the partitions in `positions`, without those that others have to
+        tell of.
+
+        Raises InvalidArgument where the node calls the question wrong, Unauthenticated,
+        PermissionDenied and ClusterReplaced.
+        """
+        routing, sources = self._dispatcher.routing, self.sources
+        if replica not in routing.nodes:
+            sources.failed(positions, replica, "the node has left the cluster")
+            return []
+        address = routing.nodes[replica].address
+        cluster_id, epoch = routing.header
+        request = pb.EventsRequest(
+            cluster_id=cluster_id,
+            map_epoch=epoch,
+            partition_ids=list(positions),
+            after_revisions=list(positions.values()),
+            ranges=[pb.KeyRange(start=start, end=end) for start, end in ranges],
+            keys_only=self._keys_only,
+            previous=self._previous,
+            wait_ms=wait_ms,
+        )
+        try:
+            response = await self._call(address, request, wait_ms / 1000 + LATE_S)
+        except Exception as error:  # every way to fail has others asked
+            return self._failed(replica, address, positions, error)
+        routing.note_own_cluster()
+        if response.HasField("map"):
+            self._dispatcher.adopt(response.map)
+        answers = zip(positions.items(), response.partitions, strict=False)
+        return [
+            self._answer(partition, after, said)
+            for (partition, after), said in answers
+            if self._is_helpful(replica, partition, said)
+        ]
+
+    def _failed(
+        self, replica: ReplicaId, address: str, positions: Mapping[int, int], error: Exception
+    ) -> list[PartitionAnswer]:
+        """Has other replicas asked next. Raises, or answers that the history is gone, if that would
+        not help."""
+        routing = self._dispatcher.routing
+        failure = judge(error, address)
+        if failure.verdict in _REFUSALS:
+            raise failure.error() from error
+        problem = failure.detail
+        if isinstance(error, CallFailed) and error.code is Code.UNIMPLEMENTED:
+            problem = f"{address} is of an earlier release, which tells no changes: upgrade it"
+        self.sources.failed(positions, replica, problem)
+        self._dispatcher.refresher.request(avoid=address)
+        routing.require_own_cluster()
+        if NOBODY_CAN_WATCH not in problem:
+            return []
+        for partition in positions:
+            self._refused_by.setdefault(partition, set()).add(replica)
+        return [
+            PartitionAnswer(partition, after, (), after, 0, problem, keeps_some=False)
+            for partition, after in positions.items()
+            if self._refused_by[partition].issuperset(routing.routes[partition].replicas)
+        ]
+
+    async def _call(
+        self, address: str, request: pb.EventsRequest, timeout_s: float
+    ) -> pb.EventsResponse:
+        connection = self._dispatcher.connections.to(address)
+        if not connection.is_ready() and not await connection.connected(CONNECT_TIMEOUT_S):
+            raise CallFailed(Code.UNAVAILABLE, "it cannot be reached")
+        return await connection.call(EVENTS, request, timeout_s)
+
+    def _is_helpful(self, replica: ReplicaId, partition: int, said: pb.PartitionEvents) -> bool:
+        dispatcher, sources = self._dispatcher, self.sources
+        is_served = said.status in (_OK, _GONE)
+        if not is_served:
+            name = dispatcher.routing.nodes[replica].node_id
+            sources.failed([partition], replica, f"{name} cannot tell of partition {partition}")
+        # Where the last one did not answer, this one may not have noticed yet that it is gone.
+        is_believed = not is_served or not sources.is_in_doubt(partition)
+        if (
+            said.leader
+            and said.leader != dispatcher.routing.routes[partition].leader
+            and is_believed
+        ):
+            dispatcher.learn({PartitionId(partition): ReplicaId(said.leader)})
+        if is_served and said.HasField("since_revision"):
+            sources.served(partition)
+            self._refused_by.pop(partition, None)
+        return is_served
+
+    @staticmethod
+    def _answer(partition: int, after: int, said: pb.PartitionEvents) -> PartitionAnswer:
+        gone, keeps_some = "", said.HasField("since_revision")
+        if not keeps_some:
+            gone = (
+                f"partition {partition} keeps no history of changes: it begins just now, or its "
+                "nodes run with history_s = 0"
+            )
+        elif said.status == _GONE and said.since_revision <= said.through_revision < after:
+            gone = rolled_back(partition, said.through_revision, after)
+        elif said.status == _GONE:
+            gone = (
+                f"partition {partition} keeps the changes after revision {said.since_revision}, "
+                f"and what comes next is after {after}: the watch was away for too long"
+            )
+        progress = (said.through_revision, said.through_index)
+        # Nodes of release 0.2.0 name only `through_index`, which may lag behind the events.
+        applied = said.applied_index or said.through_index
+        return PartitionAnswer(partition, after, said.events, *progress, gone, keeps_some, applied)
+
+
+def rolled_back(partition: int, revision: int, position: int) -> str:
+    """Explains a watch whose `position` is ahead of the partition's `revision`."""
+    return (
+        f"partition {partition} is at revision {revision}, and the watch has come to {position}: "
+        "the cluster's data were rolled back"
+    )
+
+
+def history_gone(reason: str) -> HistoryGone:
+    """The error of a watch that cannot continue for `reason`."""
+    return HistoryGone(f"{reason}. Begin again with snapshot_and_watch")
+
+
+def require_reached(positions: Mapping[int, int], revisions: Mapping[int, int]) -> None:
+    """Raises HistoryGone if a position is ahead of its partition. `revisions` must come from
+    linearizable reads that began after the positions were known."""
+    for partition, position in positions.items():
+        if position > revisions[partition]:
+            raise history_gone(rolled_back(partition, revisions[partition], position))

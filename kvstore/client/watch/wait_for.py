@@ -1,0 +1,89 @@
+"""Waits until a key is as somebody wants it."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final, Literal, get_args
+
+from kvstore.client.consistency import Receipt
+from kvstore.client.watch.change import Change, ChangeKind
+from kvstore.client.watch.watch import asked_watch, make_watch
+from kvstore.client.watch.watch_run import AGAIN_S
+from kvstore.codec.record import Record
+from kvstore.errors import ClientClosed, DeadlineExceeded, HistoryGone, InvalidArgument
+from kvstore.operations.arguments import optional_revision
+
+if TYPE_CHECKING:
+    from kvstore.client.async_reader import AsyncReader
+
+Until = Literal["exists", "gone", "changed"]
+_SAYS: Final = {"exists": "does not exist", "gone": "is still there", "changed": "has not changed"}
+
+
+async def wait_until(
+    client: AsyncReader[Any],
+    key: bytes | str,
+    until: Until,
+    revision: int | None,
+    timeout_s: float | None,
+) -> Record | None:
+    """See AsyncClient.wait_for."""
+    if until not in get_args(Until):
+        raise InvalidArgument(f"until is {until!r}; it must be one of {get_args(Until)}")
+    known = optional_revision("revision", revision)
+    if known is not None and until != "changed":
+        raise InvalidArgument(f"revision is {revision}; it is for until='changed' only")
+    patience_s = client._core.patience_s(timeout_s)
+    try:
+        async with asyncio.timeout(patience_s):
+            return await _wait(client, key, until, known, patience_s)
+    except TimeoutError as problem:
+        raise DeadlineExceeded(f"key {key!r} {_SAYS[until]} after {patience_s:g} s") from problem
+
+
+async def _wait(
+    client: AsyncReader[Any], key: bytes | str, until: Until, known: int | None, timeout_s: float
+) -> Record | None:
+    look = await client.read(key, timeout_s=timeout_s)
+    first = look.record
+    if known is None:
+        known = 0 if first is None else first.mod_revision
+    while True:
+        record = look.record
+        if until == "changed":
+            is_so = known != (0 if record is None else record.mod_revision)
+        else:
+            is_so = (record is not None) == (until == "exists")
+        if is_so:
+            return record
+        if until == "gone" and record and first and record.create_revision > first.create_revision:
+            return None  # it was gone for a moment
+        # The partition may have only just begun to keep changes, and so lack some.
+        with suppress(HistoryGone):
+            return await _happens(client, key, until, look.receipt, timeout_s)
+        await asyncio.sleep(AGAIN_S)
+        look = await client.read(key, timeout_s=timeout_s)
+
+
+async def _happens(
+    client: AsyncReader[Any], key: bytes | str, until: Until, behind: Receipt, timeout_s: float
+) -> Record | None:
+    """Waits for it among the changes that follow on what an answer has shown."""
+    since = asked_watch(client._prefix, key, None, None, None, None)
+    since = replace(since, revisions={behind.partition: behind.revision})
+    async with make_watch(client._core, client._prefix, None, since, False, False, None) as changes:
+        async for change in changes:
+            is_put = change.kind is ChangeKind.PUT
+            if until == "gone" and not is_put:
+                return None
+            if until == "changed" or (until == "exists" and is_put):
+                record = await client.get_record(key, timeout_s=timeout_s)
+                return record or (_created(change) if until == "exists" else None)
+    raise ClientClosed("the client was closed while it waited")
+
+
+def _created(change: Change[bytes]) -> Record:
+    """The record of a key that was there for a moment only."""
+    return Record(change.value or b"", 1, change.revision, change.revision)

@@ -1,0 +1,1 @@
+"""Periodic jobs that drive the host from outside: compaction, balancing, moves and cleanup."""

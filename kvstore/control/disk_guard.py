@@ -1,0 +1,169 @@
+"""Looks after the disk: whether it has room, whether it answers, and who should lead instead.
+
+A node whose disk is short of space refuses puts, and one whose disk does not answer could not
+take any. In both cases other nodes should lead its groups. So it hands them over to voters that can
+(`cluster/disk_watch.py`), and tells its peers, which then hand nothing to it. While its disk hangs
+it wins no election, since it asks for no vote before its own is persisted. The log thread measures
+the disk, so that a disk that hangs does not hold the event loop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import structlog
+
+from kvstore.cluster.disk_watch import (
+    DiskPatience,
+    DiskState,
+    DiskWatch,
+    HandOver,
+    StepDown,
+    way_out,
+)
+from kvstore.cluster.ids import MemberId, replica_of
+from kvstore.cluster.partition.placement import CAUGHT_UP_LAG_ENTRIES
+from kvstore.cluster.raft.quorum import is_majority
+from kvstore.commitlog.commit_log import CommitLog
+from kvstore.control.leader_balancer import led_replica
+from kvstore.replica.host import Host
+from kvstore.replica.replica import Replica
+from kvstore.replica.space import Space
+from kvstore.system.environment import Worker
+from kvstore.system.file_errors import Trouble, trouble_of
+
+_LOOK_TICKS: Final = 20
+"""How often the room is looked at."""
+_HASTEN_TICKS: Final = 100
+"""So often a node that is short of space flushes its engine. The log can then release segments, and
+the engine can ask to be opened anew."""
+_DECLARE_TICKS: Final = 5
+"""So often the node tells its peers that it is unfit to lead. They believe it for longer."""
+_ENGINE_REFUSED_TICKS: Final = 20
+"""An engine that refuses entries for so long is out of room. Before, it may only be slow."""
+
+_log = structlog.get_logger("kvstore.node")
+
+
+class DiskGuard:
+    """See the module. Works by ticks."""
+
+    def __init__(
+        self,
+        host: Host,
+        *,
+        log: CommitLog,
+        log_worker: Worker,
+        free_bytes: Callable[[], int],
+        hasten: Callable[[], None],
+    ) -> None:
+        """`free_bytes` measures the disk in the log thread; `hasten` is the compactor's."""
+        self._hasten = hasten
+        self._host = host
+        self._log = log
+        self._log_worker = log_worker
+        self._free_bytes = free_bytes
+        self._patience = DiskPatience.of_elections(host.config.election_ticks_max)
+        self._watch = DiskWatch(self._patience)
+        self._is_looking = False
+        self._tries = 0
+        self._were = (Space.ENOUGH, DiskState.QUICK)
+
+    @property
+    def unfit_reason(self) -> str:
+        """The reason why this node should not lead; empty where nothing is wrong with its disk."""
+        if self._watch.state is DiskState.STUCK:
+            return "a write to the commit log does not return: the disk does not answer"
+        if self._host.space.space is not Space.ENOUGH:
+            return self._host.space.reason
+        if self._watch.state is DiskState.SLOW:
+            return "a write to the commit log took very long a moment ago"
+        return ""
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether the disk does not answer."""
+        return self._watch.state is DiskState.STUCK
+
+    def tick(self) -> None:
+        """To be called after the host's own tick."""
+        host = self._host
+        if host.is_stopped:
+            return
+        self._watch.tick(host.pipeline.write_under_way)
+        host.space.refused(self._refused_by(), self._log.shortage)
+        if host.ticks % _LOOK_TICKS == 0 and not self._is_looking:
+            self._is_looking = True
+            self._log_worker.submit(self._look, self._on_looked)
+        self._note_changes()
+        is_short = host.space.space is Space.SHORT or host.space.is_full
+        if is_short and host.ticks % _HASTEN_TICKS == 0:
+            self._hasten()
+        if self.unfit_reason:
+            if host.ticks % _DECLARE_TICKS == 0:
+                host.declare_unfit(takes_entries=not self.is_stuck)
+            # A transfer is given up after so long; the next voter may take it.
+            if host.ticks % (host.config.election_ticks_min + 1) == 0:
+                self._tries += 1
+                for replica in list(host.replicas.values()):
+                    if replica.is_leader:
+                        self._leave(replica)
+
+    def _refused_by(self) -> str | None:
+        if self._host.pipeline.is_refused:
+            return "the commit log"
+        return "the engine" if self._host.applies.refused_ticks >= _ENGINE_REFUSED_TICKS else None
+
+    def _look(self) -> tuple[int, bool]:
+        self._log.prepare()
+        return self._free_bytes(), self._log.has_room
+
+    def _on_looked(self, outcome: tuple[int, bool] | BaseException) -> None:
+        self._is_looking = False
+        if isinstance(outcome, OSError) and trouble_of(outcome) is not Trouble.DAMAGE:
+            return
+        if isinstance(outcome, BaseException):
+            self._host.fail(outcome)
+            return
+        free_bytes, log_has_room = outcome
+        self._host.space.measured(free_bytes, log_has_room=log_has_room)
+
+    def _note_changes(self) -> None:
+        """Logs changes, and refuses waiting writes once there is no room for them."""
+        (had, was), now = self._were, (self._host.space.space, self._watch.state)
+        self._were = now
+        space, state = now
+        if space is not had:
+            if space is Space.ENOUGH:
+                _log.info("there is room again: writes are taken")
+            else:
+                self._host.refuse_writes()
+                if space is Space.SHORT:
+                    self._hasten()
+                _log.warning("writes are refused", reason=self._host.space.reason)
+        if state is not was and DiskState.STUCK in (state, was):
+            _log.warning("the disk does not answer" if self.is_stuck else "the disk answers again")
+
+    def _leave(self, replica: Replica) -> None:
+        move = way_out(
+            self._patience,
+            writing_ticks=self._watch.writing_ticks,
+            heirs=led_replica(self._host, replica).caught_up(CAUGHT_UP_LAG_ENTRIES),
+            attempt=self._tries,
+            others_can_elect=self._others_can_elect(replica),
+        )
+        if isinstance(move, HandOver):
+            self._host.transfer(replica.group, move.to)
+        elif isinstance(move, StepDown):
+            self._host.step_down(replica.group)
+
+    def _others_can_elect(self, replica: Replica) -> bool:
+        return is_majority(
+            replica.core.configuration, lambda voter: voter != replica.me and self._is_there(voter)
+        )
+
+    def _is_there(self, peer: MemberId) -> bool:
+        """Whether `peer` was heard lately, and says that it can store entries."""
+        within_ticks = self._host.config.election_ticks_min
+        return self._host.contacts.may_store(replica_of(peer), within_ticks)

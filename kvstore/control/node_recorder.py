@@ -1,0 +1,74 @@
+"""Records in the cluster map what nodes say of themselves, where this node leads the meta group.
+
+By which data (life) each is known, where it is reached, and the feature level once all know the
+next.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import structlog
+
+from kvstore.cluster.addresses import moves_of
+from kvstore.cluster.errors import ProposalRefused
+from kvstore.cluster.ids import META_GROUP, ReplicaId
+from kvstore.cluster.levels import ELASTIC, LEVEL, may_rise
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.partition.meta import MetaCommand, RaiseLevel, RecordAddresses, RecordLives
+from kvstore.control.leader_balancer import applied_map
+from kvstore.net.wire.peer import Introduction
+from kvstore.replica.host import Host
+
+_log: Final = structlog.get_logger(__name__)
+
+
+class Census:
+    """See the module. Works by ticks."""
+
+    def __init__(self, host: Host, met: Mapping[ReplicaId, Introduction]) -> None:
+        """`met`: the introductions of this node and of those that it has met."""
+        self._host = host
+        self._met = met
+
+    def tick(self) -> None:
+        """To be called after the host's own tick."""
+        if self._host.ticks % self._host.config.heartbeat_ticks:
+            return
+        cluster_map = applied_map(self._host)
+        if cluster_map is None or not self._host.replicas[META_GROUP].is_leader:
+            return
+        for command in self._missing(cluster_map):
+            try:
+                self._host.propose_meta(command)
+            except ProposalRefused:
+                return  # the next tick tries again
+            _log.info("the map is given what nodes say of themselves", command=command)
+
+    def _missing(self, cluster_map: ClusterMap) -> Sequence[MetaCommand]:
+        """The commands for something that the map does not say yet."""
+        lives = {
+            replica: said.life
+            for replica, said in sorted(self._met.items())
+            if (node := cluster_map.replica(replica)) is not None and not node.life
+        }
+        if lives:
+            return [RecordLives(lives)]
+        heard = {
+            replica: said
+            for replica, said in sorted(self._met.items())
+            if self._host.contacts.is_heard(replica)
+        }
+        levels = {replica: said.level for replica, said in heard.items()}
+        # All at once, so that a new cluster does not serve at a level in between.
+        raises = [
+            RaiseLevel(level + 1)
+            for level in range(cluster_map.level, LEVEL)
+            if may_rise(level, cluster_map.members, levels)
+        ]
+        if raises:
+            return raises
+        addresses = {replica: said.address for replica, said in heard.items() if said.address}
+        moved = moves_of(cluster_map, addresses)
+        return [RecordAddresses(moved)] if moved and cluster_map.level >= ELASTIC else []

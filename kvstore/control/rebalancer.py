@@ -1,0 +1,138 @@
+"""Has partitions move, where this node leads the meta group.
+
+`cluster/partition/planner.py` decides what moves next. This class sees that it knows enough, and
+proposes what it says. Groups follow the map by themselves (`membership.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, Protocol
+
+import structlog
+
+from kvstore.cluster.errors import ProposalRefused
+from kvstore.cluster.ids import META_GROUP, GroupId, MemberId, ReplicaId
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.partition.outlook import (
+    SILENT_AFTER_S,
+    GroupReport,
+    NodeReport,
+    PlannerSettings,
+)
+from kvstore.cluster.partition.planner import Plan, plan
+from kvstore.codec.routing import hash64
+from kvstore.control.leader_balancer import applied_map
+from kvstore.control.membership import heard_lags
+from kvstore.replica.host import Host
+from kvstore.replica.replica import Replica
+
+_BUSY_PAUSE_S: Final = 1.0
+_WAITING_PAUSE_S: Final = 5.0
+_SETTLED_PAUSE_S: Final = 30.0
+"""Between two questions to all nodes. A change of the map, or a node that falls silent or returns,
+has them asked at once."""
+_NOTHING: Final = Plan((), {})
+
+_log: Final = structlog.get_logger("kvstore.node")
+
+
+class Reports(Protocol):
+    """Reports of nodes on themselves and on the groups that they lead."""
+
+    @property
+    def count(self) -> int:
+        """How often all were asked, and have answered or not."""
+        ...
+
+    def ask(self) -> bool:
+        """Asks all anew; False: they are still being asked."""
+        ...
+
+    def nodes(self) -> Mapping[ReplicaId, NodeReport]:
+        """The report of each node."""
+        ...
+
+    def groups(self) -> Mapping[GroupId, GroupReport]:
+        """The report of each group that has a leader."""
+        ...
+
+
+class Planning:
+    """See the module. Works by ticks."""
+
+    def __init__(
+        self, host: Host, reports: Reports, settings: PlannerSettings, ticks_per_s: float
+    ) -> None:
+        self._host = host
+        self._reports = reports
+        self.settings: Final = settings
+        self._ticks_per_s = ticks_per_s
+        self._pause_s = _BUSY_PAUSE_S
+        self._read = 0
+        """The count of the reports that were planned by last."""
+        self._seen: object = None
+        """The map and the silent nodes when all were asked last: others ask for another plan."""
+        self._asked_at = 0
+        self.last = _NOTHING
+        """The last plan; an empty one where this node does not lead."""
+        self._settled_epoch = 0
+        """The epoch of the map by which nothing was left to do; 0: something is, or may be."""
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether nothing is left to do, by the newest map."""
+        cluster_map = self._host.meta.map
+        return cluster_map is not None and cluster_map.epoch == self._settled_epoch
+
+    def tick(self) -> None:
+        """To be called after the host's own tick."""
+        host, cluster_map = self._host, self._host.meta.map
+        if host.ticks % host.config.heartbeat_ticks:
+            return
+        if not host.replicas[META_GROUP].is_leader or cluster_map is None or not cluster_map.level:
+            self.last, self._settled_epoch, self._seen = _NOTHING, 0, None
+            return
+        if applied_map(host) is None:
+            return
+        if self._reports.count != self._read:
+            self._read = self._reports.count
+            self._plan(cluster_map)
+        seen = cluster_map.epoch, tuple(host.contacts.suspects())
+        rested_s = (host.ticks - self._asked_at) / self._ticks_per_s
+        if (seen != self._seen or rested_s >= self._pause_s) and self._reports.ask():
+            self._seen, self._asked_at = seen, host.ticks
+
+    def _plan(self, cluster_map: ClusterMap) -> None:
+        nodes = self._reports.nodes()
+        found = plan(cluster_map, nodes, self._reports.groups(), self.settings, hash64)
+        self._say(cluster_map, found)
+        self.last = found
+        is_known = all(
+            node.free_bytes is not None for node in nodes.values() if node.silent_s < SILENT_AFTER_S
+        )
+        is_moving = any(info.is_moving for info in cluster_map.partitions)
+        is_busy = bool(found.commands) or is_moving or not is_known
+        self._settled_epoch = 0 if is_busy or found.waiting else cluster_map.epoch
+        self._pause_s = (
+            _BUSY_PAUSE_S if is_busy else _WAITING_PAUSE_S if found.waiting else _SETTLED_PAUSE_S
+        )
+        for command in found.commands:
+            try:
+                self._host.propose_meta(command)
+            except ProposalRefused:
+                return  # what is left is planned again
+            _log.info("the map is changed", command=command)
+
+    def _say(self, cluster_map: ClusterMap, found: Plan) -> None:
+        """Logs what waits, once for each reason."""
+        for replica, reason in found.waiting.items():
+            if self.last.waiting.get(replica) != reason:
+                node = cluster_map.replica(replica)
+                _log.warning("waiting", node=node and node.node_id, reason=reason)
+
+
+def ready_members(host: Host, replica: Replica) -> set[MemberId]:
+    """The members of a group that is led here which were heard lately and have caught up."""
+    lag_max = host.config.promotion_lag_max
+    return {member for member, lag in heard_lags(host, replica).items() if lag <= lag_max}

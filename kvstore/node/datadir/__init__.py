@@ -1,0 +1,1 @@
+"""The data directory of a node: its layout, identity and damage marks."""

@@ -1,0 +1,135 @@
+"""The files in a data directory, and whether a node may open it.
+
+```
+LOCK        held by the process that uses the directory; holds its process id
+IDENTITY    JSON: node, cluster, replica id and life             (identity.py)
+DAMAGED     JSON: why the data must not be used                  (damage_mark.py)
+log/        the commit log
+engine/     the engine's files
+set-aside/  log/ and engine/ of the life before, which was damaged
+```
+"""
+
+from __future__ import annotations
+
+import posixpath
+from dataclasses import dataclass
+from typing import Final
+
+from kvstore.cluster.ids import NodeId
+from kvstore.errors import ConfigurationError
+from kvstore.node.datadir.ballast import BALLAST_NAME
+from kvstore.node.datadir.damage_mark import DAMAGED_NAME
+from kvstore.node.datadir.identity import (
+    IDENTITY_NAME,
+    Identity,
+    NewerFormat,
+    decode_identity,
+    unknown_format,
+)
+from kvstore.node.datadir.sealed_file import UNFINISHED, Damaged, read_file
+from kvstore.system.environment import FileSystem, Lock
+from kvstore.system.file_errors import Trouble, trouble_of
+
+LOCK_NAME: Final = "LOCK"
+LOG_FOLDER: Final = "log"
+ENGINE_FOLDER: Final = "engine"
+SET_ASIDE_FOLDER: Final = "set-aside"
+
+_LOCK_BYTES_MAX: Final = 64
+_MAY_STAND_IN_A_NEW_ONE: Final = frozenset(
+    {LOCK_NAME, IDENTITY_NAME + UNFINISHED, "lost+found", ".DS_Store"}
+)
+"""What a first start that was interrupted leaves behind, what a fresh file system has, and what
+macOS puts into each folder that somebody has looked into."""
+_OURS: Final = _MAY_STAND_IN_A_NEW_ONE | {
+    IDENTITY_NAME,
+    DAMAGED_NAME,
+    DAMAGED_NAME + UNFINISHED,
+    LOG_FOLDER,
+    ENGINE_FOLDER,
+    SET_ASIDE_FOLDER,
+    BALLAST_NAME,
+}
+"""Everything that a data directory has in it."""
+_HAS_DATA: Final = frozenset({LOG_FOLDER, ENGINE_FOLDER, DAMAGED_NAME})
+"""What is made only after the identity was."""
+
+
+@dataclass(frozen=True, slots=True)
+class Lost:
+    """There are data, and what says whose they are is gone."""
+
+    reason: str
+
+
+def lock_holder(files: FileSystem, path: str) -> str:
+    """Who wrote the lock file of the directory at `path` last: a process id, for messages."""
+    holder = read_file(files, posixpath.join(path, LOCK_NAME), _LOCK_BYTES_MAX)
+    return holder.decode("ascii", "replace").strip() or "(unknown)"
+
+
+def checked_identity(files: FileSystem, path: str, node_id: NodeId) -> Identity | Lost | None:
+    """The identity of the directory at `path`, checked; None where one can be made.
+
+    Changes nothing. Raises ConfigurationError, or OSError when it cannot be read.
+    """
+    if not files.exists(path):
+        return None
+    names = files.list(path)
+    has_lost_it = not _HAS_DATA.isdisjoint(names) and _OURS.issuperset(names)
+    if IDENTITY_NAME not in names:
+        if has_lost_it:
+            return Lost(f"{posixpath.join(path, IDENTITY_NAME)} is gone")
+        foreign = sorted(set(names) - _MAY_STAND_IN_A_NEW_ONE)
+        if foreign:
+            raise ConfigurationError(
+                f"{path} is not a kvstore data directory and not empty (it has"
+                f" {foreign[0]!r}): name an empty or a new directory"
+            )
+        return None
+    file_path = posixpath.join(path, IDENTITY_NAME)
+    try:
+        identity = decode_identity(read_file(files, file_path))
+    except Damaged as problem:
+        if has_lost_it:
+            return Lost(f"{file_path} is damaged: {problem}")
+        raise ConfigurationError(
+            f"{file_path} is damaged ({problem}): restore it from a backup, or let this node start"
+            " anew with an empty data directory"
+        ) from problem
+    except NewerFormat as newer:
+        raise unknown_format(path, newer) from newer
+    if identity.node_id != node_id:
+        raise ConfigurationError(
+            f"the data directory {path} is of node {identity.node_id!r}, not of node {node_id!r}:"
+            " give each node a directory of its own"
+        )
+    return identity
+
+
+def take_lock(files: FileSystem, path: str, process_id: int) -> Lock:
+    """Locks the directory. Raises ConfigurationError if another process has."""
+    lock_path = posixpath.join(path, LOCK_NAME)
+    try:
+        return files.lock(lock_path, f"{process_id}\n".encode())
+    except BlockingIOError as problem:
+        raise ConfigurationError(
+            f"the data directory {path} is in use by process {lock_holder(files, path)}: stop that"
+            " process first, or name another directory"
+        ) from problem
+
+
+def unusable(path: str, problem: OSError) -> ConfigurationError:
+    """The error for a directory that cannot be read or written, with what to do."""
+    reason = problem.strerror or str(problem)
+    place = problem.filename or path
+    if trouble_of(problem) is Trouble.SPACE:
+        return ConfigurationError(
+            f"the data directory {path} cannot be used ({place}: {reason}): make room on its disk"
+            " and start again"
+        )
+    return ConfigurationError(
+        f"the data directory {path} cannot be used ({place}: {reason}): make it a directory that"
+        " this user may read and write, on a disk that works"
+    )

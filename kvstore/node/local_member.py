@@ -1,0 +1,153 @@
+"""Who a node is in its cluster: which replica, of which life, among whom.
+
+As a rule its data directory says so, and at a first start its settings. Where its data are lost or
+damaged, the cluster is asked for a new place first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from kvstore.cluster.ids import MemberId, NodeId, ReplicaId, member_of
+from kvstore.cluster.levels import ELASTIC
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.partition.placement import natural_order
+from kvstore.errors import ConfigurationError, LifeOver
+from kvstore.node.datadir.data_directory import DataDirectory
+from kvstore.node.datadir.rebuilds import check_rebuilds
+from kvstore.node.joining import join_cluster
+from kvstore.node.seams import Seams
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.service.admin.rejoin import Question, ask_for_place
+
+_log: Final = structlog.get_logger("kvstore.node")
+
+
+@dataclass(frozen=True, slots=True)
+class Standing:
+    """See the module."""
+
+    me: ReplicaId
+    founders: frozenset[ReplicaId]
+    """The replicas with which the cluster began."""
+    addresses: Mapping[ReplicaId, str]
+    """Of all nodes, this one among them, as far as is known without a map."""
+    has_data: bool
+    """There must be a commit log: this replica has taken part before."""
+
+    def begins_with(
+        self, founders: Collection[ReplicaId], me: MemberId | None = None
+    ) -> frozenset[MemberId]:
+        """The voters of a group that began with `founders`, for a member whose log does not say
+        more: one that came later learns from its leader who they are (dissertation 4.2.1).
+
+        `me`: the member; None for the meta group.
+        """
+        voters = frozenset(member_of(founder, 0) for founder in founders)
+        return voters if (me or self.me) in voters else frozenset()
+
+
+async def find_standing(settings: NodeSettings, directory: DataDirectory, seams: Seams) -> Standing:
+    """Who the node is. Waits for the cluster where it has to be asked; raises ConfigurationError
+    when its answer is no, or the directory is not that of this node."""
+    has_data = directory.damage is None and directory.cluster_id is not None
+    if directory.damage is not None:
+        await _replace_damaged(settings, directory, seams)
+    elif settings.rejoin and directory.cluster_id is None:
+        question = Question(directory.node_id, None, 0, directory.life, seams.level)
+        await _begin_life(settings, directory, seams, question, "its data are lost")
+    elif settings.rejoin:
+        _log.info("rejoin is without effect: this node has its data")
+    elif settings.join:
+        await join_cluster(settings, directory, seams)
+    names = sorted(map(NodeId, settings.initial_nodes), key=natural_order)
+    initial = {
+        ReplicaId(number): settings.initial_nodes[name] for number, name in enumerate(names, 1)
+    }
+    founders = frozenset(initial)
+    if directory.members is not None and directory.replica_id is not None:
+        return Standing(directory.replica_id, founders, dict(directory.members), has_data)
+    if settings.join:
+        raise ConfigurationError(
+            f"the data directory {settings.data_dir} is of a node with which the cluster began:"
+            " start it with the initial-nodes that it was first started with, and not with join"
+        )
+    named = ReplicaId(names.index(NodeId(settings.node_id)) + 1)
+    me = directory.replica_id or named
+    if me != named:
+        raise ConfigurationError(
+            f"the data directory {settings.data_dir} is of replica {me}, and initial-nodes makes"
+            f" this node replica {named}: start it with the initial-nodes that it was first started"
+            " with"
+        )
+    return Standing(me, founders, initial, has_data)
+
+
+def record_cluster(
+    settings: NodeSettings, directory: DataDirectory, cluster_map: ClusterMap
+) -> None:
+    """Keeps outside the engine what a start needs even if the map is damaged: the cluster's level,
+    and whom to ask for a new place. The nodes in the settings may all have moved or left."""
+    peers: set[str] = set()
+    if cluster_map.level >= ELASTIC:
+        peers = {node.address for node in cluster_map.nodes if node.node_id != settings.node_id}
+    directory.record_cluster(cluster_map.level, peers.difference(settings.other_addresses))
+
+
+def life_over(reason: str, directory: DataDirectory, folder: Path) -> LifeOver:
+    """What to say when others know this node by other data than those in `folder`."""
+    if directory.cluster_id is None:
+        advice = f"this node's data in {folder} were lost. Start it with --rejoin"
+        advice += " to take its place anew"
+    else:
+        advice = f"the data in {folder} are of no more use. Empty it, and start with --rejoin"
+        advice += " to take its place anew, or with --join if the node was removed"
+    return LifeOver(f"{reason}: {advice}")
+
+
+async def _replace_damaged(settings: NodeSettings, directory: DataDirectory, seams: Seams) -> None:
+    damage = directory.damage
+    if damage is None:
+        return
+    check_rebuilds(directory, settings.rebuilds_max)
+    _log.critical(
+        "this node's data are damaged and will not be used: it asks the cluster for a new place,"
+        " and gets its data from the others",
+        damage=damage.reason,
+        replica=directory.replica_id,
+    )
+    question = Question(
+        directory.node_id, directory.replica_id, directory.life, damage.next_life, seams.level
+    )
+    await _begin_life(settings, directory, seams, question, damage.reason)
+
+
+async def _begin_life(
+    settings: NodeSettings,
+    directory: DataDirectory,
+    seams: Seams,
+    question: Question,
+    reason: str,
+) -> None:
+    known = dict.fromkeys((*settings.other_addresses, *directory.peers))
+    endpoints = [address for address in known if address != settings.advertised_address]
+    try:
+        place = await ask_for_place(question, endpoints, seams.open_channel, seams.random)
+    except ConfigurationError as refusal:
+        raise ConfigurationError(
+            f"node {settings.node_id} cannot use the data in {settings.data_dir} ({reason}), and"
+            f" {refusal}. Look closer with `kvstore inspect {settings.data_dir}`"
+        ) from None
+    directory.begin_life(place.cluster_id, place.replica, place.members, place.level)
+    _log.warning(
+        "a new life begins",
+        cluster=place.cluster_id,
+        replica=place.replica,
+        in_place_of=question.replica,
+        rebuilds=directory.rebuilds,
+    )

@@ -1,0 +1,113 @@
+"""Rules between several settings of a node. Each raises ValueError with the reason."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from kvstore.node.settings.settings import NodeSettings
+
+INITIAL_NODES_MAX: Final = 64
+LOG_BATCH_BYTES_MAX: Final = 256 << 20
+"""The bound of one write to the commit log. No round has nearly as much."""
+
+
+def check_together(settings: NodeSettings) -> None:
+    """Checks all rules."""
+    _check_cluster(settings)
+    _check_ways(settings)
+    _check_timers(settings)
+    _check_sizes(settings)
+    _check_tls(settings)
+
+
+def _check_ways(settings: NodeSettings) -> None:
+    names = ", ".join(settings.initial_nodes)
+    strangers = [node for node in settings.peer_via if node not in settings.initial_nodes]
+    if strangers:
+        raise ValueError(
+            f"peer-via names {', '.join(strangers)}, not in initial-nodes ({names}): a way is "
+            "to one of those"
+        )
+
+
+def _check_cluster(settings: NodeSettings) -> None:
+    """Whether the node either begins a cluster or joins one."""
+    names = ", ".join(settings.initial_nodes)
+    if settings.join:
+        if names:
+            raise ValueError(
+                "initial-nodes begins a cluster, and join joins one that runs: give one of the two"
+            )
+    elif not names:
+        raise ValueError(f"initial-nodes names 0 nodes; the limit is 1 to {INITIAL_NODES_MAX}")
+    elif settings.node_id not in settings.initial_nodes:
+        raise ValueError(
+            f"node-id {settings.node_id} is not in initial-nodes ({names}): add it there, or give "
+            "this node one of those names"
+        )
+    elif settings.advertise:
+        raise ValueError(
+            f"advertise is {settings.advertise}, and counts only with join: initial-nodes has the"
+            " address of this node"
+        )
+
+
+def _check_tls(settings: NodeSettings) -> None:
+    files = {"cert": settings.tls_cert, "key": settings.tls_key, "ca": settings.tls_ca}
+    missing = [f"tls-{name}" for name, file in files.items() if file is None]
+    if settings.tls != "off" and 0 < len(missing) < len(files):
+        raise ValueError(
+            f"{' and '.join(missing)} is missing: nodes need all three files of TLS, or none"
+        )
+    if settings.tls in ("optional", "required") and missing:
+        raise ValueError(
+            f"tls is {settings.tls}, which needs tls-cert, tls-key and tls-ca: `kvstore certs"
+            " create` makes such files"
+        )
+
+    if settings.auth == "on" and (settings.tls_files is None or settings.tls == "optional"):
+        raise ValueError(
+            "auth is on, which needs tls required: otherwise others can read tokens on the way,"
+            " and pass for nodes"
+        )
+
+
+def _check_timers(settings: NodeSettings) -> None:
+    if settings.heartbeat_ms < settings.tick_ms:
+        raise ValueError(
+            f"heartbeat-ms is {settings.heartbeat_ms}; it must be at least tick-ms, "
+            f"{settings.tick_ms}"
+        )
+    if settings.election_timeout_ms_min < 3 * settings.heartbeat_ms:
+        raise ValueError(
+            f"election-timeout-ms begins at {settings.election_timeout_ms_min}; it must be at "
+            f"least three times heartbeat-ms, {3 * settings.heartbeat_ms}, or one late heartbeat "
+            "costs a leader"
+        )
+    if settings.election_timeout_ms_max < settings.election_timeout_ms_min + 2 * settings.tick_ms:
+        raise ValueError(
+            f"election-timeout-ms ends at {settings.election_timeout_ms_max}; it must be at least "
+            f"{settings.election_timeout_ms_min + 2 * settings.tick_ms} (its begin and two ticks), "
+            "or elections tie"
+        )
+
+
+def _check_sizes(settings: NodeSettings) -> None:
+    batch = settings.limits.batch_bytes_max
+    for name, value, least in (
+        ("commit-log-segment-bytes", settings.commit_log_segment_bytes, 2 * batch),
+        ("pending-bytes-max", settings.pending_bytes_max, 2 * batch),
+    ):
+        if value < least:
+            raise ValueError(
+                f"{name} is {value}; with value-bytes-max {settings.value_bytes_max} it must be at "
+                f"least {least}"
+            )
+    least = 3 * settings.commit_log_segment_bytes + LOG_BATCH_BYTES_MAX
+    if 0 < settings.commit_log_bytes_max < least:
+        raise ValueError(
+            f"commit-log-bytes-max is {settings.commit_log_bytes_max}; with"
+            f" commit-log-segment-bytes {settings.commit_log_segment_bytes} it must be at least"
+            f" {least}, or 0 for no bound"
+        )

@@ -1,0 +1,67 @@
+"""Gathers a node's settings, and says in our words what is wrong with them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from pydantic import ValidationError
+
+from kvstore.errors import ConfigurationError
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.settings.settings_file import read_settings
+from kvstore.spelling.misspelt import PREFIX, nearest
+from kvstore.system.machine import with_home
+
+
+def load_settings(flags: Mapping[str, object], toml_file: Path | None = None) -> NodeSettings:
+    """The settings from `flags`, then the environment, then `toml_file`, then defaults.
+
+    Raises ConfigurationError, whose message is one sentence that names field, value and limit.
+    """
+    in_file = {} if toml_file is None else read_settings(with_home(toml_file))
+    try:
+        return NodeSettings.model_validate({**in_file, **_in_environment(os.environ), **flags})
+    except ValidationError as problem:
+        raise ConfigurationError(_sentence(problem)) from problem
+
+
+def _in_environment(environment: Mapping[str, str]) -> dict[str, str]:
+    """The settings among the variables. Their names may be in lower case, and an empty variable
+    counts as none."""
+    given = {name.upper(): value for name, value in environment.items() if value}
+    variables = {name: PREFIX + name.upper() for name in NodeSettings.model_fields}
+    return {name: given[each] for name, each in variables.items() if each in given}
+
+
+def _sentence(problem: ValidationError) -> str:
+    """The findings of pydantic in this project's words, joined."""
+    return "; ".join(_clause(error) for error in problem.errors(include_url=False))
+
+
+def _clause(error: Mapping[str, Any]) -> str:
+    location = [str(part) for part in error["loc"]]
+    name = ".".join(location).replace("_", "-")
+    kind, value, context = error["type"], error["input"], error.get("ctx", {})
+    match kind:
+        case "missing":
+            variable = PREFIX + location[0].upper()
+            said = f" is missing: give --{name}, {variable} or {location[0]} in the file"
+            if location[0] == "initial_nodes":
+                said += ", or give --join with a node of a cluster that runs"
+        case "extra_forbidden":
+            meant = nearest(location[0], NodeSettings.model_fields)
+            said = " is not a setting" + (f": did you mean {meant}?" if meant else "")
+        case "value_error":
+            said = f" {context['error']}" if name else str(context["error"])
+        case "greater_than_equal":
+            said = f" is {value}; it must be at least {context['ge']}"
+        case "less_than_equal":
+            said = f" is {value}; it must be at most {context['le']}"
+        case "literal_error":
+            said = f" is {value!r}; it must be {context['expected']}"
+        case _:
+            said = f" is {value!r}: {error['msg'][0].lower()}{error['msg'][1:]}"
+    return name + said

@@ -1,0 +1,1 @@
+"""Whether the operations on one key are linearizable, with a counterexample if not."""

@@ -1,0 +1,132 @@
+"""The versions of a list that transactions append to, in order, and what follows from that.
+
+The longest read shows the order of all appends that anybody saw. Each other read is a beginning of
+it, and so a version of the list. What was appended and never read comes after all that was.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator, Sequence
+
+from kvstore.codec.text import to_cell
+from kvstore.proof.judge.finding import Finding
+from kvstore.proof.judge.lists import elements_of
+from kvstore.proof.judge.operation import SEPARATOR
+from kvstore.proof.judge.serializability.graph import RW, WR, WW, Graph
+from kvstore.proof.judge.serializability.uses import KeyUses, Use
+
+
+def order_list(of: KeyUses, graph: Graph) -> list[Finding]:
+    """Adds to `graph` what the versions of one list tell; returns what is wrong with them."""
+    reads = [use for use in of.uses if use.has_read]
+    longest = max(reads, key=_length, default=None)
+    findings: list[Finding] = []
+    elements = elements_of(None if longest is None else longest.found)
+    if longest is not None:
+        broken = [*_forks(of, reads, longest), *_duplicates(of, elements, longest)]
+        if broken:
+            return broken
+        strangers = [of.stranger(element, longest) for element in elements]
+        findings = [stranger for stranger in strangers if stranger is not None]
+    return [*findings, *_order(of, elements, reads, graph)]
+
+
+def _length(use: Use) -> int:
+    return len(use.found or b"")
+
+
+def _forks(of: KeyUses, reads: Sequence[Use], longest: Use) -> Iterator[Finding]:
+    whole = longest.found or b""
+    for read in reads:
+        found = read.found or b""
+        end = len(found)
+        is_whole = end in (0, len(whole)) or whole[end : end + 1] == SEPARATOR
+        if not (is_whole and whole.startswith(found)):
+            detail = f'neither of two reads of "{to_cell(of.key)}" is the beginning of the other'
+            yield of.finding("forked list", detail, read, longest)
+
+
+def _duplicates(of: KeyUses, elements: Sequence[bytes], read: Use) -> Iterator[Finding]:
+    if len(set(elements)) == len(elements):
+        return
+    seen: set[bytes] = set()
+    for element in elements:
+        if element in seen:
+            detail = f'"{to_cell(element)}" is in "{to_cell(of.key)}" more than once'
+            yield of.finding("duplicate", detail, of.writers.get(element), read)
+        seen.add(element)
+
+
+def _order(
+    of: KeyUses, elements: Sequence[bytes], reads: Sequence[Use], graph: Graph
+) -> list[Finding]:
+    """Of a list whose reads fit together."""
+    findings = []
+    last: Use | None = None
+    """The one that wrote last, up to here."""
+    waiting: list[Use] = []
+    """Readers since then, which come before the next one to write."""
+    for element, readers in zip((None, *elements), _by_version(elements, reads), strict=True):
+        writer = None if element is None else of.writer_of(element)
+        if writer is not None:
+            _replace(of, graph, last, waiting, [writer])
+            last, waiting = writer, []
+        if not readers:
+            continue
+        if last is not None:
+            for reader in readers:
+                graph.add(last.transaction, reader.transaction, WR, of.key)
+        honest, found = of.sort_out(element, readers)
+        waiting.extend(honest)
+        findings.extend(found)
+    unread, lost = _unread(of, frozenset(elements), reads)
+    _replace(of, graph, last, waiting, unread)
+    return [*findings, *lost]
+
+
+def _by_version(elements: Sequence[bytes], reads: Sequence[Use]) -> list[list[Use]]:
+    """The reads that found no element, the first one, the first two, and so on."""
+    versions: list[list[Use]] = [[]]
+    by_length = {0: versions[0]}
+    end = -len(SEPARATOR)
+    for element in elements:
+        end += len(element) + len(SEPARATOR)
+        by_length[end] = []
+        versions.append(by_length[end])
+    for read in reads:
+        by_length[_length(read)].append(read)
+    return versions
+
+
+def _replace(
+    of: KeyUses, graph: Graph, last: Use | None, readers: Sequence[Use], writers: Sequence[Use]
+) -> None:
+    """`last` wrote a version, `readers` read it, and then came those of `writers`."""
+    before = [(reader.transaction, RW) for reader in readers]
+    if last is not None:
+        before.append((last.transaction, WW))
+    graph.join(before, [writer.transaction for writer in writers], of.key)
+
+
+def _unread(
+    of: KeyUses, known: Container[bytes], reads: Sequence[Use]
+) -> tuple[list[Use], list[Finding]]:
+    """The transactions with an element that nobody read, and those that are lost: somebody should
+    have read it."""
+    unread, lost = [], []
+    latest = max(reads, key=lambda read: of.transactions[read.transaction].invoked_ns, default=None)
+    for use in of.uses:
+        missing = next((element for element in use.written if element not in known), None)
+        if missing is None:
+            continue
+        ended_ns = of.transactions[use.transaction].returned_ns
+        if (
+            latest is None
+            or ended_ns is None
+            or ended_ns >= of.transactions[latest.transaction].invoked_ns
+        ):
+            unread.append(use)
+            continue
+        detail = f'"{to_cell(missing)}" was appended to "{to_cell(of.key)}", and is not read later'
+        lost.append(of.finding("lost append", detail, use, latest))
+    return unread, lost

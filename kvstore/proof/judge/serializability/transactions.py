@@ -1,0 +1,134 @@
+"""Transactions: whether one order of all of them explains what they read, and fits time.
+
+What was read of lists, and of registers with unique values, says which transaction has to come
+before which, as Elle finds it (Kingsbury and Alvaro, arXiv 2003.10554). A ring of these shows that
+there is no valid order.
+
+A transaction without an answer counts exactly if another one that counts read something of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from math import inf
+from typing import Final
+
+from kvstore.codec.text import to_cell
+from kvstore.errors import ConfigurationError
+from kvstore.proof.judge.finding import Finding
+from kvstore.proof.judge.lists import elements_of
+from kvstore.proof.judge.operation import Ending, Kind, Operation
+from kvstore.proof.judge.registers.decide import in_time, never
+from kvstore.proof.judge.serializability.anomalies import ring_finding
+from kvstore.proof.judge.serializability.graph import Graph
+from kvstore.proof.judge.serializability.list_versions import order_list
+from kvstore.proof.judge.serializability.register_versions import Versions, order_register
+from kvstore.proof.judge.serializability.uses import PROMISE, KeyUses, Use, uses_of
+
+
+def judge_transactions(
+    transactions: Sequence[Operation], should_stop: Callable[[], bool] = never
+) -> list[Finding]:
+    """Finds mistakes; none: as far as the reads tell, there is a valid order.
+
+    Each key is a list or a register. Raises ConfigurationError where a value was written to a key
+    twice, and OutOfTime.
+    """
+    known = _Known(transactions, should_stop)
+    ended_ns = [inf if each.returned_ns is None else each.returned_ns for each in transactions]
+    graph = Graph([each.invoked_ns for each in transactions], ended_ns)
+    findings = known.contradictions()
+    versions: Versions = {}
+    for of_key in in_time(known.by_key(), should_stop):
+        if of_key.key in known.lists:
+            findings.extend(order_list(of_key, graph))
+        else:
+            findings.extend(order_register(of_key, graph, versions))
+    for ring in in_time(graph.rings(), should_stop):
+        findings.append(ring_finding(ring, transactions, versions))
+    return findings
+
+
+class _Known:
+    """What transactions did with each key, and which of them took effect."""
+
+    def __init__(self, transactions: Sequence[Operation], should_stop: Callable[[], bool]) -> None:
+        self._transactions = transactions
+        self.lists: Final = {
+            step.key for each in transactions for step in each.steps or () if step.op is Kind.APPEND
+        }
+        self._uses: list[dict[bytes, Use]] = []
+        """By transaction and key."""
+        self._contradictory: list[tuple[int, bytes]] = []
+        self._writers: dict[bytes, dict[bytes, Use]] = {}
+        """By key and value."""
+        for number, each in enumerate(in_time(transactions, should_stop)):
+            uses, contradictory = uses_of(number, each.steps or (), self.lists)
+            self._uses.append(uses)
+            self._contradictory.extend([(number, key) for key in contradictory])
+            for key, use in uses.items():
+                self._take_writes(key, use)
+        self._effective = self._find_effective()
+
+    def _take_writes(self, key: bytes, use: Use) -> None:
+        of_key = self._writers.setdefault(key, {})
+        for value in use.written:
+            if value in of_key:
+                raise ConfigurationError(
+                    f'transactions write "{to_cell(value)}" to "{to_cell(key)}" twice; each value'
+                    " of a key has to be unique"
+                )
+            of_key[value] = use
+
+    def _find_effective(self) -> set[int]:
+        """Those that were acknowledged; and where the outcome is unknown, those of which one that
+        took effect read something."""
+        effective = {number for number, each in enumerate(self._transactions) if each.is_ok}
+        open_ones = {
+            number
+            for number, each in enumerate(self._transactions)
+            if each.outcome is Ending.UNKNOWN
+        }
+        longest: dict[bytes, bytes] = {}
+        waiting = list(effective)
+        while waiting:
+            for key, use in self._uses[waiting.pop()].items():
+                for value in self._values_found(key, use.found or b"", longest):
+                    writer = self._writers[key].get(value)
+                    if writer is not None and writer.transaction in open_ones:
+                        open_ones.remove(writer.transaction)
+                        effective.add(writer.transaction)
+                        waiting.append(writer.transaction)
+        return effective
+
+    def _values_found(self, key: bytes, found: bytes, longest: dict[bytes, bytes]) -> list[bytes]:
+        """Those in `found`. Of a list, only those that are new: nearly all reads of one are
+        beginnings of its longest one."""
+        if key not in self.lists:
+            return [found]
+        seen = longest.get(key, b"")
+        if len(found) <= len(seen):
+            return []
+        longest[key] = found
+        return elements_of(found.removeprefix(seen))
+
+    def contradictions(self) -> list[Finding]:
+        """Transactions whose reads fit neither their own steps nor each other."""
+        findings = []
+        for number, key in self._contradictory:
+            if number in self._effective:
+                detail = f'what it read from "{to_cell(key)}" does not fit its own steps'
+                shown = (self._transactions[number],)
+                findings.append(Finding(PROMISE, f"internal inconsistency: {detail}", shown))
+        return findings
+
+    def by_key(self) -> list[KeyUses]:
+        """Each key, with those that took effect."""
+        by_key: dict[bytes, list[Use]] = {}
+        for number in sorted(self._effective):
+            for key, use in self._uses[number].items():
+                by_key.setdefault(key, []).append(use)
+        return [
+            KeyUses(key, uses, self._writers[key], self._transactions)
+            for key, uses in by_key.items()
+        ]

@@ -1,0 +1,216 @@
+"""A simulated client of the load: many reads and writes of few keys, by several workers at once."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Coroutine
+from functools import partial
+from random import Random
+from typing import TYPE_CHECKING, Any, Final
+
+from kvstore.client.transport.retry import Verdict, judge
+from kvstore.errors import KVStoreError, OutcomeUnknown, Unavailable
+from kvstore.generated.kvstore.v1 import kv_pb2
+from kvstore.net.methods import Method
+from kvstore.net.status import CallFailed
+from kvstore.proof.judge.operation import Kind
+from kvstore.proof.simulation.clients.journal import RunJournal
+from kvstore.proof.simulation.runtime.machine import Machine
+from kvstore.proof.workloads.session import Answer, Session
+
+if TYPE_CHECKING:
+    from kvstore.proof.simulation.cluster import Cluster
+    from kvstore.proof.simulation.runtime.channel import SimulatedChannel
+
+_PREFIX: Final = b"key/"
+_PUT_UNTIL: Final = 0.45
+_DELETE_UNTIL: Final = 0.55
+_WITNESSED: Final = 0.5
+"""Share of writes that another client reads as soon as they are acknowledged."""
+_MOMENTS_MAX: Final = 4
+_UNDER_WAY_MAX: Final = 200
+"""Of the operations of one client: with more, it waits for the next one."""
+_GIVE_UP: Final = 0.05
+"""Share of operations whose caller is cancelled in the middle."""
+_IMPATIENT: Final = 0.1
+"""Share of operations with little time: those that travel with them have more."""
+_LITTLE_TIME: Final = (0.01, 0.3)
+"""Of what the others have."""
+
+_PUT: Final = Method(kv_pb2.PutRequest, kv_pb2.PutResponse)
+_DELETE: Final = Method(kv_pb2.DeleteRequest, kv_pb2.DeleteResponse)
+_GET: Final = Method(kv_pb2.GetRequest, kv_pb2.GetResponse)
+
+
+class SimulatedClient(Machine):
+    """See the module."""
+
+    def __init__(self, cluster: Cluster, number: int, journal: RunJournal) -> None:
+        super().__init__(cluster.kernel, f"c{number}")
+        self.number: Final = number
+        self._cluster = cluster
+        self._journal = journal
+        self._load = cluster.shape.load
+        self._random: Random = cluster.kernel.random(f"client {number}")
+        self.keys: Final = [_PREFIX + b"%d" % key for key in range(self._load.keys)]
+        """Those that the load is on."""
+        self._written = 0
+        self._scans = 0
+        self._under_way = 0
+        self._session: Session | None = None
+        self.is_stopping = False
+        """Its workers begin no more operations."""
+        self.witnesses: list[SimulatedClient] = []
+        """Clients that read what this one has just written."""
+
+    def start(self) -> None:
+        """Begins to work, in a new process."""
+        loop = self.new_process()
+        self._under_way = 0
+        self._session = self._new_session()
+        for _ in range(self._load.workers):
+            loop.spawn(self._work())
+
+    def _new_session(self, *, knows_all: bool = False) -> Session:
+        """With the client library of the process that runs."""
+        open_client = partial(self.open_client, self._cluster, self._random, knows_all=knows_all)
+        return Session(self.number, open_client(), self._journal, open_client)
+
+    def vanish(self) -> None:
+        """Its process ends in the middle of whatever it does."""
+        self.note("vanish")
+        self.end_process()
+        self._journal.abandon({self.number})
+
+    @property
+    def session(self) -> Session:
+        """Of the process that runs."""
+        if self._session is None:
+            raise ValueError(f"{self.name} was not started")
+        return self._session
+
+    def hurry(self, within_s: float) -> None:
+        """Begins some operations more within that time, beside what its workers do; several at the
+        same moment, so that they travel together."""
+        random = self._random
+        moments_s = [random.uniform(0, within_s) for _ in range(random.randint(1, _MOMENTS_MAX))]
+        if self.loop is not None:
+            for _ in range(random.randint(0, self._load.burst_max)):
+                self.loop.call_later(random.choice(moments_s), self._begin_one)
+
+    def _begin_one(self) -> None:
+        if self.loop is not None and not self.is_stopping:
+            self.loop.spawn(self._limited(self._operate()))
+
+    # What its workers do
+
+    async def _work(self) -> None:
+        random, load = self._random, self._load
+        while True:
+            await asyncio.sleep(random.expovariate(1 / load.think_s_mean))
+            if self.is_stopping:
+                return
+            operation = self._limited(
+                self._scan() if random.random() < load.scans else self._operate()
+            )
+            if load.is_open and self.loop is not None and self._under_way < _UNDER_WAY_MAX:
+                self.loop.spawn(operation)
+            else:
+                await operation
+
+    async def _limited(self, operation: Coroutine[Any, Any, object]) -> None:
+        """Runs an operation; some callers lose patience, and cancel it."""
+        patience_s = None
+        if self._random.random() < _GIVE_UP:
+            patience_s = self._random.expovariate(1 / 0.005)
+        self._under_way += 1
+        with contextlib.suppress(KVStoreError, TimeoutError):
+            async with asyncio.timeout(patience_s):
+                await operation
+        self._under_way -= 1
+
+    async def _operate(self) -> None:
+        random, load = self._random, self._load
+        key = random.choice(self.keys)
+        choice = random.random() * (_DELETE_UNTIL if load.only_writes else 1.0)
+        op = Kind.PUT if choice < _PUT_UNTIL else Kind.GET
+        if _PUT_UNTIL <= choice < _DELETE_UNTIL:
+            op = Kind.DELETE
+        if load.plain and random.random() < load.plain:
+            await self._operate_plainly(op, key, random.choice(self._cluster.endpoints))
+            return
+        timeout_s = load.timeout_s
+        if random.random() < _IMPATIENT:
+            timeout_s *= random.uniform(*_LITTLE_TIME)
+        await self.operate(op, key, timeout_s)
+
+    async def operate(self, op: Kind, key: bytes, timeout_s: float | None = None) -> None:
+        """One operation by the client library; raises KVStoreError."""
+        library, value = self.session.client, self._value_for(op)
+        with self.session.asking(op, key, value) as answer:
+            if value is not None:
+                await library.put(key, value, timeout_s=timeout_s)
+            elif op is Kind.DELETE:
+                answer.applied = await library.delete(key, timeout_s=timeout_s)
+            else:
+                answer.output = await library.get(key, timeout_s=timeout_s)
+        if value is not None:
+            self._call_witness(key)
+
+    def _call_witness(self, key: bytes) -> None:
+        """Lets another client read `key` at once. It may believe in another leader, and whoever
+        answers from what is old is found out in this moment or not at all."""
+        if self.witnesses and not self._load.only_writes and self._random.random() < _WITNESSED:
+            self._random.choice(self.witnesses).witness(key)
+
+    def witness(self, key: bytes) -> None:
+        """Reads `key` now, beside what its workers do."""
+        if self.loop is not None and not self.is_stopping:
+            self.loop.spawn(self._limited(self.operate(Kind.GET, key)))
+
+    async def _operate_plainly(self, op: Kind, key: bytes, address: str) -> None:
+        """One operation by the plain service of some node, as a caller without the library has."""
+        value, channel = self._value_for(op), self.open_channel(self._cluster, address)
+        try:
+            with self.session.asking(op, key, value) as answer:
+                try:
+                    await self._call(channel, op, key, value, answer)
+                except CallFailed as problem:
+                    if judge(problem, address).verdict is Verdict.UNKNOWN:
+                        raise OutcomeUnknown(str(problem)) from problem
+                    raise Unavailable(str(problem)) from problem
+        finally:
+            self.close_channel(channel)
+
+    async def _call(
+        self, channel: SimulatedChannel, op: Kind, key: bytes, value: bytes | None, answer: Answer
+    ) -> None:
+        timeout_s = self._load.timeout_s
+        if value is not None:
+            await channel.call(_PUT, kv_pb2.PutRequest(key=key, value=value), timeout_s)
+        elif op is Kind.DELETE:
+            deleted = await channel.call(_DELETE, kv_pb2.DeleteRequest(key=key), timeout_s)
+            answer.applied = deleted.deleted
+        else:
+            found = await channel.call(_GET, kv_pb2.GetRequest(key=key), timeout_s)
+            answer.output = found.record.value if found.HasField("record") else None
+
+    async def _scan(self) -> None:
+        """All keys. Each second scan is in reverse, each third one of one moment in each
+        partition."""
+        self._scans += 1
+        scan = self.session.client.scan(
+            prefix=_PREFIX, reverse=self._scans % 2 == 0, consistent=self._scans % 3 == 0
+        )
+        with self.session.asking(Kind.SCAN, _PREFIX) as answer:
+            async with contextlib.aclosing(scan) as entries:
+                answer.outputs = tuple([key + b"=" + value async for key, value in entries])
+
+    def _value_for(self, op: Kind) -> bytes | None:
+        """Of a put: one that nobody else writes, and this client not again."""
+        if op is not Kind.PUT:
+            return None
+        self._written += 1
+        padding = b"." * self._random.randint(0, self._load.value_bytes_max)
+        return b"%d.%d" % (self.number, self._written) + padding

@@ -1,0 +1,99 @@
+"""The client that comes when the faults are over: it insists until everything is done."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.partition.ranges import partition_of_hash
+from kvstore.codec.routing import key_hash
+from kvstore.errors import KVStoreError
+from kvstore.proof.judge.operation import Kind
+from kvstore.proof.simulation.clients.client import SimulatedClient
+from kvstore.proof.simulation.clients.journal import RunJournal
+from kvstore.proof.workloads import Workload
+
+if TYPE_CHECKING:
+    from kvstore.proof.simulation.cluster import Cluster
+
+_PREFIX: Final = b"probe/"
+_MAP: Final = "the cluster's map"
+
+
+class Prober(SimulatedClient):
+    """Writes and reads in every partition that has a majority, and reads all that clients have
+    written there."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        number: int,
+        journal: RunJournal,
+        healthy: list[str],
+        workloads: list[Workload],
+    ) -> None:
+        super().__init__(cluster, number, journal)
+        self._healthy = healthy
+        self._workloads = workloads
+        self.missing: Final[dict[str, None]] = {_MAP: None}
+        """The names of steps that are not done yet."""
+
+    def start(self) -> None:
+        """Begins to probe."""
+        loop = self.new_process()
+        self._session = self._new_session(knows_all=True)
+        loop.spawn(self._probe())
+
+    async def _probe(self) -> None:
+        cluster_map = await self._find_map()
+        partitions = len(cluster_map.partitions)
+        # Clients are not told who is leaving.
+        whole = self._cluster.newest_map() or cluster_map
+        served = frozenset(self._cluster.soundness.served_partitions(whole, self._healthy))
+
+        def is_served(key: bytes) -> bool:
+            return partition_of_hash(key_hash(key), partitions) in served
+
+        steps: dict[bytes, list[Callable[[], Awaitable[None]]]] = {
+            key: [partial(self.operate, Kind.GET, key)] for key in self.keys if is_served(key)
+        }
+        for partition in sorted(served):
+            key = _key_in(partition, partitions)
+            steps[key] = [partial(self.operate, op, key) for op in (Kind.PUT, Kind.GET)]
+        for workload in self._workloads:
+            for key in workload.all_objects():
+                if is_served(key) and (not workload.is_spread or len(served) == partitions):
+                    steps[key] = [partial(workload.read_back, self.session, key)]
+        self.missing.update(dict.fromkeys(key.decode() for key in steps))
+        del self.missing[_MAP]
+        if self.loop is not None:
+            # All at once: what is slow somewhere does not hold up the rest.
+            for key, of_key in steps.items():
+                self.loop.spawn(self._insist(key, of_key))
+
+    async def _find_map(self) -> ClusterMap:
+        while True:
+            try:
+                return await self.session.client.cluster_map()
+            except KVStoreError as problem:
+                self.say("probe", str(problem))
+
+    async def _insist(self, key: bytes, steps: list[Callable[[], Awaitable[None]]]) -> None:
+        while steps:
+            try:
+                await steps[0]()
+            except KVStoreError:
+                continue
+            del steps[0]
+        del self.missing[key.decode()]
+
+
+def _key_in(partition: PartitionId, partitions: int) -> bytes:
+    """A key of that partition."""
+    number = 0
+    while partition_of_hash(key_hash(_PREFIX + b"%d" % number), partitions) != partition:
+        number += 1
+    return _PREFIX + b"%d" % number

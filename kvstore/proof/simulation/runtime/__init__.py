@@ -1,0 +1,1 @@
+"""What simulated processes run on: virtual time, event loops, disks, engines and the network."""

@@ -1,0 +1,143 @@
+"""The engine of a simulated node: the one in memory, which can refuse writes and be damaged."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+from typing import Final
+
+from kvstore.cluster.ids import GroupId
+from kvstore.codec.events import Events, decode_events, encode_events
+from kvstore.codec.record import HEADER
+from kvstore.errors import ResourceExhausted
+from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
+from kvstore.storage.engine.engine import WriteBatch
+from kvstore.storage.engine.keys import Section, section_end, section_prefix
+from kvstore.storage.state.position import load_generation
+
+SPARED: Final = b"{bank}"
+"""Keys that begin so are left alone. Transactions read them, and the replica keeps what was read
+for their clients: the damage would live on there."""
+_EXPIRY: Final = 4
+"""Its place in the header."""
+_NEVER_MS: Final = 1 << 62
+"""No clock gets so far. With an end in the past, the damaged key would be gone for clients."""
+
+
+class SimulatedEngine(MemoryEngine):
+    """The engine in memory, which can also refuse writes for a while."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.stalls = 0
+        """How many reasons there are to refuse writes, as RocksDB does while it cannot keep up."""
+
+        self.on_caught_up: Callable[[], object] = lambda: None
+        """Called with the first write after refused ones."""
+        self.refusals = 0
+        """Writes that were refused."""
+        self._is_behind = False
+
+    def write(self, batch: WriteBatch) -> None:
+        """See Engine."""
+        if self.stalls:
+            self.refusals += 1
+            self._is_behind = True
+            raise ResourceExhausted("Write stall")
+        super().write(batch)
+        if self._is_behind:
+            self._is_behind = False
+            self.on_caught_up()
+
+    def alter(self, batch: WriteBatch) -> None:
+        """Writes what is no write of the node, stall or not."""
+        super().write(batch)
+
+
+class SilentDamage:
+    """A value in one replica's state that is not what was written, and nothing tells.
+
+    What changes is when a key without a lifetime is said to end, which only its record says:
+    clients go on seeing what they wrote, so that whatever else they see is still a fault. Keys that
+    get a lifetime later are left alone.
+
+    The history of changes may have copies, as the record that a write replaced.
+    """
+
+    __slots__ = ("_generation", "_key", "group")
+
+    def __init__(self, group: GroupId, generation: int, key: bytes) -> None:
+        self.group: Final = group
+        self._generation = generation
+        self._key = key
+
+    @classmethod
+    def inflict(
+        cls, engine: SimulatedEngine, group: GroupId, random: Random
+    ) -> SilentDamage | None:
+        """Changes a record of `group`; None where there is none that it may change."""
+        generation = load_generation(engine, group).number
+        start, end = _bounds(group, generation, Section.DATA)
+        page = engine.scan(start, end, limit=1000, bytes_max=1 << 20)
+        keys = [
+            key
+            for key, record in zip(page.keys, page.values, strict=True)
+            if not _is_mortal(record) and not key.startswith(start + SPARED)
+        ]
+        if not keys:
+            return None
+        damage = cls(group, generation, random.choice(keys))
+        damage._write(engine, _NEVER_MS | 1 << random.randrange(64))
+        return damage
+
+    def is_in(self, engine: SimulatedEngine) -> bool:
+        """Whether it is there: a write, a crash or a snapshot may have put it right."""
+        (record,) = engine.get_many([self._key])
+        return (record is not None and _is_mortal(record)) or bool(self._copies(engine))
+
+    def mend(self, engine: SimulatedEngine) -> None:
+        """Puts it right."""
+        if not self.is_in(engine):
+            return
+        batch = engine.new_batch()
+        for key, events in self._copies(engine).items():
+            previous = events.previous or ()
+            events.previous = [each and _with_expiry(each, 0) for each in previous]
+            batch.put(key, encode_events(events))
+        engine.alter(batch)
+        self._write(engine, 0)
+
+    def _copies(self, engine: SimulatedEngine) -> dict[bytes, Events]:
+        """The changes that replaced a damaged record, by their keys in the engine."""
+        start, end = _bounds(self.group, self._generation, Section.EVENTS)
+        page = engine.scan(start + b"\0", end, limit=1 << 20, bytes_max=1 << 30)
+        entries = zip(page.keys, map(decode_events, page.values), strict=True)
+        return {key: events for key, events in entries if self._is_copied(events)}
+
+    def _is_copied(self, events: Events) -> bool:
+        key = self._key[len(section_prefix(self.group, self._generation, Section.DATA)) :]
+        replaced = zip(events.keys, events.previous or (), strict=False)
+        return any(each == key and old is not None and _is_mortal(old) for each, old in replaced)
+
+    def _write(self, engine: SimulatedEngine, expiry: int) -> None:
+        (record,) = engine.get_many([self._key])
+        if record is not None:
+            batch = engine.new_batch()
+            batch.put(self._key, _with_expiry(record, expiry))
+            engine.alter(batch)
+
+
+def _bounds(group: GroupId, generation: int, section: Section) -> tuple[bytes, bytes]:
+    return section_prefix(group, generation, section), section_end(group, generation, section)
+
+
+def _is_mortal(record: bytes) -> bool:
+    """Whether it has a lifetime."""
+    expiry_ms: int = HEADER.unpack_from(record)[_EXPIRY]
+    return expiry_ms != 0
+
+
+def _with_expiry(record: bytes, expiry: int) -> bytes:
+    header = list(HEADER.unpack_from(record))
+    header[_EXPIRY] = expiry
+    return HEADER.pack(*header) + record[HEADER.size :]

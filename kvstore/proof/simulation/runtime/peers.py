@@ -1,0 +1,160 @@
+"""The links between simulated nodes: rounds as bytes, on streams that break and are made anew."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from random import Random
+from typing import Final, Protocol
+
+from xxhash import xxh3_64_intdigest
+
+from kvstore.cluster.ids import ReplicaId
+from kvstore.net.status import CallFailed
+from kvstore.net.wire.peer import Introduction, encode_round
+from kvstore.proof.simulation.runtime.network import Network
+from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
+from kvstore.proof.simulation.runtime.rpc import SimulatedServer
+from kvstore.service.peer.peer_service import REFUSED_FOR_GOOD, ROUNDS
+from kvstore.service.peer.peer_transport import ANSWER_S
+from kvstore.system.environment import GroupMessage
+
+_BACKOFF_S_MIN: Final = 0.05
+_BACKOFF_S_MAX: Final = 0.25
+
+
+class Directory(Protocol):
+    """Finds machines and servers by address."""
+
+    def machine_at(self, address: str) -> str:
+        """The machine with that address."""
+        ...
+
+    def is_on(self, machine: str) -> bool:
+        """Whether the machine has power: if so, its system answers for processes that ended."""
+        ...
+
+    def server_on(self, machine: str) -> SimulatedServer | None:
+        """The server of the process that runs there now; None: there is none."""
+        ...
+
+
+class SimulatedLinks:
+    """The PeerLinks of a simulated node in one life."""
+
+    def __init__(
+        self,
+        *,
+        loop: ProcessLoop,
+        network: Network,
+        directory: Directory,
+        machine: str,
+        on_send: Callable[[ReplicaId, Sequence[GroupMessage]], None],
+        new_stream: Callable[[], int],
+        me: ReplicaId,
+        introduce: Callable[[ReplicaId], Introduction],
+        on_refused: Callable[[str], None],
+        random: Random,
+    ) -> None:
+        self._loop = loop
+        self._network = network
+        self._directory = directory
+        self._machine = machine
+        self._on_send = on_send
+        self._new_stream = new_stream
+        self._me = me
+        self._introduce = introduce
+        self._on_refused = on_refused
+        self._random = random
+        self._ways: dict[ReplicaId, Sequence[str]] = {}
+        self._tries: dict[ReplicaId, int] = {}
+        """How many of its addresses did not lead to a peer."""
+        self._streams: dict[ReplicaId, int] = {}
+        self._broken_until_s: dict[ReplicaId, float] = {}
+        self._cut_since_s: dict[ReplicaId, float] = {}
+        """Since when nothing gets through to an address."""
+        self._greetings: dict[ReplicaId, tuple[Introduction, bytes, int]] = {}
+        self.is_closed = False
+
+    def follow(self, ways: Mapping[ReplicaId, Sequence[str]]) -> None:
+        """See PeerLinks."""
+        before, self._ways = self._ways, dict(ways)
+        streams, self._streams = self._streams, {}
+        for to, known_at in ways.items():
+            if to in before and before[to][0] == known_at[0]:
+                self._streams[to] = streams[to]
+            else:
+                self._streams[to] = self._new_stream()
+                self._tries[to] = 0
+                self._cut_since_s.pop(to, None)
+
+    def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
+        """See Transport."""
+        if self.is_closed or to not in self._streams:
+            return
+        if messages:
+            self._on_send(to, messages)
+        broken_until_s = self._broken_until_s.get(to)
+        if broken_until_s is not None and broken_until_s > self._loop.time():
+            return
+        data, digest = self._encode(to, messages)
+        stream = self._streams[to]
+        ways = self._ways[to]
+        target = self._directory.machine_at(ways[self._tries[to] % len(ways)])
+        fate = self._network.send_round(
+            self._machine, target, lambda: self._arrive(to, stream, target, data)
+        )
+        self._loop.kernel.note("send", self._machine, target, len(messages), digest, fate)
+        now_s = self._loop.time()
+        if fate != "cut":
+            self._cut_since_s.pop(to, None)
+        elif now_s - self._cut_since_s.setdefault(to, now_s) >= ANSWER_S and len(ways) > 1:
+            self._broke(to, stream)
+
+    def _encode(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> tuple[bytes, int]:
+        """A round, and the hash of its bytes. Most say only "I am here", and are all the same."""
+        introduction = self._introduce(to)
+        if not messages:
+            greeting = self._greetings.get(to)
+            if greeting is not None and (
+                greeting[0] is introduction or greeting[0] == introduction
+            ):
+                return greeting[1:]
+        data = encode_round(self._me, to, introduction, messages).SerializeToString()
+        digest = xxh3_64_intdigest(data)
+        if not messages:
+            self._greetings[to] = (introduction, data, digest)
+        return data, digest
+
+    async def close(self) -> None:
+        """See PeerLinks."""
+        self.is_closed = True
+
+    def _arrive(self, to: ReplicaId, stream: int, target: str, data: bytes) -> None:
+        """At the other machine; its process takes it when it runs."""
+        server = self._directory.server_on(target)
+        if server is None:
+            if len(self._ways.get(to, ())) > 1:
+                self._network.send_round(target, self._machine, lambda: self._broke(to, stream))
+            return
+
+        def take() -> None:
+            self._loop.kernel.note("receive", target, self._machine, stream, len(data))
+            refusal = server.receive_round((self._machine, stream), ROUNDS.path, data)
+            if refusal is not None:
+                self._network.send_round(
+                    target, self._machine, lambda: self._broke(to, stream, refusal)
+                )
+
+        server.loop.deliver(take)
+
+    def _broke(self, to: ReplicaId, stream: int, refusal: CallFailed | None = None) -> None:
+        """The other end has refused the stream, or there is none: the next address is tried a
+        little later."""
+        if self._streams.get(to) == stream and not self._loop.is_dead and not self.is_closed:
+            self._tries[to] += 1
+            self._cut_since_s.pop(to, None)
+            if refusal is not None and refusal.code is REFUSED_FOR_GOOD:
+                self._loop.call_soon(self._on_refused, refusal.details)
+            self._streams[to] = self._new_stream()
+            backoff_s = self._random.uniform(_BACKOFF_S_MIN, _BACKOFF_S_MAX)
+            self._broken_until_s[to] = self._loop.time() + backoff_s

@@ -1,0 +1,104 @@
+"""How long things take, for reports: ticks and rounds, and writes to the commit log and engine."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from kvstore.commitlog.commit_log import Position, Record
+from kvstore.replica.log.log_pipeline import AppendLog
+from kvstore.storage.apply.applier import RoundWork
+from kvstore.system.histogram import Histogram
+
+_PERCENTILE: Final = 0.99
+
+
+class TickTimes:
+    """The times of the last ticks, in seconds: a bounded number of them."""
+
+    def __init__(self, ticks: int) -> None:
+        self._times: deque[float] = deque(maxlen=ticks)
+        self.all: Final = Histogram()
+        """All ticks since the start."""
+
+    def note(self, time_s: float) -> None:
+        """Notes how late a tick came, or how long its longest round took; at least 0."""
+        time_s = max(0.0, time_s)
+        self._times.append(time_s)
+        self.all.observe(time_s)
+
+    @property
+    def max_s(self) -> float:
+        """The longest."""
+        return max(self._times, default=0.0)
+
+    @property
+    def p99_s(self) -> float:
+        """99 of 100 were no longer than this."""
+        times = sorted(self._times)
+        return times[min(len(times) - 1, int(len(times) * _PERCENTILE))] if times else 0.0
+
+
+_WINDOW_S: Final = 30.0
+
+
+class TimedLog:
+    """See AppendLog. Notes how long each write takes. The log thread writes, and any thread may
+    ask: each value is replaced as a whole."""
+
+    def __init__(self, log: AppendLog, monotonic_s: Callable[[], float]) -> None:
+        self._log = log
+        self._monotonic_s = monotonic_s
+        self._began_s: float | None = None
+        # The slowest of this window and of the one before it.
+        self._since_s = monotonic_s()
+        self._slowest_s = 0.0
+        self._before_s = 0.0
+        self.all: Final = Histogram()
+        """All writes since the start."""
+        self.last_s = (0.0, 0.0)
+        """When the last write began and ended."""
+
+    def append(self, records: Sequence[Record]) -> list[Position]:
+        """See AppendLog."""
+        began_s = self._began_s = self._monotonic_s()
+        try:
+            return self._log.append(records)
+        finally:
+            now_s = self._monotonic_s()
+            self._began_s = None
+            self.last_s = began_s, now_s
+            if now_s - self._since_s >= _WINDOW_S:
+                self._since_s, self._before_s, self._slowest_s = now_s, self._slowest_s, 0.0
+            self._slowest_s = max(self._slowest_s, now_s - began_s)
+            self.all.observe(now_s - began_s)
+
+    @property
+    def slowest_s(self) -> float:
+        """The longest write of the last half minute to minute in which there were writes, in
+        seconds. A write that is under way counts as long as it lasts."""
+        began_s = self._began_s
+        under_way_s = 0.0 if began_s is None else self._monotonic_s() - began_s
+        return max(self._before_s, self._slowest_s, under_way_s)
+
+
+class TimedApply:
+    """Applies rounds to the engine, and notes how long each write takes. See Stores."""
+
+    def __init__(
+        self,
+        apply_round: Callable[[RoundWork], list[list[bytes]]],
+        monotonic_s: Callable[[], float],
+    ) -> None:
+        self._apply_round = apply_round
+        self._monotonic_s = monotonic_s
+        self.all: Final = Histogram()
+        """All writes since the start."""
+
+    def __call__(self, work: RoundWork) -> list[list[bytes]]:
+        """Applies `work`, as `apply_round` does."""
+        began_s = self._monotonic_s()
+        results = self._apply_round(work)
+        self.all.observe(self._monotonic_s() - began_s)
+        return results

@@ -1,0 +1,1 @@
+"""Serves linearizable, session and stale reads."""

@@ -1,0 +1,278 @@
+"""Reads that any replica may serve from what it has applied: session reads and stale ones.
+
+A *session read* names an index, and is served once that is applied. A *stale read* says how old the
+state may be, and is served while the replica's point (`read_points`) is recent enough. A replica
+serves both at once where it can. Otherwise it asks the leader, and all reads that wait share the
+question. After a few ticks it refuses them as BEHIND: other replicas may do better.
+
+The age of a stale read counts up to the moment when the read came in. So one that waits for the
+answer to a later question has age 0, and every bound can be met.
+
+A transaction over several partitions that holds a key may have committed already. If a read would
+have to see that write, a follower waits for the hold to end, and the leader reads linearizably.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import replace
+from random import Random
+from typing import Final
+
+from kvstore.cluster.ids import META_GROUP, GroupId, Index
+from kvstore.codec.host_messages import PointAnswer, PointQuestion
+from kvstore.codec.read_level import with_bound
+from kvstore.errors import ResourceExhausted
+from kvstore.replica.admission import STOPPED
+from kvstore.replica.context import Shared
+from kvstore.replica.reads.intent_reads import met_holds
+from kvstore.replica.reads.read_index import PointExchange, Points, Read
+from kvstore.replica.reads.read_server import found
+from kvstore.replica.replica import Replica
+from kvstore.replica.requests import Answer, LevelRead, ReadRequest, SessionRead, StaleRead, Status
+from kvstore.storage.state.partition_state import PartitionState
+
+WAIT_TICKS_MORE: Final = 1
+"""How long a read waits at the most, beside the time between two heartbeats."""
+
+_NO_REPLICA: Final = Answer(Status.UNAVAILABLE, detail="this node has no replica of the partition")
+_LEFT: Final = Answer(
+    Status.UNAVAILABLE, detail="this node's replica is no member of the partition's group"
+)
+_INSTALLING: Final = Answer(
+    Status.UNAVAILABLE, detail="this replica is taking over a state from another one"
+)
+_HELD: Final = Answer(
+    Status.BEHIND,
+    detail="a transaction over several partitions holds a key, and its outcome is not known here",
+)
+
+
+class _AsLinearizable:
+    """Answers a session or stale read by the answer to a linearizable one."""
+
+    def __init__(self, request: LevelRead) -> None:
+        self._request = request
+
+    def read(self) -> ReadRequest:
+        """The linearizable read. These levels do not promise one moment for a scan."""
+        read = ReadRequest(self, 0, self._request.scan or self._request.keys)
+        read.is_atomic = False
+        return read
+
+    def settle(self, slot: int, answer: Answer) -> None:
+        """See Reply."""
+        if answer.status is Status.NOT_LEADER:
+            answer = _HELD
+        elif answer.status is Status.OK and isinstance(self._request, StaleRead):
+            answer = replace(answer, result=with_bound(0, answer.result))
+        self._request.settle(answer)
+
+
+class _Reader:
+    """Answers reads from the state of one replica, as far as that is new enough."""
+
+    def __init__(self, replica: Replica, state: PartitionState) -> None:
+        self.replica = replica
+        self.state = state
+        self.points = Points()
+
+    def serve(self, request: LevelRead) -> bool:
+        """Answers `request`; False: the state is not new enough."""
+        state = self.state
+        if not self._is_new_enough(request) or self.meets_hold(request):
+            return False
+        try:
+            result = found(state, request)
+        except ResourceExhausted as problem:
+            request.settle(Answer(Status.OVERLOADED, detail=str(problem)))
+            return True
+        told = with_bound(request.age_ms, result) if isinstance(request, StaleRead) else result
+        where = state.applied_index, state.term, state.revision
+        request.settle(Answer(Status.OK, told, "", None, *where))
+        return True
+
+    def meets_hold(self, request: LevelRead) -> bool:
+        """Whether `request` may have to see a transaction whose writes are not applied here."""
+        return bool(len(self.state.holds) and met_holds(self.state, request))
+
+    def _is_new_enough(self, request: LevelRead) -> bool:
+        if isinstance(request, SessionRead):
+            # A replica that has nothing yet would say of every key that there is none.
+            return 0 < self.state.applied_index >= request.min_index
+        if request.min_index is None:  # a later point would bring later holds to wait for
+            age_s = self._age_s(request)
+            if age_s > request.max_staleness_s:
+                return False
+            request.min_index, request.age_ms = self.points.index, math.ceil(age_s * 1000)
+        return True
+
+    def refuse(self, request: LevelRead, problem: str) -> None:
+        """Says what the state lacks for `request`, and why it does not catch up."""
+        if self._is_new_enough(request) and self.meets_hold(request):
+            request.settle(_HELD)
+            return
+        if isinstance(request, SessionRead):
+            applied = self.state.applied_index
+            has = f"has applied entry {applied}, and {request.min_index} is asked for"
+        else:
+            age_s = self._age_s(request)
+            age = "of unknown age" if math.isinf(age_s) else f"up to {age_s:.3f} s old"
+            has = f"has a state {age}, and {request.max_staleness_s:g} s is the most asked for"
+        request.settle(Answer(Status.BEHIND, detail=f"this replica {has}; {problem}"))
+
+    def _age_s(self, request: StaleRead) -> float:
+        """How old the state was at most when `request` came in."""
+        as_of_s = self.points.as_of_s(Index(self.state.applied_index))
+        return math.inf if as_of_s is None else max(0.0, request.came_s - as_of_s)
+
+
+class FollowerReads:
+    """See the module. Replicas that nobody reads from in this way cost nothing."""
+
+    def __init__(
+        self, shared: Shared, random: Random, read: Read, catch_up: Callable[[GroupId], None]
+    ) -> None:
+        """`read` takes linearizable reads, by which this node answers the questions of others.
+        `catch_up` applies committed entries that were delayed."""
+        self._read = read
+        self._catch_up = catch_up
+        self._replicas = shared.replicas
+        self._wait_ticks = shared.config.heartbeat_ticks + WAIT_TICKS_MORE
+        self._monotonic_s = shared.monotonic_s
+        self._exchange = PointExchange(shared, random, read, self._wait_ticks, self._on_answer)
+        self._readers: dict[GroupId, _Reader] = {}
+        self._map_points = Points()
+        self._ticks = 0
+        self._closed = False
+
+    def read(self, group: GroupId, request: LevelRead, expires_in_ticks: int) -> None:
+        """Takes a read; answers it at the latest when it expires, as a rule within a few ticks."""
+        replica = self._replicas.get(group)
+        if replica is None or replica.state is None:
+            request.settle(STOPPED if self._closed else _NO_REPLICA)
+            return
+        refusal = self._refusal(replica)
+        if refusal is not None:
+            request.settle(refusal)
+            return
+        reader = self._readers.get(group)
+        if reader is None:
+            reader = self._readers[group] = _Reader(replica, replica.state)
+        if isinstance(request, StaleRead):
+            request.came_s = self._monotonic_s()
+        if not self._serve_or_catch_up(reader, request):
+            if replica.is_leader and reader.meets_hold(request):
+                self._read(group, _AsLinearizable(request).read(), expires_in_ticks)
+            elif self._ask(reader):
+                within = max(1, min(self._wait_ticks, expires_in_ticks))
+                replica.level_reads.append((self._ticks + within, request))
+            else:
+                reader.refuse(request, "it knows no leader")
+        elif isinstance(request, StaleRead):
+            as_of_s = reader.points.asked_s
+            if as_of_s is not None and request.came_s - as_of_s > request.max_staleness_s / 2:
+                self._ask(reader)  # others will want a better one soon
+
+    def has_map_of(self, since_s: float) -> bool:
+        """Whether the cluster map here has all that was committed by `since_s`, on this node's
+        clock. If that is not known, asks the leader of the meta group."""
+        replica, points = self._replicas[META_GROUP], self._map_points
+        points.advance(replica.core.applied)
+        if points.asked_s is not None and points.asked_s > since_s:
+            return True
+        self._exchange.ask(replica, points, self._monotonic_s(), self._ticks)
+        return False
+
+    def receive(self, group: GroupId, message: PointQuestion | PointAnswer) -> None:
+        """Takes what another node asks or answers."""
+        self._exchange.receive(group, message)
+
+    def on_applied(self, replica: Replica) -> None:
+        """More is applied, or the state is another one."""
+        reader = self._readers.get(replica.group)
+        if reader is not None:
+            reader.points.advance(Index(reader.state.applied_index))
+            if replica.level_reads:
+                self._serve_waiting(reader)
+
+    def drop(self, group: GroupId) -> None:
+        """The replica of `group` is closed."""
+        self._readers.pop(group, None)
+
+    def tick(self) -> None:
+        """Time passes: what has waited long enough is refused."""
+        self._ticks += 1
+        for reader in self._readers.values():
+            reads, reader.replica.level_reads = reader.replica.level_reads, []
+            for expires, request in reads:
+                if expires > self._ticks:
+                    reader.replica.level_reads.append((expires, request))
+                else:
+                    reader.refuse(request, "the leader did not answer in time")
+            if reader.replica.level_reads:
+                self._ask(reader)
+
+    def close(self) -> None:
+        """Refuses everything from now on."""
+        self._closed = True
+        for reader in self._readers.values():
+            self._serve_waiting(reader)
+
+    def _refusal(self, replica: Replica) -> Answer | None:
+        """Why nobody may read from `replica` now."""
+        if self._closed:
+            return STOPPED
+        if replica.me not in replica.members:
+            return _LEFT
+        return _INSTALLING if replica.is_installing else None
+
+    def _serve_or_catch_up(self, reader: _Reader, request: LevelRead) -> bool:
+        """Answers `request`, if need be after applying committed entries that were delayed."""
+        if reader.serve(request):
+            return True
+        before = reader.state.applied_index
+        self._catch_up(reader.state.group)
+        return reader.state.applied_index > before and reader.serve(request)
+
+    def _serve_waiting(self, reader: _Reader) -> None:
+        refusal = self._refusal(reader.replica)
+        reads, reader.replica.level_reads = reader.replica.level_reads, []
+        for expires, request in reads:
+            if request.is_settled:
+                continue
+            if refusal is not None:
+                request.settle(refusal)
+            elif not reader.serve(request):
+                reader.replica.level_reads.append((expires, request))
+
+    def _ask(self, reader: _Reader) -> bool:
+        """Asks the leader how much is committed; False: there is nobody to ask."""
+        return self._exchange.ask(reader.replica, reader.points, self._monotonic_s(), self._ticks)
+
+    def _on_answer(self, group: GroupId, answer: PointAnswer) -> None:
+        if group == META_GROUP:
+            self._map_points.answered(answer.number, answer.index)
+            return
+        reader = self._readers.get(group)
+        if reader is None or not reader.points.answered(answer.number, answer.index):
+            return
+        self._catch_up(group)
+        if answer.index is None:
+            reads, reader.replica.level_reads = reader.replica.level_reads, []
+            for _, request in reads:
+                reader.refuse(request, "it has lost its leader")
+            return
+        reader.points.advance(Index(reader.state.applied_index))
+        self._serve_waiting(reader)
+        newest_s = reader.points.newest_s
+        if any(_needs_later(request, newest_s) for _, request in reader.replica.level_reads):
+            self._ask(reader)
+
+
+def _needs_later(request: LevelRead, answered_s: float) -> bool:
+    """Whether a question asked at `answered_s` is too old for it, whatever is applied."""
+    return isinstance(request, StaleRead) and (
+        request.came_s - answered_s > request.max_staleness_s
+    )

@@ -1,0 +1,115 @@
+"""Whether this node still leads the groups whose reads wait: asked once a round, for all groups
+together, of as few peers as make a majority.
+
+```
+ reads ─▶ core.begin_read_round ──▶ question ─▶ peer: core.confirm ─┐
+ reads ◀─ core.take_read_states ◀── core.on_confirmed ◀── answer ◀──┘
+```
+
+No bundle and no message of a group is made for that, and no round, unless one is due anyway. If a
+question or its answer is lost, or the peer does not follow, the next heartbeat of the group finds
+out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from kvstore.cluster.ids import (
+    META_GROUP,
+    REPLICA_MAX,
+    GroupId,
+    Index,
+    ReplicaId,
+    Term,
+    member_of,
+    replica_of,
+)
+from kvstore.codec.host_messages import ROW, LeadershipAnswer, LeadershipQuestion
+from kvstore.replica.context import Shared
+from kvstore.replica.reads.prompt_peers import PromptPeers
+from kvstore.replica.replica import Replica
+
+
+class LeadershipChecks:
+    """See the module."""
+
+    def __init__(self, shared: Shared, serve: Callable[[Replica], None]) -> None:
+        """`serve` answers the reads that have been confirmed."""
+        self._serve = serve
+        self._prompt = PromptPeers(shared.me, shared.contacts, shared.monotonic_s)
+        self._me = member_of(shared.me, 0)
+        self._replicas = shared.replicas
+        self._outbox = shared.outbox
+        self._agenda = shared.agenda
+        self._open: dict[ReplicaId, LeadershipQuestion] = {}
+        """Those that go out at the end of this round."""
+
+    def begin(self, replica: Replica) -> None:
+        """The core of `replica` has new reads: asks peers with this round."""
+        core, me = replica.core, replica.me
+        read_round = core.begin_read_round()
+        if read_round:
+            group, term = replica.group, core.term
+            for peer in self._prompt.of(core.configuration, core.peers):
+                row = (group, term, read_round, core.commit_known_to(peer))
+                node = replica_of(peer)
+                question = self._open.get(node)
+                if question is None:
+                    question = LeadershipQuestion(self._me, member_of(node, 0), [])
+                    self._open[node] = question
+                if me | peer > REPLICA_MAX:
+                    question.stays[len(question.numbers)] = me, peer
+                question.numbers.extend(row)
+        replica.take_confirmed()  # at once, where it alone has a vote
+
+    def send(self) -> None:
+        """Asks, with what else this round has to say."""
+        if not self._open:
+            return
+        self._prompt.on_asked(list(self._open))
+        for question in self._open.values():
+            self._outbox.add(META_GROUP, question)
+        self._open = {}
+
+    def receive(self, message: LeadershipQuestion | LeadershipAnswer) -> None:
+        """Takes what a peer asks or answers."""
+        if isinstance(message, LeadershipAnswer):
+            self._take(message)
+            return
+        answer = self._answer(message)
+        if answer.numbers:
+            self._outbox.reply(META_GROUP, answer)
+
+    def _answer(self, question: LeadershipQuestion) -> LeadershipAnswer:
+        numbers = question.numbers
+        answer = LeadershipAnswer(question.to, question.sender, [])
+        plain = question.sender, question.to
+        for at in range(0, len(numbers), ROW):
+            replica = self._replicas.get(GroupId(numbers[at]))
+            leader, to = question.stays.get(at, plain)
+            if replica is None or replica.me != to:
+                continue
+            core = replica.core
+            if core.confirm(leader, Term(numbers[at + 1]), Index(numbers[at + 3])):
+                if at in question.stays:
+                    answer.stays[len(answer.numbers)] = to, leader
+                answer.numbers.extend(numbers[at : at + ROW])
+                if core.has_ready:
+                    self._agenda.touch(replica)
+        return answer
+
+    def _take(self, answer: LeadershipAnswer) -> None:
+        self._prompt.on_answer(replica_of(answer.sender))
+        numbers = answer.numbers
+        plain = answer.sender, answer.to
+        for at in range(0, len(numbers), ROW):
+            replica = self._replicas.get(GroupId(numbers[at]))
+            peer, to = answer.stays.get(at, plain)
+            if replica is not None and replica.me == to:
+                replica.core.on_confirmed(peer, Term(numbers[at + 1]), numbers[at + 2])
+                replica.take_confirmed()
+                if replica.has_readable and not self._agenda.is_due:
+                    self._serve(replica)
+                if replica.confirmed_reads:
+                    self._agenda.touch(replica)

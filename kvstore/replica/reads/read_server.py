@@ -1,0 +1,282 @@
+"""Answers reads from a partition's state: keys, scans, and views that consistent scans read from.
+
+Linearizable reads come here once their leadership is confirmed and their index is applied.
+
+A consistent scan reads from *views*, one of each partition, as it was when the scan began. The
+caller chooses the number of a view at random. So a question that is asked again, because its answer
+was lost, finds the view that it opened. The node lets go of a view when the caller says so, or when
+nothing was asked of it for a while: callers vanish without a word. A view survives the loss of
+leadership; but callers who look for the leader then ask another node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from kvstore.cluster.ids import GroupId
+from kvstore.codec.byteslist import encode_optional_list
+from kvstore.codec.scan import Page, Scan, ViewAction, encode_page
+from kvstore.errors import ResourceExhausted
+from kvstore.replica.context import Shared
+from kvstore.replica.expiry import Lifetimes
+from kvstore.replica.reads.intent_reads import HeldReads
+from kvstore.replica.replica import Replica
+from kvstore.replica.requests import Answer, ReadRequest, Status, TransactionsRead
+from kvstore.replica.turn_budget import TurnBudget
+from kvstore.storage.state.partition_state import PartitionState
+from kvstore.storage.state.partition_view import PASSED_MAX, OnlyEnded, PartitionView
+
+ANSWER_BYTES_MAX: Final = 8 << 20
+"""An answer to one section has so many bytes of records, or one record. Clients ask again."""
+KEYS_AT_ONCE: Final = 64
+"""Keys in one read of the engine, which tells only then how large their records are."""
+_PAGES_MAX: Final = 8
+"""One round answers so many scans of a partition."""
+TURN_READ_BYTES_MAX: Final = 4 << 20
+"""After so many bytes of answers, over all partitions, the next reads wait for a later turn."""
+_SCAN_BYTES: Final = 128 << 10
+"""What a scan takes from that budget besides its page."""
+_PAGE_FACTOR: Final = 8
+"""A byte of a page counts for so many: a page of small records takes long for its size."""
+
+ReadMany = Callable[[Sequence[bytes]], list[bytes | None]]
+"""Finds the records of some keys."""
+
+
+def found(state: PartitionState, request: ReadRequest) -> bytes:
+    """The encoded answer to `request`: a page, or as many of the first records as have room.
+
+    Keys whose lifetime is over, as far as the log tells, are not there.
+    """
+    if request.scan is not None:
+        return encode_page(state.scan(request.scan))
+    return encoded(first_records(state.living_many, request.keys))
+
+
+def first_records(read: ReadMany, keys: list[bytes]) -> list[bytes | None]:
+    """The records that `read` finds under the first keys, as many as there is room for."""
+    if len(keys) <= KEYS_AT_ONCE:
+        return read(keys)
+    records: list[bytes | None] = []
+    room = ANSWER_BYTES_MAX
+    for first in range(0, len(keys), KEYS_AT_ONCE):
+        some = read(keys[first : first + KEYS_AT_ONCE])
+        records += some
+        room -= sum(len(record) for record in some if record is not None)
+        if room <= 0:
+            break
+    return records
+
+
+def encoded(records: Sequence[bytes | None]) -> bytes:
+    """The encoded `records`: as many of the first ones as there is room for, at least one."""
+    result = encode_optional_list(records)
+    if len(result) <= ANSWER_BYTES_MAX:
+        return result
+    size = count = 0
+    for count, record in enumerate(records):
+        size += 0 if record is None else len(record)
+        if size > ANSWER_BYTES_MAX and count:
+            return encode_optional_list(records[:count])
+    return result
+
+
+VIEWS_MAX: Final = 64
+"""A node keeps so many views for one user, or two for each of its partitions where that is more.
+While a view is open, the disk does not get back the room of deleted keys."""
+VIEW_SHARES: Final = 8
+"""All users together may have this many times the views of one."""
+IDLE_TICKS_MAX: Final = 600
+"""A view is closed after so many ticks without a question: 30 s with the usual tick of 50 ms."""
+
+GONE: Final = Answer(
+    Status.EXPIRED,
+    detail="the view that the scan reads from is gone: it was not asked for in time, the node "
+    "restarted, or another one leads now. Begin the scan anew",
+)
+_NOTHING: Final = Page((), (), more=False)
+CLOSED: Final = Answer(Status.OK, encode_page(_NOTHING))
+
+
+class ScanViews:
+    """See the module. Time is in ticks."""
+
+    def __init__(self, shared: Shared) -> None:
+        self._replicas = shared.replicas
+        self._admission = shared.admission
+        self._ticks = 0
+        # Each with the tick of its last use, and its user. The one that was used last stands last.
+        self._views: dict[tuple[GroupId, int], tuple[PartitionView, int, str]] = {}
+
+    def __len__(self) -> int:
+        """How many there are."""
+        return len(self._views)
+
+    def open(self, group: GroupId, state: PartitionState, scan: Scan, user: str) -> Answer:
+        """Opens a view of the present `state`, unless it is open, and answers with its first page.
+        To be called when a read of `state` would be linearizable."""
+        if (group, scan.view) not in self._views:
+            views_max = max(VIEWS_MAX, 2 * len(self._replicas))
+            own = sum([owner == user for _view, _last, owner in self._views.values()])
+            if own >= views_max or len(self._views) >= VIEW_SHARES * views_max:
+                count = own if own >= views_max else len(self._views)
+                whose = f" of user {user}" if user and own >= views_max else ""
+                detail = f"{count} views are being read from this node by scans{whose} already"
+                return Answer(Status.OVERLOADED, detail=f"{detail}: finish or close some")
+            self._views[group, scan.view] = state.view(scan.start, scan.end), self._ticks, user
+        return self.answer(group, scan)
+
+    def answer(self, group: GroupId, scan: Scan) -> Answer:
+        """Answers from a view that was opened before. A node that has none and does not lead names
+        the leader: a call that failed may have led the caller here, away from its view."""
+        key = (group, scan.view)
+        found = self._views.pop(key, None)
+        if found is None:
+            if scan.view_action is ViewAction.CLOSE:
+                return CLOSED
+            replica = self._replicas.get(group)
+            leads = replica is not None and replica.is_leader
+            return GONE if leads else self._admission.refusal(replica)
+        view, _last, user = found
+        if scan.view_action is ViewAction.CLOSE:
+            view.close()
+            return CLOSED
+        self._views[key] = view, self._ticks, user
+        page = _NOTHING if scan.view_action is ViewAction.KEEP else view.scan(scan)
+        # The index lets the caller's session go on from what the view has shown.
+        where = view.applied_index, view.term, view.revision
+        return Answer(Status.OK, encode_page(page), "", None, *where)
+
+    def drop(self, group: GroupId) -> None:
+        """Lets go of those of `group`: its replica is closed."""
+        for key in [key for key in self._views if key[0] == group]:
+            self._views.pop(key)[0].close()
+
+    def tick(self) -> None:
+        """Time passes: lets go of those that nothing is asked of."""
+        self._ticks += 1
+        while self._views:
+            key, (view, last, _user) = next(iter(self._views.items()))
+            if self._ticks - last <= IDLE_TICKS_MAX:
+                return
+            del self._views[key]
+            view.close()
+
+    def close(self) -> None:
+        """Lets go of all."""
+        while self._views:
+            self._views.popitem()[1][0].close()
+
+
+class ReadServer:
+    """See the module."""
+
+    def __init__(
+        self, views: ScanViews, lifetimes: Lifetimes, held: HeldReads, budget: TurnBudget
+    ) -> None:
+        self._budget = budget
+        self._lifetimes = lifetimes
+        self._views = views
+        self._held = held
+
+    def serve(self, replica: Replica) -> None:
+        """Answers the readable reads of `replica`, if they are few with one read of the engine."""
+        requests = replica.take_readable()
+        if replica.state is None:
+            # For the meta group: a replica wants to know how much is committed.
+            for request in requests:
+                request.settle(Answer(Status.OK, index=replica.core.applied))
+            return
+        if len(replica.state.holds):
+            held, state = self._held, replica.state
+            requests = [each for each in requests if not held.defers(replica, state, each)]
+        try:
+            self._answer(replica, replica.state, requests)
+        except ResourceExhausted as problem:
+            for request in requests:
+                request.settle(Answer(Status.OVERLOADED, detail=str(problem)))
+
+    def _answer(
+        self, replica: Replica, state: PartitionState, requests: Sequence[ReadRequest]
+    ) -> None:
+        keys: list[bytes] = []
+        for request in requests:
+            keys += request.keys
+        at_once = len(keys) <= KEYS_AT_ONCE
+        records = state.get_many(keys) if keys and at_once else []
+        lifetimes = self._lifetimes
+        over_ms = lifetimes.over_ms(replica)
+        position = 0
+        where = state.applied_index, state.term, state.revision
+        budget, pages = self._budget, 0
+        for request in requests:
+            scan = request.scan
+            if (budget.left <= 0 or pages >= _PAGES_MAX) and (scan is not None or not at_once):
+                replica.wait_for(state.applied_index, request)  # for the next round
+                continue
+            if scan is not None:
+                pages += 1
+                budget.spend(_SCAN_BYTES + _PAGE_FACTOR * self._page(replica, state, request, scan))
+                continue
+            if at_once:
+                end = position + len(request.keys)
+                own = records[position:end]
+                position = end
+            else:
+                own = first_records(state.get_many, request.keys)
+            if not own and isinstance(request, TransactionsRead):
+                found = self._transactions(replica, state, request)
+                request.settle(Answer(Status.OK, encoded(found), "", None, *where))
+                continue
+            told = lifetimes.living(replica, request, own, over_ms) if over_ms else own
+            if told is not None and request.wants_lifetimes:
+                told = lifetimes.left(replica, told)
+            if told is not None:
+                result = encoded(told)
+                budget.spend(len(result))
+                request.settle(Answer(Status.OK, result, "", None, *where))
+
+    def _page(
+        self, replica: Replica, state: PartitionState, request: ReadRequest, scan: Scan
+    ) -> int:
+        """Answers a scan, unless it has to go on later. Returns the bytes of the answer."""
+        answer: Answer | None
+        if scan.view_action is ViewAction.OPEN:
+            answer = self._views.open(replica.group, state, scan, request.user)
+        else:
+            answer = _scan(replica, state, request, scan)
+        if answer is None:
+            return 0
+        request.settle(answer)
+        return len(answer.result)
+
+    def _transactions(
+        self, replica: Replica, state: PartitionState, request: TransactionsRead
+    ) -> list[bytes | None]:
+        if not request.partitions:
+            return state.fates_of(request.names)
+        clock_ms = self._lifetimes.clock_ms(replica)
+        return state.holders_of(request.names, clock_ms, request.partitions)
+
+
+def _scan(
+    replica: Replica, state: PartitionState, request: ReadRequest, scan: Scan
+) -> Answer | None:
+    """The answer to a scan. None if it has met nothing but many keys whose lifetime is over: it
+    goes on with the next round, in a view of the present state."""
+    source = request.view or state
+    try:
+        page = source.scan(scan, PASSED_MAX)
+    except OnlyEnded as ended:
+        request.view = request.view or state.view(scan.start, scan.end)
+        request.scan = (
+            replace(scan, end=ended.last)
+            if scan.reverse
+            else replace(scan, start=ended.last + b"\0")
+        )
+        replica.wait_for(state.applied_index, request)
+        return None
+    where = source.applied_index, source.term, source.revision
+    return Answer(Status.OK, encode_page(replace(page, revision=0)), "", None, *where)

@@ -1,0 +1,1 @@
+"""Scrubs: replicas compare hashes of their states to find silent damage."""

@@ -1,0 +1,106 @@
+"""Puts a state that has arrived in the place of the one that there is (dissertation 5.3).
+
+```
+ term and vote ──▶ generation switched ──▶ engine.flush ──▶ bounds, with all else  ──▶ installed
+ persisted         in one engine batch                      of the bundle, persisted
+```
+
+Later bundles of the group wait meanwhile. State and log cannot change in one step, as they are in
+two places. So the generation names the snapshot from which it was made. If a start finds the
+generation switched and the bounds not yet written, it completes the installation (`recovery`). If
+the generation is not switched, everything is as before.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from kvstore.cluster.ids import GroupId, Index
+from kvstore.cluster.raft.configuration_format import encode_configuration
+from kvstore.cluster.raft.ready import HardState
+from kvstore.cluster.raft.snapshot import SnapshotMeta
+from kvstore.commitlog.commit_log import Record
+from kvstore.replica.context import EngineSteps, Shared
+from kvstore.replica.log.log_pipeline import LogPipeline
+from kvstore.replica.log.log_records import Bounds, RecordKind, encode_hard_state
+from kvstore.replica.replica import Replica
+from kvstore.storage.engine.engine import Engine
+from kvstore.storage.engine.keys import Section, generation_key, replica_prefix, section_prefix
+from kvstore.storage.state.position import Generation, encode_generation
+
+
+class StateInstaller:
+    """See the module."""
+
+    def __init__(
+        self, shared: Shared, pipeline: LogPipeline, switched: Callable[[Replica], None]
+    ) -> None:
+        self._engine = shared.stores.engine
+        self._pipeline = pipeline
+        self._switched = switched
+        self.steps: Final = EngineSteps(shared.stores, shared.participation)
+        self.installing = 0
+        """How many installations are under way. Until they end, the commit log must keep all
+        segments, since it does not have the new bounds of those groups yet."""
+
+    def begin(
+        self,
+        replica: Replica,
+        snapshot: SnapshotMeta,
+        hard_state: HardState | None,
+        generation: int,
+    ) -> None:
+        """Installs `snapshot`, whose state is in `generation`. `hard_state` is of the same bundle,
+        which the pipeline must not have yet."""
+        group = replica.group
+        self.installing += 1
+        replica.is_installing = True
+        replica.log.install(Bounds(snapshot.index, snapshot.term))
+        records: list[Record] = []
+        if hard_state is not None:
+            # Its commit index is of a log that is not on disk yet.
+            state = HardState(hard_state.term, hard_state.vote, Index(0))
+            records.append(Record(group, RecordKind.HARD_STATE, encode_hard_state(state)))
+        switch = partial(self._switch, replica, snapshot, generation)
+        self._pipeline.add_records(records, partial(self.steps.take, switch))
+        self._pipeline.hold(group)
+
+    def _switch(self, replica: Replica, snapshot: SnapshotMeta, generation: int) -> None:
+        group = replica.group
+        batch = self._engine.new_batch()
+        batch.put(
+            section_prefix(group, generation, Section.CONFIGURATION),
+            encode_configuration(snapshot.configuration),
+        )
+        current = Generation(generation, snapshot.index, snapshot.term)
+        batch.put(generation_key(group), encode_generation(current))
+        self._engine.write(batch)
+        replica.on_state_replaced(snapshot.index)
+        self._switched(replica)
+        self.steps.flush(partial(self._persist, replica, generation))
+
+    def _persist(self, replica: Replica, generation: int) -> None:
+        group = replica.group
+        drop_other_generations(self._engine, group, generation)
+        self._pipeline.resume(group)
+        self._pipeline.add_records([], lambda: self._end(replica))
+        self._pipeline.flush()
+
+    def _end(self, replica: Replica) -> None:
+        self.installing -= 1
+        replica.is_installing = False
+
+
+def drop_other_generations(engine: Engine, group: GroupId, current: int) -> None:
+    """Deletes what is left of states that were replaced, or did not arrive whole."""
+    batch = engine.new_batch()
+    for start, end in (
+        (replica_prefix(group, 0), replica_prefix(group, current)),
+        (replica_prefix(group, current + 1), replica_prefix(GroupId(group + 1), 0)),
+    ):
+        if engine.scan(start, end, limit=1, bytes_max=0, keys_only=True).keys:
+            batch.delete_range(start, end)
+    if len(batch):
+        engine.write(batch)

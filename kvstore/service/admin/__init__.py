@@ -1,0 +1,1 @@
+"""The Admin service: status, joining, moves, users and backups."""

@@ -1,0 +1,120 @@
+"""Tells and changes the users and roles of the cluster (Admin.GetAccess, Admin.ChangeAccess).
+
+The leader of the meta group decides. What it proposes counts only where nothing else was changed
+since, so two leaders cannot undo each other's changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from kvstore.client.admin.access import CHANGE_ACCESS, GET_ACCESS
+from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.errors import InvalidArgument
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.security import access as rules
+from kvstore.security.access import Access, AccessChange, Role, TokenHash
+from kvstore.service.admin.joining import require_elastic
+from kvstore.service.admin.meta_calls import MetaCalls
+from kvstore.service.auth import audit
+from kvstore.service.node_view import NodeView
+from kvstore.service.rpc.handlers import Context
+
+_HASH_BYTES: Final = 32
+
+
+class AccessService:
+    """See the module."""
+
+    def __init__(
+        self, view: NodeView, calls: MetaCalls, levels: Callable[[], Mapping[ReplicaId, int]]
+    ) -> None:
+        """`levels`: the feature levels that the nodes have announced which this one has met."""
+        self._view = view
+        self._calls = calls
+        self._levels = levels
+
+    async def get_access(
+        self, request: pb.GetAccessRequest, _context: Context
+    ) -> pb.GetAccessResponse:
+        """All users and roles."""
+        return await self._calls.answer(GET_ACCESS, request, self._tell)
+
+    async def change_access(
+        self, request: pb.ChangeAccessRequest, _context: Context
+    ) -> pb.ChangeAccessResponse:
+        """Does what is asked for, or raises InvalidArgument."""
+        return await self._calls.answer(CHANGE_ACCESS, request, self._decide)
+
+    async def _tell(self, _map: ClusterMap, request: pb.GetAccessRequest) -> pb.GetAccessResponse:
+        access = self._view.host.meta.access
+        return pb.GetAccessResponse(
+            epoch=access.epoch,
+            roles=[
+                pb.Role(
+                    name=role.name,
+                    read_prefixes=() if request.omit_prefixes else role.read,
+                    write_prefixes=() if request.omit_prefixes else role.write,
+                    is_admin=role.is_admin,
+                )
+                for role in access.roles.values()
+            ],
+            users=[
+                pb.User(name=user.name, roles=user.roles, token_ids=[t.id for t in user.tokens])
+                for user in access.users.values()
+            ],
+        )
+
+    async def _decide(
+        self, cluster_map: ClusterMap, request: pb.ChangeAccessRequest
+    ) -> pb.ChangeAccessResponse:
+        require_elastic(cluster_map, self._levels())
+        meta = self._view.host.meta
+        seen = request.seen_epoch if request.HasField("seen_epoch") else None
+        has_proposed = False
+        # Another leader's change may come in between, but not for ever: this one leads now.
+        while (change := _change_of(meta.access, request)) is not None:
+            if seen is not None and meta.access.epoch != seen:
+                return pb.ChangeAccessResponse(epoch=meta.access.epoch, is_outdated=True)
+            await self._calls.propose_access(change)
+            has_proposed = True
+        if has_proposed:
+            audit.access_changed(request, meta.access.epoch)
+        return pb.ChangeAccessResponse(epoch=meta.access.epoch)
+
+
+def _change_of(access: Access, request: pb.ChangeAccessRequest) -> AccessChange | None:
+    """What `request` means for `access`; None: it is so already. Raises InvalidArgument."""
+    name = request.WhichOneof("change")
+    if name is None:
+        raise InvalidArgument("change says nothing that is known here")
+    return _CHANGES[name](access, getattr(request, name))
+
+
+def _add_token(access: Access, asked: pb.UserToken) -> AccessChange | None:
+    if not rules.is_token_id(asked.token_id) or len(asked.token_hash) != _HASH_BYTES:
+        raise InvalidArgument(
+            f"a token has an id of 16 hexadecimal digits, and a hash of {_HASH_BYTES} bytes"
+        )
+    token = TokenHash(asked.token_id, asked.token_hash)
+    return rules.add_token(access, asked.user, token, revoke_others=asked.revoke_others)
+
+
+def _set_role(access: Access, asked: pb.Role) -> AccessChange | None:
+    prefixes = tuple(asked.read_prefixes), tuple(asked.write_prefixes)
+    return rules.set_role(access, Role(asked.name, *prefixes, asked.is_admin))
+
+
+_CHANGES: Final[Mapping[str, Callable[[Access, Any], AccessChange | None]]] = {
+    "add_user": rules.add_user,
+    "remove_user": rules.remove_user,
+    "grant": lambda access, asked: rules.grant(access, asked.user, asked.role),
+    "revoke": lambda access, asked: rules.revoke(access, asked.user, asked.role),
+    "add_token": _add_token,
+    "revoke_token": lambda access, gone: rules.revoke_tokens(access, gone.user, gone.token_id),
+    "set_role": _set_role,
+    "remove_role": rules.remove_role,
+}
+"""By the field of the request that asks for it."""

@@ -1,0 +1,253 @@
+"""The admin service: what this node knows of itself and the cluster, scrubs, who should lead."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from kvstore.client.transport.channel import OpenChannel
+from kvstore.cluster.ids import (
+    META_GROUP,
+    GroupId,
+    NodeId,
+    PartitionId,
+    ReplicaId,
+    partition_of,
+    replica_of,
+)
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.partition.meta import SetPreferredLeaders
+from kvstore.cluster.partition.placement import gathered_leaders, spread_leaders
+from kvstore.cluster.raft.ready import Role
+from kvstore.cluster.scrub import Outcome
+from kvstore.control.rebalancer import ready_members
+from kvstore.errors import InvalidArgument, OutcomeUnknown, Unavailable
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.replica.replica import Replica
+from kvstore.replica.scrub.scrub_rounds import ScrubResult
+from kvstore.replica.space import Space
+from kvstore.service.admin.meta_calls import MetaCalls
+from kvstore.service.admin.rejoin import RejoinService
+from kvstore.service.node_view import NodeView
+from kvstore.service.rpc.handlers import ADMIN, Context, Methods, service
+from kvstore.system.machine import installed_form
+
+_PREFER_TIMEOUT_S: Final = 3.0
+_ROLES = {
+    Role.LEADER: "leader",
+    Role.FOLLOWER: "follower",
+    Role.CANDIDATE: "candidate",
+    Role.PRE_CANDIDATE: "pre-candidate",
+}
+_OUTCOMES = {
+    Outcome.AGREED: pb.SCRUB_OUTCOME_AGREED,
+    Outcome.PARTIAL: pb.SCRUB_OUTCOME_PARTIAL,
+    Outcome.DIVERGED: pb.SCRUB_OUTCOME_DIVERGED,
+    Outcome.UNDECIDED: pb.SCRUB_OUTCOME_UNDECIDED,
+}
+
+
+class AdminService:
+    """See the module."""
+
+    def __init__(
+        self,
+        view: NodeView,
+        open_channel: OpenChannel,
+        tick_s: float,
+        data_bytes: Callable[[], int] = lambda: 0,
+        open_for: Callable[[str], OpenChannel] | None = None,
+    ) -> None:
+        """`data_bytes`: about how much the engine holds. For `open_for` see MetaCalls."""
+        self._view = view
+        self._data_bytes = data_bytes
+        self.calls: Final = MetaCalls(view, open_channel, tick_s, open_for)
+        """The way to the leader of the meta group."""
+        self._rejoining = RejoinService(view, self.own_status, open_channel, self.calls)
+        self._shape: Callable[[], pb.Shape | None] = lambda: None
+
+    def handler(self, *others: object) -> Methods:
+        """The methods for a server. `others` answer those that are none of its own."""
+        return service(ADMIN, self, self._rejoining, *others)
+
+    def show(self, shape: Callable[[], pb.Shape | None]) -> None:
+        """Has the status tell how partitions are spread, where that is known."""
+        self._shape = shape
+
+    async def status(self, _request: pb.StatusRequest, _context: Context) -> pb.StatusResponse:
+        """This node and its replicas."""
+        return self.own_status()
+
+    def own_status(self) -> pb.StatusResponse:
+        """This node and its replicas."""
+        view = self._view
+        host = view.host
+        scrubber = host.scrubber
+        return pb.StatusResponse(
+            node_id=view.node_id,
+            replica_id=view.me,
+            cluster_id=view.cluster_id,
+            version=view.version,
+            form=installed_form(),
+            tls=view.requirements.tls,
+            auth=view.requirements.auth,
+            map_epoch=view.epoch,
+            uptime_s=view.uptime_s(),
+            replicas=[self._replica_status(replica) for replica in host.replicas.values()],
+            rounds=host.rounds,
+            log_syncs=host.pipeline.syncs,
+            messages_sent=host.messages_sent,
+            log_bytes=view.log_bytes(),
+            short_of_space=host.space.space is not Space.ENOUGH,
+            free_bytes=host.space.free_bytes or 0,
+            loop_lag_ms_p99=1000 * view.loop_lag.p99_s,
+            loop_lag_ms_max=1000 * view.loop_lag.max_s,
+            round_ms_p99=1000 * view.round_times.p99_s,
+            round_ms_max=1000 * view.round_times.max_s,
+            log_write_ms_max=1000 * view.slowest_log_write_s(),
+            unfit_reason=view.unfit_reason(),
+            scrubs=scrubber.ended,
+            scrub_mismatches=scrubber.mismatches,
+            scrub_age_s=self._seconds(scrubber.ticks_since_last or 0),
+            scrubbed_replicas=scrubber.agreed,
+            rebuilds=view.rebuilds(),
+            level=view.level,
+            cluster_level=view.cluster_level,
+            data_bytes=self._data_bytes(),
+            shape=self._shape(),
+            warnings=view.warnings(),
+            zone=view.zone,
+            weight=view.weight,
+            access_epoch=host.meta.access.epoch,
+            open_transactions=sum(
+                len(replica.state.holds)
+                for replica in host.replicas.values()
+                if replica.is_leader and replica.state is not None
+            ),
+        )
+
+    async def get_map(self, request: pb.GetMapRequest, context: Context) -> pb.GetMapResponse:
+        """The cluster map, with who leads as far as it is known here."""
+        message = self._view.map_message(is_current=request.with_current_addresses)
+        if message is None:
+            raise Unavailable("the cluster is still starting")
+        return pb.GetMapResponse(map=message)
+
+    async def scrub(self, request: pb.ScrubRequest, _context: Context) -> pb.ScrubResponse:
+        """Begins scrubs of what is led here, and says how far they are."""
+        groups = [GroupId(group) for group in request.group_ids]
+        return pb.ScrubResponse(groups=[self._scrub(group, request.begin) for group in groups])
+
+    async def prefer_leaders(
+        self, request: pb.PreferLeadersRequest, _context: Context
+    ) -> pb.PreferLeadersResponse:
+        """Says who should lead from now on; answers once a majority has it.
+
+        It becomes part of the cluster map, so it outlives restarts. The leaders follow the map as
+        always (`kvstore/control/leader_balancer.py`).
+        """
+        try:
+            async with asyncio.timeout(_PREFER_TIMEOUT_S):
+                await self._prefer(request.node_id)
+        except TimeoutError:
+            raise OutcomeUnknown(
+                "no majority answered in time: it may hold from now on, or not; ask again"
+            ) from None
+        return pb.PreferLeadersResponse(map=self._view.map_message())
+
+    async def _prefer(self, node_id: str) -> None:
+        host = self._view.host
+        if not host.replicas[META_GROUP].is_leader:
+            raise Unavailable("this node does not lead the meta group")
+        if host.meta.map is None:
+            raise Unavailable("the cluster is still starting")
+        wanted = _unsaid(host.meta.map, node_id)
+        if not wanted:
+            return
+        await self.calls.propose(
+            SetPreferredLeaders(wanted), lambda newest: not _unsaid(newest, node_id) or None
+        )
+
+    def _scrub(self, group: GroupId, begin: bool) -> pb.ScrubProgress:
+        host = self._view.host
+        replica, rounds = host.replicas.get(group), host.scrubber.rounds
+        if replica is None or not replica.is_leader:
+            return pb.ScrubProgress(group_id=group)
+        if begin and not host.is_stopped:
+            rounds.ask(group)
+        result = rounds.result(group)
+        return pb.ScrubProgress(
+            group_id=group,
+            is_leader=True,
+            is_under_way=rounds.is_under_way(group),
+            last_index=replica.core.last_index,
+            result=None if result is None else _scrub_result(result),
+        )
+
+    def _replica_status(self, replica: Replica) -> pb.ReplicaStatus:
+        core = replica.core
+        status = pb.ReplicaStatus(
+            group_id=replica.group,
+            role=_ROLES[core.role],
+            term=core.term,
+            leader_replica_id=replica.leader or 0,
+            last_index=core.last_index,
+            commit_index=core.commit,
+            applied_index=core.applied,
+            lags=[
+                pb.ReplicaLag(
+                    replica_id=replica_of(peer.replica), entries=core.last_index - peer.match
+                )
+                for peer in core.status().peers
+            ],
+            voter_ids=sorted(map(replica_of, core.configuration.voters)),
+            is_changing_members=core.is_changing_members,
+        )
+        if replica.is_leader:
+            status.voter_member_ids.extend(sorted(core.configuration.voters))
+            status.ready_member_ids.extend(sorted(ready_members(self._view.host, replica)))
+        if replica.group != META_GROUP:
+            now_s = self._view.host.monotonic_s()
+            rates = self._view.load.rates(partition_of(replica.group), now_s)
+            status.reads_per_s, status.writes_per_s, status.bytes_per_s = rates
+        scrubber = self._view.host.scrubber
+        last = scrubber.records.get(replica.group)
+        if last is not None:
+            status.scrub_index = last.index
+            status.scrub_outcome = _OUTCOMES[last.outcome]
+            status.scrub_age_s = self._seconds(scrubber.age_ticks(last))
+        return status
+
+    def _seconds(self, ticks: int) -> float:
+        return ticks * self._view.tick_ms / 1000
+
+
+def _scrub_result(result: ScrubResult) -> pb.ScrubResult:
+    found = result.verdict
+    return pb.ScrubResult(
+        index=result.index,
+        outcome=_OUTCOMES[found.outcome],
+        hash=found.hash or 0,
+        answers=[
+            pb.ScrubAnswer(
+                replica_id=replica_of(member),
+                has_answered=member in result.hashes,
+                is_readable=result.hashes.get(member) is not None,
+                hash=result.hashes.get(member) or 0,
+                is_named=member in found.named,
+            )
+            for member in result.members
+        ],
+    )
+
+
+def _unsaid(cluster_map: ClusterMap, node_id: str) -> dict[PartitionId, ReplicaId]:
+    """The preferred leaders that the map still lacks."""
+    if not node_id:
+        return spread_leaders(cluster_map)
+    node = cluster_map.node(NodeId(node_id))
+    if node is None:
+        names = ", ".join(sorted(each.node_id for each in cluster_map.nodes))
+        raise InvalidArgument(f"node is {node_id!r}; the cluster has {names}")
+    return gathered_leaders(cluster_map, node.replica)

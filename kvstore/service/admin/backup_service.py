@@ -1,0 +1,143 @@
+"""Backups: the data of one partition as they are at one moment, as a stream of chunks.
+
+The node makes sure that it leads (ReadIndex), as for any read; then it takes a view of the engine,
+and sends what that shows, at the pace of whoever reads it. Losing the leadership meanwhile changes
+nothing: the view stays what it was, and every write acknowledged before the call is in it.
+
+One chunk is read at a time and handed to gRPC, which takes it when the one before has left; so a
+backup takes a few chunks of memory, however large the partition and however slow the reader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import Final
+
+import xxhash
+
+from kvstore.cluster.ids import GroupId, PartitionId, group_of
+from kvstore.codec.backup import CHUNK_BYTES, encode_rows
+from kvstore.codec.byteslist import checksum
+from kvstore.codec.record import with_time_left
+from kvstore.codec.scan import Page, Scan
+from kvstore.errors import InvalidArgument, ResourceExhausted, Unavailable
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.status import Code
+from kvstore.service.leadership import confirm_leadership
+from kvstore.service.node_view import NodeView
+from kvstore.service.rpc.handlers import ADMIN, Context, Methods, Refusal, service
+from kvstore.storage.state.partition_view import PartitionView
+
+BACKUPS_MAX: Final = 2
+"""The most backups that a node sends at once. While a view is open, deleted data keep their room on
+disk."""
+BEGIN_S_MAX: Final = 2.0
+"""A backup waits so long for the node to make sure that it leads."""
+SILENCE_S_MAX: Final = 30.0
+"""If the caller takes no chunk for so long, the node closes the view."""
+_ANYTHING: Final = Scan(b"", None, limit=1, bytes_max=1, count=True)
+"""Meets every hold of the partition, and is answered in one round."""
+
+
+class BackupService:
+    """See the module. Beside AdminService, whose method it is on the wire."""
+
+    def __init__(self, view: NodeView, *, silence_s_max: float = SILENCE_S_MAX) -> None:
+        self._view = view
+        self._silence_s_max = silence_s_max
+        self._under_way = 0
+        self._views: dict[PartitionView, None] = {}
+        self._closed = False
+
+    @property
+    def views(self) -> int:
+        """The number of open views."""
+        return len(self._views)
+
+    def handler(self) -> Methods:
+        """The methods for a server."""
+        return service(ADMIN, self)
+
+    def close(self) -> None:
+        """Lets go of all views; backups under way end as if the node had crashed."""
+        self._closed = True
+        while self._views:
+            self._views.popitem()[0].close()
+
+    async def backup(self, request: pb.BackupRequest, context: Context) -> None:
+        """Sends the chunks of one partition."""
+        view = self._view
+        if not view.partitions:
+            raise Unavailable("the cluster is still starting")
+        if request.cluster_id not in ("", view.cluster_id):
+            sentence = f"this node belongs to cluster {view.cluster_id}, not {request.cluster_id}"
+            raise Refusal(Code.FAILED_PRECONDITION, sentence)
+        if request.partition_id >= view.partitions:
+            raise InvalidArgument(
+                f"partition is {request.partition_id}; there are {view.partitions}"
+            )
+        group = group_of(PartitionId(request.partition_id))
+        try:
+            async with aclosing(self._chunks(group)) as chunks:
+                async for chunk in chunks:
+                    async with asyncio.timeout(self._silence_s_max):
+                        await context.write(chunk)
+        except TimeoutError:
+            sentence = f"nobody took a chunk for {self._silence_s_max:g} s"
+            raise Refusal(Code.ABORTED, sentence) from None
+
+    async def _chunks(self, group: GroupId) -> AsyncGenerator[pb.BackupChunk, None]:
+        """The chunks; raises Unavailable and ResourceExhausted."""
+        if self._under_way >= BACKUPS_MAX:
+            raise ResourceExhausted(f"{BACKUPS_MAX} backups are being read from this node already")
+        self._under_way += 1
+        opened: list[PartitionView] = []
+        try:
+            await confirm_leadership(
+                self._view, group, BEGIN_S_MAX, _ANYTHING, lambda: opened.append(self._open(group))
+            )
+            async for chunk in self._read(opened[0]):
+                yield chunk
+        finally:
+            self._under_way -= 1
+            for view in opened:
+                self._views.pop(view, None)
+                view.close()
+
+    def _open(self, group: GroupId) -> PartitionView:
+        replica = self._view.host.replicas.get(group)
+        if self._closed or replica is None or replica.state is None:
+            raise Unavailable("the node stops, or has left the partition")
+        view = replica.state.view()
+        self._views[view] = None
+        return view
+
+    async def _read(self, view: PartitionView) -> AsyncGenerator[pb.BackupChunk, None]:
+        position = pb.BackupPosition(
+            applied_index=view.applied_index, term=view.term, revision=view.revision
+        )
+        chunk = pb.BackupChunk(position=position)
+        digest = xxhash.xxh3_64()
+        records = 0
+        more = True
+        while more:
+            page = self._next_page(view)
+            records_left = [with_time_left(each, view.clock_ms) for each in page.records]
+            rows = encode_rows(page.keys, records_left)
+            digest.update(rows)
+            records += len(page.keys)
+            chunk.rows, chunk.checksum = rows, checksum(rows)
+            more = page.more
+            if not more:
+                chunk.totals.records, chunk.totals.rows_hash = records, digest.intdigest()
+            yield chunk
+            chunk = pb.BackupChunk(sequence=chunk.sequence + 1)
+
+    def _next_page(self, view: PartitionView) -> Page:
+        if not self._closed:
+            # Damage that is found here stops the node, as it does wherever else it is found.
+            with self._view.host.guard:
+                return view.next_page(CHUNK_BYTES)
+        raise Unavailable("the node stops")

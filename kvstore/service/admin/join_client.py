@@ -1,0 +1,94 @@
+"""How a node asks a cluster for a place: all nodes that it knows, again and again, until the meta
+group has given it a replica id or refused to. Until then it takes no part in anything.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from random import Random
+from typing import Any, Final
+
+import structlog
+from google.protobuf.message import Message
+
+from kvstore.client.transport.channel import OpenChannel
+from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.partition.map import InvalidMap
+from kvstore.errors import ConfigurationError
+from kvstore.net.methods import Method
+from kvstore.net.status import CallFailed, Code
+from kvstore.net.wire.map import map_from_wire
+
+_CONNECT_TIMEOUT_S: Final = 1.0
+_ANSWER_TIMEOUT_S: Final = 5.0
+_PAUSE_S: Final = 0.5
+_REMIND_S: Final = 30.0
+"""The node logs so often that it still waits."""
+
+_log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """The place that the cluster gives."""
+
+    cluster_id: str
+    replica: ReplicaId
+    members: dict[ReplicaId, str]
+    """The addresses of all nodes, this one among them."""
+    level: int = 0
+    """The feature level of the cluster."""
+
+
+class Asking:
+    """One question for a place. Its answer has a replica id, and the map in which it stands."""
+
+    def __init__(
+        self, method: Method[Any, Any], request: Message, open_channel: OpenChannel, no: str
+    ) -> None:
+        """`no` begins the sentence of a refusal: "the cluster gives this node no new place"."""
+        self._method = method
+        self._request = request
+        self._open_channel = open_channel
+        self._no = no
+
+    async def ask(self, endpoints: Sequence[str], random: Random) -> Place:
+        """Asks until there is an answer; raises ConfigurationError when it is no."""
+        loop = asyncio.get_running_loop()
+        said, said_at_s = "", 0.0
+        while True:
+            problems: list[str] = []
+            for endpoint in random.sample(endpoints, len(endpoints)):
+                answer = await self._ask(endpoint)
+                if isinstance(answer, Place):
+                    return answer
+                problems.append(f"{endpoint}: {answer}")
+            now = "; ".join(sorted(problems))
+            if now != said or loop.time() - said_at_s >= _REMIND_S:
+                _log.warning("waits for the cluster to give it a place", why=now)
+                said, said_at_s = now, loop.time()
+            await asyncio.sleep(_PAUSE_S * random.uniform(0.5, 1.5))
+
+    async def _ask(self, endpoint: str) -> Place | str:
+        """The answer of the node at `endpoint`, or why it has none for now."""
+        channel = self._open_channel(endpoint)
+        try:
+            if not await channel.connected(_CONNECT_TIMEOUT_S):
+                return "cannot be reached"
+            response = await channel.call(self._method, self._request, _ANSWER_TIMEOUT_S)
+            cluster_map = map_from_wire(response.map)
+        except CallFailed as error:
+            if error.code is Code.FAILED_PRECONDITION:
+                raise ConfigurationError(f"{self._no}: {error.details}") from None
+            if error.code is Code.UNIMPLEMENTED:
+                return "runs an older release, which gives no places"
+            return error.details
+        except InvalidMap as problem:
+            return str(problem)
+        finally:
+            await channel.close()
+        members = {node.replica: node.address for node in cluster_map.nodes}
+        replica = ReplicaId(response.replica_id)
+        return Place(cluster_map.cluster_id, replica, members, cluster_map.level)

@@ -1,0 +1,145 @@
+"""Takes new nodes into the cluster (Admin.Join).
+
+A newcomer holds nothing and has no vote. It learns what the meta group decides, and gets its share
+of the partitions later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from random import Random
+from typing import Final
+
+from kvstore.client.transport.channel import OpenChannel
+from kvstore.cluster.ids import NodeId, ReplicaId
+from kvstore.cluster.levels import ELASTIC, LEVEL
+from kvstore.cluster.partition.map import NODES_MAX, ClusterMap, NodeInfo
+from kvstore.cluster.partition.meta import AddNode
+from kvstore.errors import Unavailable
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.methods import Method
+from kvstore.net.wire.peer import Introduction
+from kvstore.service.admin.join_client import Asking, Place
+from kvstore.service.admin.meta_calls import MetaCalls, never, require_release
+from kvstore.service.node_view import NodeView
+from kvstore.service.rpc.handlers import Context
+
+JOIN: Final = Method(pb.JoinRequest, pb.JoinResponse)
+
+
+@dataclass(frozen=True, slots=True)
+class Newcomer:
+    """A node that belongs to no cluster yet."""
+
+    node_id: NodeId
+    life: int
+    """The token of its data directory."""
+    address: str
+    zone: str
+    weight: int
+
+
+async def ask_to_join(
+    newcomer: Newcomer, endpoints: Sequence[str], open_channel: OpenChannel, random: Random
+) -> Place:
+    """Asks until there is an answer; raises ConfigurationError when it is no."""
+    request = pb.JoinRequest(
+        node_id=newcomer.node_id,
+        life=newcomer.life,
+        address=newcomer.address,
+        zone=newcomer.zone,
+        weight=newcomer.weight,
+        level=LEVEL,
+    )
+    no = f"the cluster does not take node {newcomer.node_id} in"
+    return await Asking(JOIN, request, open_channel, no).ask(endpoints, random)
+
+
+def require_elastic(cluster_map: ClusterMap, levels: Mapping[ReplicaId, int]) -> None:
+    """Raises where the cluster cannot change its shape yet, and says because of which nodes.
+
+    `levels`: the feature levels that were announced.
+    """
+    if cluster_map.level >= ELASTIC:
+        return
+    older = [n.node_id for n in cluster_map.nodes if levels.get(n.replica, ELASTIC) < ELASTIC]
+    if older:
+        raise never(
+            "the nodes of a cluster can only change when all run the new release. Upgrade first:"
+            f" {', '.join(older)}"
+        )
+    unheard = [n.node_id for n in cluster_map.nodes if n.replica not in levels]
+    raise Unavailable(
+        "the nodes of a cluster can only change when all have said that they run the new release"
+        + (f"; not heard of yet: {', '.join(unheard)}" if unheard else "")
+    )
+
+
+class JoinService:
+    """Decides whom the cluster takes in."""
+
+    def __init__(
+        self,
+        view: NodeView,
+        calls: MetaCalls,
+        levels: Callable[[], Mapping[ReplicaId, int]],
+        met: Mapping[ReplicaId, Introduction],
+    ) -> None:
+        """`levels`: the feature levels that the nodes have announced which this one has met.
+        `met`: their latest introductions."""
+        self._met = met
+        self._view = view
+        self._calls = calls
+        self._levels = levels
+
+    async def join(self, request: pb.JoinRequest, _context: Context) -> pb.JoinResponse:
+        """A replica id for the node that asks, and the addresses of all."""
+        return await self._calls.answer(JOIN, request, self._decide)
+
+    async def _decide(self, cluster_map: ClusterMap, request: pb.JoinRequest) -> pb.JoinResponse:
+        def its_replica(newest: ClusterMap) -> ReplicaId | None:
+            node = newest.node(NodeId(request.node_id))
+            return None if node is None or node.life != request.life else node.replica
+
+        replica = its_replica(cluster_map)
+        if replica is None:
+            self._check(cluster_map, request)
+            command = AddNode(
+                NodeId(request.node_id),
+                request.address,
+                request.life,
+                request.zone,
+                request.weight,
+            )
+            replica = await self._calls.propose(command, its_replica)
+        return pb.JoinResponse(replica_id=replica, map=self._view.map_message())
+
+    def _check(self, cluster_map: ClusterMap, request: pb.JoinRequest) -> None:
+        """Raises where the node cannot join."""
+        require_elastic(cluster_map, self._levels())
+        require_release(cluster_map, request.level)
+        namesake = cluster_map.node(NodeId(request.node_id))
+        if namesake is not None:
+            raise never(self._taken(namesake))
+        if len(cluster_map.nodes) >= NODES_MAX:
+            raise never(f"it has {NODES_MAX} nodes, and that is the limit")
+        for node in cluster_map.nodes:
+            if node.address == request.address and not self._is_silent(node):
+                said = self._met.get(node.replica)
+                if said is None or said.address != node.address:
+                    # It may have moved, and left its address to the newcomer.
+                    raise Unavailable(f"node {node.node_id} has yet to say where it is now")
+                raise never(f"node {node.node_id} is reached at {node.address}: use another port")
+
+    def _taken(self, namesake: NodeInfo) -> str:
+        name = namesake.node_id
+        if not self._is_silent(namesake):
+            return f"another node is called {name}, and it runs: give this one another name"
+        return (
+            f"it has a node {name}, which is silent. If its data are lost, start this one with"
+            f" --rejoin to take its place; else give this one another name"
+        )
+
+    def _is_silent(self, node: NodeInfo) -> bool:
+        return self._view.host.admission.is_silent(node.replica)

@@ -1,0 +1,76 @@
+"""Tells the meta group that a partition has moved (Admin.EndMove).
+
+The leader of the partition's group says so, again and again until the map has changed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+import structlog
+
+from kvstore.cluster.ids import MemberId, PartitionId
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.partition.meta import EndMove
+from kvstore.errors import KVStoreError
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.methods import Method
+from kvstore.service.admin.meta_calls import MetaCalls
+from kvstore.service.rpc.handlers import Context
+
+END_MOVE: Final = Method(pb.EndMoveRequest, pb.EndMoveResponse)
+
+_log: Final = structlog.get_logger("kvstore.node")
+
+
+class MoveEnds:
+    """See the module."""
+
+    def __init__(self, calls: MetaCalls) -> None:
+        self._calls = calls
+        self._under_way: dict[PartitionId, asyncio.Task[None]] = {}
+
+    def tell(self, command: EndMove) -> None:
+        """Says it to the leader of the meta group, which may be this node, unless an earlier call
+        for the partition is under way."""
+        if command.partition not in self._under_way:
+            task = asyncio.get_running_loop().create_task(self._tell(command))
+            self._under_way[command.partition] = task
+            task.add_done_callback(lambda _task: self._under_way.pop(command.partition))
+
+    async def _tell(self, command: EndMove) -> None:
+        request = pb.EndMoveRequest(
+            partition_id=command.partition,
+            old_member_id=command.old,
+            new_member_id=command.new,
+            cancelled_at=command.cancelled_at,
+        )
+        try:
+            await self._calls.answer(END_MOVE, request, self._decide)
+        except KVStoreError as problem:
+            _log.debug("the end of a move is not in the map yet", reason=str(problem))
+
+    async def end_move(self, request: pb.EndMoveRequest, _context: Context) -> pb.EndMoveResponse:
+        """Puts it into the map."""
+        return await self._calls.answer(END_MOVE, request, self._decide)
+
+    async def _decide(
+        self, _cluster_map: ClusterMap, request: pb.EndMoveRequest
+    ) -> pb.EndMoveResponse:
+        command = EndMove(
+            PartitionId(request.partition_id),
+            MemberId(request.old_member_id),
+            MemberId(request.new_member_id),
+            request.cancelled_at,
+        )
+        # The leader of the partition sees in the map whether it took effect.
+        await self._calls.propose(command, lambda _newest: True)
+        return pb.EndMoveResponse()
+
+    async def close(self) -> None:
+        """Gives up what is under way."""
+        calls = list(self._under_way.values())
+        for call in calls:
+            call.cancel()
+        await asyncio.gather(*calls, return_exceptions=True)

@@ -1,0 +1,172 @@
+"""Gives a node whose data are lost or damaged a new place in the cluster (Admin.Rejoin)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from random import Random
+from typing import Final
+
+from kvstore.client.admin.status import Leaders, leaders_in
+from kvstore.client.transport.channel import STATUS, OpenChannel, ask_nodes
+from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, group_of, replica_of
+from kvstore.cluster.partition.map import ClusterMap, NodeInfo
+from kvstore.cluster.partition.meta import ReplaceReplica, SetMetaVoters, last_copy
+from kvstore.errors import ConfigurationError, Unavailable
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.methods import Method
+from kvstore.service.admin.join_client import Asking, Place
+from kvstore.service.admin.meta_calls import MetaCalls, never, require_release
+from kvstore.service.node_view import NodeView
+from kvstore.service.rpc.handlers import Context
+
+REJOIN: Final = Method(pb.RejoinRequest, pb.RejoinResponse)
+
+
+@dataclass(frozen=True, slots=True)
+class Question:
+    """The node that asks for a place."""
+
+    node_id: NodeId
+    replica: ReplicaId | None
+    """Which it was; None: nothing says so any more."""
+    life: int
+    """The token of the data that the node gives up; 0: they are lost."""
+    new_life: int
+    level: int
+    """The highest feature level that the node knows."""
+
+
+async def ask_for_place(
+    question: Question, endpoints: Sequence[str], open_channel: OpenChannel, random: Random
+) -> Place:
+    """Asks until there is an answer; raises ConfigurationError when it is no."""
+    if not endpoints:
+        raise ConfigurationError(
+            "it knows no other node that could have its data: what is here may be the last copy."
+            " If the cluster has other nodes, name one with --join in place of --initial-nodes"
+        )
+    request = pb.RejoinRequest(
+        node_id=question.node_id,
+        replica_id=question.replica or 0,
+        life=question.life,
+        new_life=question.new_life,
+        level=question.level,
+    )
+    no = "the cluster gives this node no new place"
+    return await Asking(REJOIN, request, open_channel, no).ask(endpoints, random)
+
+
+class RejoinService:
+    """Gives new places. The leader of the meta group decides; other nodes pass the call on to it.
+
+    What it cannot know for certain it does not decide: the node asks again. It refuses for good
+    where the node's data may be the last copy of something.
+    """
+
+    def __init__(
+        self,
+        view: NodeView,
+        own_status: Callable[[], pb.StatusResponse],
+        open_channel: OpenChannel,
+        calls: MetaCalls,
+    ) -> None:
+        self._view = view
+        self._own_status = own_status
+        self._open_channel = open_channel
+        self._calls = calls
+
+    async def rejoin(self, request: pb.RejoinRequest, _context: Context) -> pb.RejoinResponse:
+        """A new replica id for the node that asks."""
+        return await self._calls.answer(REJOIN, request, self._decide)
+
+    async def _decide(
+        self, cluster_map: ClusterMap, request: pb.RejoinRequest
+    ) -> pb.RejoinResponse:
+        node = cluster_map.node(NodeId(request.node_id))
+        if node is None:
+            raise never(
+                f"cluster {cluster_map.cluster_id} has no node {request.node_id}: start it with"
+                " --join to join as a new one"
+            )
+        require_release(cluster_map, request.level)
+
+        def new_replica(newest: ClusterMap) -> ReplicaId | None:
+            now = newest.node(node.node_id)
+            return None if now is None or now.life != request.new_life else now.replica
+
+        replica = new_replica(cluster_map)
+        if replica is None:
+            self._check_identity(cluster_map, node, request)
+            await self._check_copies(cluster_map, node)
+            command = ReplaceReplica(node.node_id, node.replica, request.new_life)
+            replica = await self._calls.propose(command, new_replica)
+        return pb.RejoinResponse(replica_id=replica, map=self._view.map_message())
+
+    def _check_identity(
+        self, cluster_map: ClusterMap, node: NodeInfo, request: pb.RejoinRequest
+    ) -> None:
+        """Whether it is the node's own replica that is given up."""
+        if request.replica_id >= cluster_map.next_replica:
+            raise Unavailable("this node's map of the cluster is not the newest")
+        if request.replica_id not in (0, node.replica):
+            raise never(
+                f"replica {request.replica_id} of node {node.node_id} was replaced by replica"
+                f" {node.replica} before"
+            )
+        if request.life and node.life:
+            if request.life != node.life:
+                raise never(
+                    f"cluster {cluster_map.cluster_id} knows replica {node.replica} of node"
+                    f" {node.node_id} by other data"
+                )
+            return
+        # Nothing proves it. At least nobody must be at work under that name.
+        host = self._view.host
+        if host.admission.silence_ticks(node.replica) < host.config.election_ticks_min:
+            raise Unavailable(f"replica {node.replica} of node {node.node_id} was heard just now")
+
+    async def _check_copies(self, cluster_map: ClusterMap, node: NodeInfo) -> None:
+        """Whether, in each group, enough others have what has been committed."""
+        reason = last_copy(cluster_map, node.replica)
+        if reason:
+            await self._take_back_vote(cluster_map, node.replica)
+            raise never(
+                f"{reason}. Nothing was touched. Look closer with `kvstore inspect DATA_DIR` on"
+                f" {node.node_id}, and with `kvstore status`"
+            )
+        wanted = {META_GROUP: cluster_map.members} | {
+            group_of(partition): cluster_map.replicas_of(partition)
+            for partition in cluster_map.partitions_of(node.replica)
+        }
+        led = await self._ask_leaders(cluster_map, node)
+        for group, replicas in wanted.items():
+            name = "the meta group" if group == META_GROUP else f"partition {group - 1}"
+            if group not in led:
+                raise Unavailable(f"{name} has no leader")
+            _, status = led[group]
+            voters = set(status.voter_ids)
+            others = voters & (set(replicas) - {node.replica})
+            # A voter that is being replaced has given up its data, too.
+            if status.is_changing_members or 2 * len(others) <= len(voters):
+                raise Unavailable(f"{name} is being given other members")
+
+    async def _take_back_vote(self, cluster_map: ClusterMap, replica: ReplicaId) -> None:
+        """If only the map calls `replica` a voter, the meta group does not need it, and without
+        data it never gets its vote. Then this corrects the map, and has the node ask again."""
+        if not cluster_map.level or replica not in cluster_map.voters:
+            return
+        voters = sorted(map(replica_of, self._view.host.replicas[META_GROUP].voters))
+        if set(voters) <= set(cluster_map.members) - {replica}:
+            command = SetMetaVoters(tuple(voters))
+            await self._calls.propose(command, lambda _newest: True)
+            raise Unavailable("the meta group is being given other members")
+
+    async def _ask_leaders(self, cluster_map: ClusterMap, but: NodeInfo) -> Leaders:
+        """The status of each group by its leader, if that answers."""
+        others = [
+            each for each in cluster_map.nodes if each.replica not in (but.replica, self._view.me)
+        ]
+        addresses = [node.address for node in others]
+        answers = await ask_nodes(self._open_channel, addresses, STATUS, pb.StatusRequest())
+        return leaders_in([self._own_status(), *filter(None, answers)])

@@ -1,0 +1,183 @@
+"""Drains and removes nodes, and pauses balance (Admin.Reshape): what an operator asks for.
+
+Here only the map is changed. Partitions move as the planner says (`control/rebalancer.py`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from kvstore.client.admin.reshaping import RESHAPE
+from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, replica_of
+from kvstore.cluster.partition.drain import check_drain, without_leader
+from kvstore.cluster.partition.map import ClusterMap, NodeInfo
+from kvstore.cluster.partition.meta import MetaCommand, PauseBalance, RemoveNode, SetDraining
+from kvstore.cluster.partition.outlook import WHOLE_CLUSTER
+from kvstore.control.rebalancer import Planning
+from kvstore.errors import InvalidArgument
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.service.admin.joining import require_elastic
+from kvstore.service.admin.meta_calls import MetaCalls
+from kvstore.service.admin.reports import StatusReports
+from kvstore.service.node_view import NodeView
+from kvstore.service.rpc.handlers import Context
+
+ELECTION_S: Final = 2.0
+"""A partition has a leader after so long, if it can elect one. The call itself ends soon after."""
+_LOOK_S: Final = 0.1
+_DONE: Final = pb.ReshapeResponse(is_done=True)
+
+
+class ReshapeService:
+    """See the module."""
+
+    def __init__(
+        self,
+        view: NodeView,
+        calls: MetaCalls,
+        planning: Planning,
+        reports: StatusReports,
+        levels: Callable[[], Mapping[ReplicaId, int]],
+    ) -> None:
+        """`levels`: the feature levels that the nodes have announced which this one has met."""
+        self._view = view
+        self._calls = calls
+        self._planning = planning
+        self._reports = reports
+        self._levels = levels
+
+    async def reshape(self, request: pb.ReshapeRequest, _context: Context) -> pb.ReshapeResponse:
+        """Does what is asked for, or raises InvalidArgument where that cannot be done."""
+        return await self._calls.answer(RESHAPE, request, self._decide)
+
+    async def _decide(
+        self, cluster_map: ClusterMap, request: pb.ReshapeRequest
+    ) -> pb.ReshapeResponse:
+        require_elastic(cluster_map, self._levels())
+        if request.HasField("seen_epoch") and request.seen_epoch != cluster_map.epoch:
+            return pb.ReshapeResponse(newest_epoch=cluster_map.epoch)
+        change = request.change
+        if change in (pb.CHANGE_PAUSE, pb.CHANGE_RESUME):
+            is_paused = change == pb.CHANGE_PAUSE
+            await self._see_to(
+                PauseBalance(is_paused), lambda newest: newest.is_paused == is_paused
+            )
+            return _DONE
+        node = cluster_map.node(NodeId(request.node_id))
+        if node is None:
+            if change in _REMOVALS and cluster_map.has_replaced(ReplicaId(request.replica_id)):
+                return _DONE  # an answer was lost
+            names = ", ".join(each.node_id for each in cluster_map.nodes)
+            raise InvalidArgument(
+                f"there is no node {request.node_id or '(no name)'} in this cluster; it has {names}"
+            )
+        if change in _REMOVALS:
+            if request.replica_id not in (0, node.replica):
+                raise InvalidArgument(
+                    f"node {node.node_id} has begun anew since it was to be removed. Ask again if"
+                    " the new one is to go, too"
+                )
+            return await self._remove(cluster_map, node, is_dead=change == pb.CHANGE_REMOVE_DEAD)
+        is_draining = change == pb.CHANGE_DRAIN
+        if is_draining and not node.is_draining:
+            await self._check_drain(cluster_map, node)
+        if not request.is_dry_run:
+            await self._set_draining(node, is_draining)
+        return _DONE
+
+    async def _remove(
+        self, cluster_map: ClusterMap, node: NodeInfo, *, is_dead: bool
+    ) -> pb.ReshapeResponse:
+        name, held = node.node_id, len(cluster_map.partitions_of(node.replica))
+        if is_dead and not self._view.host.admission.is_silent(node.replica):
+            raise InvalidArgument(
+                f"node {name} is not dead: it answers. kvstore node drain {name} empties it first"
+            )
+        if held and not is_dead:
+            raise InvalidArgument(
+                f"node {name} still holds {held} partitions: kvstore node drain {name} --wait"
+                " empties it. If it will not come back, add --dead"
+            )
+        if not node.is_draining:
+            await self._check_drain(cluster_map, node)
+            await self._set_draining(node, True)
+        if held or self._may_vote(cluster_map, node.replica):
+            return pb.ReshapeResponse(is_done=False)
+        await self._see_to(
+            RemoveNode(name, node.replica), lambda newest: newest.replica(node.replica) is None
+        )
+        return _DONE
+
+    def _may_vote(self, cluster_map: ClusterMap, replica: ReplicaId) -> bool:
+        """Whether a node still has a vote in the meta group, by the map or until that has followed
+        the map: nobody would hear the vote of a node that was removed."""
+        core = self._view.host.replicas[META_GROUP].core
+        voters = map(replica_of, core.configuration.voters)
+        return replica in cluster_map.voters or core.is_changing_members or replica in voters
+
+    async def _check_drain(self, cluster_map: ClusterMap, node: NodeInfo) -> None:
+        """Raises where a drain could not end. Waits for partitions that elect a leader."""
+        reports, loop = self._reports, asyncio.get_running_loop()
+        until_s = loop.time() + ELECTION_S
+        while True:
+            await reports.refresh()
+            groups, settings = reports.groups(), self._planning.settings
+            reason = check_drain(cluster_map, node.node_id, reports.nodes(), groups, settings)
+            if reason:
+                raise InvalidArgument(reason)
+            partition = without_leader(cluster_map, node.replica, groups)
+            if partition is None:
+                return
+            if loop.time() >= until_s:
+                raise InvalidArgument(
+                    f"partition {partition} has no leader: too few of its replicas answer"
+                )
+            await asyncio.sleep(_LOOK_S)
+
+    async def _set_draining(self, node: NodeInfo, is_draining: bool) -> None:
+        def is_set(newest: ClusterMap) -> bool:
+            now = newest.replica(node.replica)
+            return now is None or now.is_draining == is_draining
+
+        await self._see_to(SetDraining(node.node_id, is_draining), is_set)
+
+    async def _see_to(self, command: MetaCommand, is_so: Callable[[ClusterMap], bool]) -> None:
+        """Proposes `command`, unless it is so already."""
+        newest = self._view.host.meta.map
+        if newest is None or not is_so(newest):
+            await self._calls.propose(command, lambda newest: is_so(newest) or None)
+
+    def shape(self) -> pb.Shape | None:
+        """How partitions are spread, and what waits; None where this node does not know."""
+        host, cluster_map = self._view.host, self._view.host.meta.map
+        if cluster_map is None or not host.replicas[META_GROUP].is_leader:
+            return None
+        waiting = self._planning.last.waiting
+        moving = [info for info in cluster_map.partitions if info.is_moving]
+        coming = Counter(replica_of(info.coming) for info in moving)
+        return pb.Shape(
+            nodes=[
+                pb.NodeShape(
+                    replica_id=node.replica,
+                    zone=node.zone,
+                    weight=node.weight,
+                    is_draining=node.is_draining,
+                    votes=node.replica in cluster_map.voters,
+                    partitions=len(cluster_map.partitions_of(node.replica)),
+                    coming=coming[node.replica],
+                    silent_s=self._reports.silent_s(node.replica),
+                    waiting=waiting.get(node.replica, ""),
+                )
+                for node in cluster_map.nodes
+            ],
+            is_paused=cluster_map.is_paused,
+            moves=len(moving),
+            is_settled=self._planning.is_settled,
+            waiting=waiting.get(WHOLE_CLUSTER, ""),
+        )
+
+
+_REMOVALS: Final = (pb.CHANGE_REMOVE, pb.CHANGE_REMOVE_DEAD)

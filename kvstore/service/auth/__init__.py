@@ -1,0 +1,1 @@
+"""Authenticates callers, checks their permissions, and writes the audit log."""

@@ -1,0 +1,137 @@
+"""The audit log: who has come, what was refused, and what admins do. It has keys and never values.
+
+It is part of the node's log. Each of its lines has `logger=kvstore.audit`.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import OrderedDict
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any, Final
+
+import structlog
+from google.protobuf.message import Message
+
+from kvstore.codec.text import to_cell
+from kvstore.security.access import PREFIXES_MAX
+from kvstore.service.auth.caller_context import VISIT, Visit
+
+_NAME: Final = "kvstore.audit"
+_SAME_S: Final = 60.0
+"""The first refusal of a call to a caller is logged at once, later ones as a count this often."""
+_KEPT_MAX: Final = 1024
+_TEXT_MAX: Final = 100
+_NOT_LOGGED: Final = frozenset({"token_hash", "is_passed_on", "seen_epoch", "omit_prefixes"})
+"""Fields of requests."""
+
+_log = structlog.get_logger(_NAME)
+
+
+@dataclass(slots=True)
+class _Repeats:
+    """The refusals of one call to one caller since the last line about them."""
+
+    since_s: float
+    count: int = 0
+    last: dict[str, str] | None = None
+
+
+_repeats: Final[OrderedDict[tuple[object, ...], _Repeats]] = OrderedDict()
+"""The oldest first."""
+
+
+def login(visit: Visit) -> None:
+    """A user is known on a connection from now on."""
+    _log.info("login", **_who(visit))
+
+
+def admin_call(visit: Visit, call: str, request: Message) -> None:
+    """Somebody manages the cluster."""
+    _log.info("admin call", call=call, **dict(_fields_of(request)), **_who(visit))
+
+
+def access_changed(request: Message, epoch: int) -> None:
+    """The cluster has changed a user or a role, as `request` of the current call asks."""
+    _log.info("access changed", epoch=epoch, **dict(_fields_of(request)), **_who(VISIT.get()))
+
+
+def denied(reason: str, key: bytes | None) -> None:
+    """The caller whose call is answered may not do something with `key`; None: with a range."""
+    visit = VISIT.get()
+    if visit is not None:
+        named = {} if key is None else {"key": _text(key)}
+        refused(visit, "/kvstore.v1.KV/Batch", reason, **named)
+
+
+def refused(visit: Visit, call: str, reason: str, **more: str) -> None:
+    """Somebody may not do what was asked."""
+    caller = visit.caller
+    what = (caller.user, caller.node, caller.peer.rpartition(":")[0], call)
+    fields = {"call": call, "reason": reason, **more, **_who(visit)}
+    repeats = _repeats.get(what)
+    if repeats is not None:
+        repeats.count += 1
+        repeats.last = fields
+        return
+    _log.warning("refused", **fields)
+    _repeats[what] = _Repeats(time.monotonic())
+    if len(_repeats) > _KEPT_MAX:
+        _log_repeats(_repeats.popitem(last=False)[1])
+
+
+def flush_refusals() -> None:
+    """Logs the counts of repeated refusals that are due. To be called often."""
+    now_s = time.monotonic()
+    while _repeats and now_s - next(iter(_repeats.values())).since_s >= _SAME_S:
+        what, repeats = _repeats.popitem(last=False)
+        _log_repeats(repeats)
+        if repeats.count:
+            _repeats[what] = _Repeats(now_s)
+
+
+def _log_repeats(repeats: _Repeats) -> None:
+    if repeats.last is not None:
+        _log.warning("refused", times=repeats.count, **repeats.last)
+
+
+def wrong_token(visit: Visit, call: str, in_a_row: int) -> None:
+    """A token was nobody's. Told for the 1st, 2nd, 4th, 8th: whoever guesses must not fill the
+    disk."""
+    if in_a_row & (in_a_row - 1) == 0:
+        _log.warning("wrong token", call=call, in_a_row=in_a_row, **_who(visit))
+
+
+def ended(visit: Visit, reason: str) -> None:
+    """A call under way is not allowed any more."""
+    _log.warning("ended", reason=reason, **_who(visit))
+
+
+def _who(visit: Visit | None) -> dict[str, str]:
+    named: dict[str, str | None] = {"logger": _NAME}
+    if visit is not None:
+        named |= {"user": visit.caller.user, "node": visit.caller.node, "peer": visit.caller.peer}
+    return {name: value for name, value in named.items() if value}
+
+
+def _fields_of(request: Message, prefix: str = "") -> Iterator[tuple[str, object]]:
+    """The fields that a request sets, shortened, under names such as `grant.role`."""
+    for field, value in request.ListFields():
+        name = prefix + field.name
+        if field.name in _NOT_LOGGED:
+            continue
+        if isinstance(value, Message):
+            yield from _fields_of(value, f"{name}.")
+        elif field.enum_type is not None and value in field.enum_type.values_by_number:
+            yield name, field.enum_type.values_by_number[value].name
+        elif isinstance(value, str | bytes | int | float):
+            yield name, _text(value)
+        else:
+            yield name, [_text(each) for each in value[:PREFIXES_MAX]]
+
+
+def _text(value: Any) -> Any:
+    if isinstance(value, bytes):
+        return to_cell(value[:_TEXT_MAX])
+    return value[:_TEXT_MAX] if isinstance(value, str) else value

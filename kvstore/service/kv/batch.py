@@ -1,0 +1,253 @@
+"""One `Batch` call: its sections on their way into the host, and their answers on the way out."""
+
+from __future__ import annotations
+
+from asyncio import Future
+from collections.abc import Callable
+from typing import Final
+
+from kvstore.client.dispatch.traced import SPAN_BYTES, TRACED_MAX
+from kvstore.cluster.ids import Index, PartitionId, group_of
+from kvstore.codec.byteslist import CodecError
+from kvstore.codec.limits import MESSAGE_BYTES_MAX, Limits, check_scan_bound
+from kvstore.codec.read_level import decode_level_read, split_bound
+from kvstore.codec.scan import Scan, ViewAction, decode_scan
+from kvstore.errors import InvalidArgument
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.replica.host import Host
+from kvstore.replica.requests import (
+    Answer,
+    LevelRead,
+    ReadRequest,
+    Reply,
+    Request,
+    SessionRead,
+    StaleRead,
+    Status,
+    TransactionsRead,
+    WriteRequest,
+)
+from kvstore.replica.traces import Traced, Traces
+from kvstore.security.access import Rights
+from kvstore.service.auth import audit
+from kvstore.service.auth.caller_context import NEWS_S, VISIT
+from kvstore.service.auth.key_checks import Denied, require_reads, require_writes
+from kvstore.service.kv.validate import check_command, keys_in, names_in, question_of
+from kvstore.service.node_view import NodeView
+
+SECTIONS_MAX: Final = 4096
+"""The most sections of one call: several for every partition that a cluster may have."""
+ANSWERS_BYTES_MAX: Final = MESSAGE_BYTES_MAX - (4 << 20)
+"""The most bytes of results in one response. No section alone has more: a read has one largest
+record or ANSWER_BYTES_MAX, a write has WORK_BYTES_MAX and a number for each operation. The rest is
+for the cluster's map and the facts about each section."""
+
+_SCANS: Final = frozenset((pb.SECTION_KIND_SCAN_SESSION, pb.SECTION_KIND_SCAN_STALE))
+_SESSIONS: Final = frozenset((pb.SECTION_KIND_READ_SESSION, pb.SECTION_KIND_SCAN_SESSION))
+_LEVELS: Final = frozenset((*_SCANS, pb.SECTION_KIND_READ_SESSION, pb.SECTION_KIND_READ_STALE))
+"""Sections that any replica may answer."""
+
+_SMALL_BYTES: Final = 16 << 10
+"""Each call may have so many bytes of results uncounted. The number of calls bounds them."""
+_STEP_BYTES: Final = 64 << 10
+
+_MAY_BE_ALLOWED: Final = Answer(
+    Status.UNAVAILABLE, detail="this node may not know the cluster's newest users"
+)
+_NO_ROOM: Final = "its answer does not fit in the message beside those of others: ask again"
+
+
+def _nobody_minds(_size: int) -> bool:
+    return True
+
+
+class BatchReply:
+    """Gathers the answers of one call; `done` completes when the last has come.
+
+    Those that come when the message is full, or when too many answers wait for their callers, are
+    let go of. What was written has its results kept (docs/exactly-once.md); what was read is read
+    again.
+    """
+
+    __slots__ = ("_left", "_missing", "_room", "_take", "answers", "done")
+
+    def __init__(
+        self, done: Future[None], sections: int, take: Callable[[int], bool] = _nobody_minds
+    ) -> None:
+        """`take` counts so many bytes of answers, or says that there is no room for them."""
+        self.answers: list[Answer | None] = [None] * sections
+        self.done = done
+        self._missing = sections
+        self._take = take
+        self._room = _SMALL_BYTES
+        self._left = ANSWERS_BYTES_MAX - _SMALL_BYTES
+
+    def settle(self, slot: int, answer: Answer) -> None:
+        """See Reply."""
+        if len(answer.result) > self._room and not self._widen(len(answer.result)):
+            answer = Answer(Status.NO_ROOM, detail=_NO_ROOM)
+        self._room -= len(answer.result)
+        self.answers[slot] = answer
+        self._missing -= 1
+        if not self._missing and not self.done.done():
+            self.done.set_result(None)
+
+    def _widen(self, size: int) -> bool:
+        """Takes room for a result of `size`, or for some small ones at once."""
+        if size > self._left:
+            return False
+        more = min(max(size, _STEP_BYTES), self._left)
+        if not self._take(more):
+            return False
+        self._room += more
+        self._left -= more
+        return True
+
+
+def enter(
+    view: NodeView,
+    request: pb.BatchRequest,
+    reply: BatchReply,
+    expires_in_ticks: int,
+    rights: Rights | None = None,
+) -> list[Request]:
+    """Checks the sections of a small call and hands them to the host; what breaks a rule, or is
+    beyond `rights`, is answered at once. None: the caller may do everything."""
+    host, partitions, limits = view.host, view.partitions, view.limits
+    requests: list[Request] = []
+    kinds, bodies = request.kinds[:], request.bodies[:]
+    for slot, number in enumerate(request.partition_ids[:]):
+        kind, body = kinds[slot], bodies[slot]
+        try:
+            partition = checked_partition(number, partitions)
+            if kind == pb.SECTION_KIND_WRITE:
+                command = check_command(body, partition, partitions, limits)
+                if rights is not None:
+                    require_writes(command, rights)
+                write = WriteRequest(reply, slot, body)
+                requests.append(write)
+                host.write(group_of(partition), write, expires_in_ticks)
+            else:
+                read = checked_read(reply, slot, kind, body, partitions, limits, rights)
+                requests.append(read)
+                enter_read(host, partition, read, expires_in_ticks)
+        except (InvalidArgument, CodecError, Denied) as problem:
+            reply.settle(slot, refusal_of(host, problem))
+    return requests
+
+
+def checked_partition(number: int, partitions: int) -> PartitionId:
+    """Returns the partition of a section. Raises InvalidArgument if the cluster has no such one."""
+    if number >= partitions:
+        raise InvalidArgument(f"partition is {number}; there are {partitions}")
+    return PartitionId(number)
+
+
+def checked_read(
+    reply: Reply,
+    slot: int,
+    kind: int,
+    body: bytes,
+    partitions: int,
+    limits: Limits,
+    rights: Rights | None,
+) -> ReadRequest:
+    """Returns the request for a section that reads. Raises InvalidArgument, CodecError, Denied."""
+    read: ReadRequest
+    if kind == pb.SECTION_KIND_FATES:
+        return TransactionsRead(reply, slot, names_in(body))
+    if kind == pb.SECTION_KIND_HOLDERS:
+        keys = keys_in(body, limits)
+        read = TransactionsRead(reply, slot, keys, partitions=partitions)
+    elif kind in _LEVELS:
+        read = _level_read(reply, slot, kind, body, limits)
+        keys = read.keys
+    else:
+        read = ReadRequest(reply, slot, question_of(kind, body, limits))
+        read.wants_lifetimes = kind == pb.SECTION_KIND_LIFETIMES
+        keys = read.keys
+    if read.scan is not None:
+        check_scan_bound("start", read.scan.start)
+        check_scan_bound("end", read.scan.end or b"")
+        visit = VISIT.get()
+        read.user = "" if visit is None else visit.caller.user or ""
+    if rights is not None:
+        require_reads(read.scan or keys, rights)
+    return read
+
+
+def enter_read(
+    host: Host, partition: PartitionId, read: ReadRequest, expires_in_ticks: int
+) -> None:
+    """Hands a checked read to the host."""
+    if isinstance(read, (SessionRead, StaleRead)):
+        host.read_anywhere(group_of(partition), read, expires_in_ticks)
+    else:
+        host.read(group_of(partition), read, expires_in_ticks)
+
+
+def refusal_of(host: Host, problem: Exception) -> Answer:
+    """Returns the answer to a section whose check raised `problem`."""
+    if isinstance(problem, Denied):
+        return _denied(host, problem)
+    return Answer(Status.INVALID, detail=str(problem))
+
+
+def _denied(host: Host, denial: Denied) -> Answer:
+    if not host.follower_reads.has_map_of(host.monotonic_s() - NEWS_S):
+        return _MAY_BE_ALLOWED
+    audit.denied(str(denial), denial.key)
+    return Answer(Status.DENIED, denial.encoded_places, str(denial))
+
+
+def follow(
+    traces: Traces, request: pb.BatchRequest, requests: list[Request], came_s: float
+) -> list[Traced]:
+    """Follows the operations that the caller traces, in sections that were handed to the host."""
+    by_slot = {each.slot: each for each in requests}
+    followed: list[Traced] = []
+    for each in request.traced[:TRACED_MAX]:
+        entered = by_slot.get(each.section)
+        if entered is None or len(each.span) != SPAN_BYTES:
+            continue
+        name = pb.SectionKind.Name(request.kinds[each.section])
+        name = name.removeprefix("SECTION_KIND_").lower()
+        group = group_of(PartitionId(request.partition_ids[each.section]))
+        traced = traces.begin(each.span, name, group, entered, came_s)
+        if traced is not None:
+            followed.append(traced)
+    return followed
+
+
+def _level_read(reply: Reply, slot: int, kind: int, body: bytes, limits: Limits) -> LevelRead:
+    """The read in `body`, of one of _LEVELS; raises CodecError or InvalidArgument."""
+    question: list[bytes] | Scan
+    if kind in _SCANS:
+        bound, encoded = split_bound(body)
+        question = decode_scan(encoded)
+        if question.view_action is not ViewAction.NONE:
+            raise InvalidArgument("a scan of a view is linearizable; it has no lesser level")
+    else:
+        bound, question = decode_level_read(body)
+        for key in question:
+            limits.check_key(key)
+    if kind in _SESSIONS:
+        return SessionRead(reply, slot, question, Index(bound))
+    return StaleRead(reply, slot, question, bound / 1000)
+
+
+def response_of(reply: BatchReply) -> pb.BatchResponse:
+    """The response that carries the answers, all of which have come."""
+    answers = [answer for answer in reply.answers if answer is not None]
+    statuses = [int(answer.status) for answer in answers]
+    response = pb.BatchResponse(
+        statuses=statuses,  # type: ignore[arg-type]  # numbers are what the enum field stores
+        results=[answer.result for answer in answers],
+        indexes=[answer.index for answer in answers],
+        terms=[answer.term for answer in answers],
+        revisions=[answer.revision for answer in answers],
+    )
+    if any(status != Status.OK for status in statuses):
+        response.details.extend([answer.detail for answer in answers])
+        response.leaders.extend([answer.leader or 0 for answer in answers])
+    return response

@@ -1,0 +1,208 @@
+"""Hands a large `Batch` call to the host in waves, so that the event loop never stalls for long.
+
+A wave is about as much work as the client library puts into one call, with one command for each
+partition. The next wave starts when the previous one is answered. A heavy command is checked in
+slices, and other tasks run between them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from kvstore.cluster.ids import PartitionId, group_of
+from kvstore.codec.byteslist import CodecError
+from kvstore.codec.command import SIMPLE_KINDS, Command
+from kvstore.codec.limits import SECTION_OPERATIONS_MAX
+from kvstore.codec.weight import weight_bound, weight_of
+from kvstore.errors import InvalidArgument
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.replica.requests import (
+    Answer,
+    ReadRequest,
+    Request,
+    Status,
+    TransactionsRead,
+    WriteRequest,
+)
+from kvstore.security.access import Rights
+from kvstore.service.auth.key_checks import Denied, denied_places, deny_writes
+from kvstore.service.kv.batch import (
+    BatchReply,
+    checked_partition,
+    checked_read,
+    enter_read,
+    refusal_of,
+)
+from kvstore.service.kv.validate import check_slice, check_timed, command_in
+from kvstore.service.node_view import NodeView
+
+_SMALL_BYTES_MAX: Final = 16 << 10
+_WAVE_WEIGHT_MAX: Final = SECTION_OPERATIONS_MAX + 4096
+_SECTION_WEIGHT: Final = 16
+_PAGE_WEIGHT: Final = 1024
+"""The extra weight of a scan, and of a repeated read of one partition: each may fill a page."""
+_SLICE_WEIGHT: Final = 512
+"""Other tasks get a turn after this much work: some milliseconds."""
+_SIMPLE_PER_WEIGHT: Final = 8
+"""So many gets, puts or deletes are checked in the time that one other operation takes."""
+_REFUSED_BYTES_PER_WEIGHT: Final = 64
+_RESULT_BYTES_PER_WEIGHT: Final = 2048
+
+_LATE: Final = Answer(Status.UNAVAILABLE, detail="earlier sections of the call took all its time")
+
+
+def is_small(call: pb.BatchRequest, size: int) -> bool:
+    """Whether a call of `size` bytes can be entered in one go, whatever its sections hold."""
+    if size > _SMALL_BYTES_MAX:
+        return False
+    count = len(call.kinds)
+    if count == 1:
+        return True
+    kinds = call.kinds[:]
+    if kinds.count(pb.SECTION_KIND_READ) == count:
+        return True  # rounds serve these a few at a time
+    return kinds.count(pb.SECTION_KIND_WRITE) == count == len(set(call.partition_ids[:]))
+
+
+class Waves:
+    """Enters the sections of one call, and passes their answers on to its reply."""
+
+    def __init__(
+        self,
+        view: NodeView,
+        reply: BatchReply,
+        ticks_left: Callable[[], int],
+        rights: Rights | None,
+    ) -> None:
+        """`ticks_left` returns the time until the call expires. `rights` of None allow all keys."""
+        self._host = view.host
+        self._limits = view.limits
+        self._partition_count = view.partitions
+        self._reply = reply
+        self._ticks_left = ticks_left
+        self._rights = rights
+        self._weight = 0
+        """The weight of the current wave."""
+        self._in_wave: set[PartitionId] = set()
+        """The partitions of the current wave."""
+        self._until_pause = _SLICE_WEIGHT
+        """The work that may still be done before other tasks get a turn."""
+        self._is_late = False
+        """Whether earlier waves have used up the time of the call."""
+        self._unanswered = 0
+        self._answered = asyncio.Event()
+        self._no_room: Answer | None = None
+        """Set once the response is full. Later reads are then not even tried."""
+
+    async def enter(self, call: pb.BatchRequest, entered: Callable[[list[Request]], None]) -> None:
+        """Checks each section, and answers it or hands it to the host. Calls `entered` with each
+        request as soon as the host has it."""
+        sections = zip(call.partition_ids[:], call.kinds[:], call.bodies, strict=True)
+        for slot, (number, kind, body) in enumerate(sections):
+            if self._weight >= _WAVE_WEIGHT_MAX:
+                await self._end_wave()
+            self._weight += _SECTION_WEIGHT
+            self._unanswered += 1
+            try:
+                partition = checked_partition(number, self._partition_count)
+                if self._is_late:
+                    self.settle(slot, _LATE)
+                elif kind == pb.SECTION_KIND_WRITE:
+                    entered([await self._write(slot, partition, body)])
+                elif self._no_room is not None:
+                    self.settle(slot, self._no_room)
+                else:
+                    entered([await self._read(slot, partition, kind, body)])
+            except (InvalidArgument, CodecError, Denied) as problem:
+                self.settle(slot, refusal_of(self._host, problem))
+                # Finding the fault may have cost as much as a whole section.
+                await self._pause(len(body) // _REFUSED_BYTES_PER_WEIGHT + 1)
+
+    def settle(self, slot: int, answer: Answer) -> None:
+        """Takes the answer of one section."""
+        self._reply.settle(slot, answer)
+        given = self._reply.answers[slot]
+        if given is not None and given.status is Status.NO_ROOM:
+            self._no_room = given
+        self._until_pause -= len(answer.result) // _RESULT_BYTES_PER_WEIGHT
+        self._unanswered -= 1
+        self._answered.set()
+
+    async def _end_wave(self, still_open: int = 0) -> None:
+        await asyncio.sleep(0)
+        while self._unanswered > still_open:
+            self._answered.clear()
+            await self._answered.wait()
+        self._weight = 0
+        self._in_wave.clear()
+        self._is_late = self._ticks_left() <= 0
+
+    async def _pause(self, weight: int) -> None:
+        """Counts checked work, and lets other tasks run when there has been enough of it."""
+        self._until_pause -= weight
+        if self._until_pause <= 0:
+            self._until_pause = _SLICE_WEIGHT
+            await asyncio.sleep(0)
+
+    async def _read(self, slot: int, partition: PartitionId, kind: int, body: bytes) -> ReadRequest:
+        read = checked_read(
+            self, slot, kind, body, self._partition_count, self._limits, self._rights
+        )
+        keys = len(read.names if isinstance(read, TransactionsRead) else read.keys)
+        is_page = read.scan is not None or partition in self._in_wave
+        self._weight += keys + _PAGE_WEIGHT * is_page
+        self._in_wave.add(partition)
+        await self._pause(keys // _SIMPLE_PER_WEIGHT + _SECTION_WEIGHT * is_page)
+        enter_read(self._host, partition, read, self._ticks_left())
+        return read
+
+    async def _write(self, slot: int, partition: PartitionId, body: bytes) -> WriteRequest:
+        command = command_in(body, self._limits)
+        weight = await self._check(command, partition)
+        if self._weight + weight > _WAVE_WEIGHT_MAX or partition in self._in_wave:
+            await self._end_wave(still_open=1)
+        self._weight += weight
+        self._in_wave.add(partition)
+        write = WriteRequest(self, slot, body)
+        self._host.write(group_of(partition), write, self._ticks_left())
+        return write
+
+    async def _check(self, command: Command, partition: PartitionId) -> int:
+        """Returns the weight of `command`. Raises InvalidArgument, CodecError or Denied."""
+        weight, timed = 0, False
+        denied: list[int] = []
+        for first, part in _slices(command):
+            bound = weight_bound(part.kinds, part.arguments)
+            is_exact = bound == len(part.kinds)
+            weight += bound if is_exact else sum(map(weight_of, part.kinds, part.arguments))
+            if weight > SECTION_OPERATIONS_MAX:
+                raise InvalidArgument(
+                    f"a section has more than {SECTION_OPERATIONS_MAX} operations, counting those"
+                    " within its transactions; send fewer at once"
+                )
+            cost = (
+                bound if part.kinds.translate(None, SIMPLE_KINDS) else bound // _SIMPLE_PER_WEIGHT
+            )
+            timed |= check_slice(part, partition, self._partition_count, self._limits)
+            await self._pause(cost)
+            if self._rights is not None:
+                denied += [first + place for place in denied_places(part, self._rights)]
+                await self._pause(cost)
+        check_timed(command, timed)
+        deny_writes(command, denied)
+        return weight
+
+
+def _slices(command: Command) -> Iterator[tuple[int, Command]]:
+    """Cuts `command` into light parts, and yields each with the position of its first operation."""
+    kinds, keys, arguments = command.kinds, command.keys, command.arguments
+    first, count = 0, _SLICE_WEIGHT
+    while first < len(kinds):
+        span = slice(first, first + count)
+        if count > 1 and weight_bound(kinds[span], arguments[span]) > _SLICE_WEIGHT:
+            count //= 2
+            continue
+        yield first, Command(kinds[span], keys[span], arguments[span])
+        first, count = first + count, min(2 * count, _SLICE_WEIGHT)

@@ -1,0 +1,169 @@
+"""The call `Events`: checks what is asked, waits with it, and puts the answer together."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import Final
+
+from kvstore.client.watch.poll import NOBODY_CAN_WATCH
+from kvstore.cluster import levels
+from kvstore.cluster.ids import GroupId, PartitionId, group_of
+from kvstore.codec.limits import KEY_BYTES_MAX
+from kvstore.errors import InvalidArgument, ResourceExhausted, Unavailable
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.net.status import Code
+from kvstore.replica.watch.events_call import EventsCall, FoundEvents
+from kvstore.replica.watch.key_ranges import KeyRanges
+from kvstore.service.auth.caller_context import KeyRange, require_ranges
+from kvstore.service.kv.quotas import AnswerRoom
+from kvstore.service.kv.rollbacks import refusals
+from kvstore.service.kv.watch_shares import CALL_BYTES, WatchShares
+from kvstore.service.node_view import NodeView
+from kvstore.service.rpc.handlers import Context, Refusal, require_cluster, time_left_s
+
+RANGES_MAX: Final = 1024
+WAIT_MS_MAX: Final = 20_000
+CALLS_MAX: Final = 8192
+"""So many may be under way. A user may have no more of them than it leaves to others."""
+_BOUND_BYTES_MAX: Final = KEY_BYTES_MAX + 1
+"""The limit of a range's start and end. The range of one key ends at that key and a zero byte."""
+_CLUSTER_ID_CHARACTERS_MAX: Final = 256
+_SMALL_BYTES: Final = 16 << 10
+"""Answers of up to that size are not counted: the number of calls bounds them."""
+
+
+class EventCalls:
+    """See the module."""
+
+    def __init__(self, view: NodeView, room: AnswerRoom, tick_s: float) -> None:
+        """`room` is shared with other calls of the node."""
+        self._view = view
+        self._room = room
+        self._tick_s = tick_s
+        self._calls = WatchShares(CALLS_MAX, "calls wait for changes")
+
+    async def events(self, request: pb.EventsRequest, context: Context) -> pb.EventsResponse:
+        """The events of some partitions, as soon as there are any."""
+        view = self._view
+        if len(request.cluster_id) > _CLUSTER_ID_CHARACTERS_MAX:
+            raise InvalidArgument(f"cluster_id has over {_CLUSTER_ID_CHARACTERS_MAX} characters")
+        require_cluster(view.cluster_id, request.cluster_id)
+        _require_history(view)
+        groups = _groups(request.partition_ids, view.partitions)
+        ranges = _asked(request.ranges)
+        require_ranges(ranges)
+        check = _cached_ranges if request.ByteSize() <= CALL_BYTES else _checked_ranges
+        with self._calls.waiting(request, context):
+            found = await self._found(request, groups, check(ranges), context)
+        size = sum(len(events) for each in found for events in each.events)
+        if size > _SMALL_BYTES and not self._room.take(context, size):
+            raise ResourceExhausted("too many answers wait for their callers to read them")
+        newer = view.newer_map(request.map_epoch)
+        return pb.EventsResponse(partitions=map(_message, found), map=newer)
+
+    async def _found(
+        self,
+        request: pb.EventsRequest,
+        groups: Sequence[GroupId],
+        ranges: KeyRanges,
+        context: Context,
+    ) -> list[FoundEvents]:
+        feeds = self._view.host.feeds
+        after = request.after_revisions
+        if after and len(after) != len(groups):
+            raise InvalidArgument("partition_ids and after_revisions must be parallel")
+        positions = dict(zip(groups, after, strict=True)) if after else feeds.revisions(groups)
+        refused = await refusals(self._view.host, positions)
+        done = asyncio.Event()
+        call = EventsCall(
+            positions,
+            ranges,
+            done.set,
+            keys_only=request.keys_only,
+            previous=request.previous,
+        )
+        wait_s = 0 if refused else min(request.wait_ms, WAIT_MS_MAX) / 1000
+        if wait_s:
+            wait_s = min(wait_s, time_left_s(context))
+        feeds.ask(call, math.ceil(wait_s / self._tick_s))
+        try:
+            await done.wait()
+        finally:
+            feeds.abandon(call)
+        if not refused:
+            return call.answer
+        for group, found in zip(groups, call.answer, strict=True):
+            if group in refused:
+                refused[group].since, refused[group].leader = found.since, found.leader
+        return [refused.get(group, found) for group, found in zip(groups, call.answer, strict=True)]
+
+
+def _require_history(view: NodeView) -> None:
+    """Raises Refusal where nobody can watch."""
+    if not view.host.keeps_history:
+        reason = "the nodes keep no changes: start them with another history-s than 0"
+    elif view.partitions and view.cluster_level < levels.ELASTIC:
+        reason = "some nodes run an older release, which keeps no changes: upgrade all of them"
+    else:
+        return
+    raise Refusal(Code.FAILED_PRECONDITION, f"{NOBODY_CAN_WATCH}; {reason}")
+
+
+def _groups(partition_ids: Sequence[int], partitions: int) -> list[GroupId]:
+    """The groups of those partitions; raises InvalidArgument or Unavailable."""
+    if not partitions:
+        raise Unavailable("the cluster is still starting")
+    if not partition_ids:
+        raise InvalidArgument("partition_ids is empty; name one partition at least")
+    if len(partition_ids) > partitions or len(set(partition_ids)) != len(partition_ids):
+        raise InvalidArgument(f"partition_ids names a partition twice, or more than {partitions}")
+    if max(partition_ids) >= partitions:
+        raise InvalidArgument(f"partition is {max(partition_ids)}; there are {partitions}")
+    return [group_of(PartitionId(each)) for each in partition_ids]
+
+
+def _asked(ranges: Sequence[pb.KeyRange]) -> tuple[KeyRange, ...]:
+    """The keys that are asked for; raises InvalidArgument."""
+    if len(ranges) > RANGES_MAX:
+        raise InvalidArgument(
+            f"{len(ranges)} ranges; the limit is {RANGES_MAX}: ask for some of them in another call"
+        )
+    asked: list[KeyRange] = []
+    for each in ranges:
+        start, end = each.start, each.end
+        if len(start) > _BOUND_BYTES_MAX or len(end) > _BOUND_BYTES_MAX:
+            raise InvalidArgument(
+                f"a range has a bound of {max(len(start), len(end))} bytes; the limit is "
+                f"{_BOUND_BYTES_MAX}, because no key is longer than {KEY_BYTES_MAX}"
+            )
+        asked.append((start, end if each.HasField("end") else None))
+    return tuple(asked)
+
+
+def _checked_ranges(ranges: tuple[KeyRange, ...]) -> KeyRanges:
+    """Raises InvalidArgument unless the ranges are disjoint, in order, and not empty."""
+    before: bytes | None = b""
+    for start, end in ranges:
+        if before is None or start < before or (end is not None and end <= start):
+            raise InvalidArgument("ranges must be disjoint, in order, and not empty")
+        before = end
+    return KeyRanges(ranges)
+
+
+_cached_ranges: Final = lru_cache(maxsize=64)(_checked_ranges)
+"""For small requests: a client asks for the same ranges again and again."""
+
+
+def _message(found: FoundEvents) -> pb.PartitionEvents:
+    return pb.PartitionEvents(
+        status=int(found.status),  # type: ignore[arg-type]  # what the enum field stores
+        events=found.events,
+        through_revision=found.through,
+        through_index=found.index,
+        applied_index=found.applied_index,
+        since_revision=found.since,
+        leader=found.leader or 0,
+    )

@@ -1,0 +1,233 @@
+"""The plain calls: one operation each, for any language and for grpcurl, sent to any node."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import Any, Final, TypeVar
+
+from kvstore.client import AsyncClient
+from kvstore.client.consistency import Receipt
+from kvstore.codec.limits import MESSAGE_BYTES_MAX, check_scan_bound
+from kvstore.errors import DeadlineExceeded, InvalidArgument, ResourceExhausted
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.service.kv.gateway_messages import (
+    answer_to,
+    compares_of,
+    fence_of,
+    level_of,
+    operation_of,
+    operations_of,
+    part_answers,
+    receipt_message,
+    record_message,
+)
+from kvstore.service.kv.quotas import AnswerRoom
+from kvstore.service.rpc.handlers import Context, time_left_s
+
+KEYS_MAX: Final = 10_000
+"""The most keys of one GetMany."""
+_KEYS_AT_ONCE: Final = 256
+"""GetMany reads so many keys at a time. Only then does it know how large their records are."""
+_RESPONSE_BYTES_MAX: Final = MESSAGE_BYTES_MAX // 2
+_PAGE_KEYS_MAX: Final = 10_000
+_PAGE_BYTES_MAX: Final = 1 << 20
+_PARTS_AT_ONCE: Final = 128
+
+T = TypeVar("T")
+
+
+class PlainCalls:
+    """See the module. `client` finds the leaders, wherever they are."""
+
+    __slots__ = ("_client", "_room")
+
+    def __init__(self, client: AsyncClient, room: AnswerRoom) -> None:
+        """`room` is shared with other calls of the node."""
+        self._client = client
+        self._room = room
+
+    # --- one key
+
+    async def get(self, request: pb.GetRequest, context: Context) -> pb.GetResponse:
+        """One key, linearizable unless something else is asked for."""
+        return await self._room.repeatable(self._get, request, context)
+
+    async def _get(self, request: pb.GetRequest, timeout_s: float) -> pb.GetResponse:
+        answer = await self._client.read(
+            request.key,
+            consistency=level_of(request),
+            min_index=request.min_index if request.consistency == pb.CONSISTENCY_SESSION else None,
+            timeout_s=timeout_s,
+        )
+        response = pb.GetResponse(receipt=receipt_message(answer.receipt))
+        if answer.record is not None:
+            response.record.CopyFrom(record_message(request.key, answer.record))
+        return response
+
+    async def ttl(self, request: pb.TtlRequest, context: Context) -> pb.TtlResponse:
+        """How long a key has left to live."""
+        left_s = await self._client.ttl(request.key, timeout_s=time_left_s(context))
+        if left_s is None:
+            return pb.TtlResponse(found=True)
+        return (
+            pb.TtlResponse(found=True, ttl_ms=round(left_s * 1000)) if left_s else pb.TtlResponse()
+        )
+
+    async def put(self, request: Any, context: Context) -> Any:
+        """A write of one key, durable when it returns; `request` says which."""
+        if getattr(request, "return_previous", False):
+            return await self._room.once(self._write, request, context)
+        return await self._write(request, time_left_s(context))
+
+    delete = increment = append = touch = put
+
+    async def _write(self, request: Any, timeout_s: float) -> Any:
+        operation = operation_of(request)
+        receipts: list[Receipt] = []
+        result = await self._client.apply(
+            operation, fence=fence_of(request), receipts=receipts, timeout_s=timeout_s
+        )
+        response = answer_to(operation, result)
+        for receipt in receipts:  # none where the leader's release is older than receipts are
+            response.receipt.CopyFrom(receipt_message(receipt))
+            if isinstance(response, pb.PutResponse | pb.DeleteResponse):
+                response.index = receipt.index
+        return response
+
+    # --- several
+
+    async def get_many(self, request: pb.GetManyRequest, context: Context) -> pb.GetManyResponse:
+        """Several keys, each linearizable unless something else is asked for."""
+        count = max(1, len(request.keys))
+        return await self._room.repeatable(self._get_many, request, context, keys=count)
+
+    async def _get_many(self, request: pb.GetManyRequest, timeout_s: float) -> pb.GetManyResponse:
+        if len(request.keys) > KEYS_MAX:
+            raise InvalidArgument(f"{len(request.keys)} keys; the limit is {KEYS_MAX}")
+        level = level_of(request)
+        keys = list(dict.fromkeys(request.keys))
+        receipts: list[Receipt] = []
+        response = pb.GetManyResponse()
+        size = 0
+        now_s = asyncio.get_running_loop().time
+        deadline_s = now_s() + timeout_s
+        for first in range(0, len(keys), _KEYS_AT_ONCE):
+            found = await self._client.get_many_records(
+                keys[first : first + _KEYS_AT_ONCE],
+                consistency=level,
+                receipts=receipts,
+                timeout_s=max(deadline_s - now_s(), 0.001),
+            )
+            size += sum(len(key) + len(record.value) for key, record in found.items())
+            if size > _RESPONSE_BYTES_MAX:
+                raise ResourceExhausted(
+                    f"the records have more than {_RESPONSE_BYTES_MAX} bytes, which is the most "
+                    "of an answer; ask for fewer keys at once"
+                )
+            response.records.extend(record_message(*each) for each in found.items())
+        response.receipts.extend(map(receipt_message, dict.fromkeys(receipts)))
+        return response
+
+    async def transaction(
+        self, request: pb.TransactionRequest, context: Context
+    ) -> pb.TransactionResponse:
+        """Keys of one partition, all or none."""
+        if any(each.HasField("get") for each in (*request.then, *request.otherwise)):
+            return await self._room.once(self._transaction, request, context)
+        return await self._transaction(request, time_left_s(context))
+
+    async def _transaction(
+        self, request: pb.TransactionRequest, timeout_s: float
+    ) -> pb.TransactionResponse:
+        then = await _in_turn(operations_of("then", request.then))
+        otherwise = await _in_turn(operations_of("otherwise", request.otherwise))
+        compares = await _in_turn(compares_of(request.compare))
+        receipts: list[Receipt] = []
+        result = await self._client.transaction(
+            compares,
+            then,
+            otherwise,
+            fence=fence_of(request),
+            receipts=receipts,
+            timeout_s=timeout_s,
+        )
+        return pb.TransactionResponse(
+            succeeded=result.succeeded,
+            results=part_answers(then if result.succeeded else otherwise, result.results),
+            receipt=receipt_message(receipts[-1]) if receipts else None,
+        )
+
+    # --- ranges
+
+    async def scan(self, request: pb.ScanRequest, context: Context) -> pb.ScanResponse:
+        """A page of keys in order over all partitions."""
+        if request.close:
+            await self._client.unpin(request.cursor, timeout_s=time_left_s(context))
+            return pb.ScanResponse()
+        page = await self._room.once(self._scan, request, context)
+        if page.next_cursor and not (request.reverse or request.cursor or request.consistent):
+            page.next_start = page.records[-1].key + b"\0"
+        return page
+
+    async def _scan(self, request: pb.ScanRequest, timeout_s: float) -> pb.ScanResponse:
+        """The entries as far as a page goes, and where the next one begins: in the same views,
+        where there are such."""
+        limit = min(request.limit or _PAGE_KEYS_MAX, _PAGE_KEYS_MAX)
+        receipts: list[Receipt] = []
+        ask: Any = self._client.scan_keys if request.keys_only else self._client.scan_records
+        found = ask(
+            **_range_of(request),
+            limit=limit,
+            reverse=request.reverse,
+            consistent=request.consistent,
+            consistency=level_of(request),
+            cursor=request.cursor or None,
+            receipts=receipts,
+            timeout_s=timeout_s,
+        )
+        response = pb.ScanResponse()
+        size = 0
+        async with contextlib.aclosing(found):
+            async for entry in found:
+                record = pb.Record(key=entry) if request.keys_only else record_message(*entry)
+                response.records.append(record)
+                size += len(record.key) + len(record.value)
+                if size >= _PAGE_BYTES_MAX or len(response.records) >= limit:
+                    response.next_cursor = found.pin() if found.is_consistent else found.cursor
+                    break
+            response.revisions.update(found.revisions)
+        response.receipts.extend(map(receipt_message, receipts))
+        return response
+
+    async def count(self, request: pb.CountRequest, context: Context) -> pb.CountResponse:
+        """How many keys there are."""
+        left_s = time_left_s(context)
+        receipts: list[Receipt] = []
+        try:
+            async with asyncio.timeout(left_s):
+                count = await self._client.count(
+                    **_range_of(request),
+                    receipts=receipts,
+                    timeout_s=left_s,
+                )
+        except TimeoutError:
+            raise DeadlineExceeded(
+                f"the keys were not counted within {left_s:.1f} s: give the call more time"
+            ) from None
+        return pb.CountResponse(count=count, receipts=map(receipt_message, receipts))
+
+
+def _range_of(request: pb.ScanRequest | pb.CountRequest) -> dict[str, Any]:
+    """Returns the arguments that select the keys. Raises InvalidArgument."""
+    bounds = {"prefix": request.prefix, "start": request.start, "end": request.end}
+    for name, bound in bounds.items():
+        check_scan_bound(name, bound)
+    return {name: bound or None for name, bound in bounds.items()}
+
+
+async def _in_turn(parts: list[T]) -> list[T]:
+    """Returns the converted `parts` of a transaction. If they were many, other tasks run first."""
+    if len(parts) > _PARTS_AT_ONCE:
+        await asyncio.sleep(0)
+    return parts

@@ -1,0 +1,199 @@
+"""Plain calls as messages, and the values of the client library that they stand for.
+
+A request for an operation has fields that are called as the operation's own. So what is added to an
+operation and its message is understood here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from datetime import timedelta
+from typing import Any, Final
+
+from kvstore.client.consistency import Consistency, Level, Receipt, Seen, Stale
+from kvstore.codec.change import LIFETIME_MS_MAX, Fence
+from kvstore.codec.record import Record
+from kvstore.codec.transaction import Subject
+from kvstore.errors import InvalidArgument
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.operations import (
+    Append,
+    Compare,
+    Delete,
+    DeleteResult,
+    Get,
+    Increment,
+    Operation,
+    OperationResult,
+    Put,
+    PutResult,
+    Touch,
+)
+
+_OPERATIONS: Final[dict[type[Any], tuple[Any, dict[str, Any]]]] = {
+    pb.PutRequest: (Put, {"key": b"", "value": b""}),
+    pb.DeleteRequest: (Delete, {"key": b""}),
+    pb.IncrementRequest: (Increment, {"key": b""}),
+    pb.AppendRequest: (Append, {"key": b"", "suffix": b""}),
+    pb.TouchRequest: (Touch, {"key": b"", "ttl": None}),
+}
+"""For each request: the operation, and the arguments it needs. Messages leave out empty ones."""
+_ANSWERS: Final[dict[type[Any], tuple[Any, str]]] = {
+    Get: (pb.GetResponse, "record"),
+    Put: (pb.PutResponse, "revision"),
+    Delete: (pb.DeleteResponse, "deleted"),
+    Increment: (pb.IncrementResponse, "number"),
+    Append: (pb.AppendResponse, "length"),
+    Touch: (pb.TouchResponse, "touched"),
+}
+"""For each operation: the response, and the field that has the result."""
+_TAKEN: Final = frozenset({"key", "value", "by", "initial", "suffix", "ttl_ms"})
+"""The fields that an operation may have inside a transaction."""
+_RELATIONS: Final = {
+    pb.Comparison.RELATION_EQUAL: "==",
+    pb.Comparison.RELATION_NOT_EQUAL: "!=",
+    pb.Comparison.RELATION_LESS: "<",
+    pb.Comparison.RELATION_GREATER: ">",
+}
+_SUBJECTS: Final = {
+    pb.Comparison.SUBJECT_VALUE: Subject.VALUE,
+    pb.Comparison.SUBJECT_VERSION: Subject.VERSION,
+    pb.Comparison.SUBJECT_CREATE_REVISION: Subject.CREATE_REVISION,
+    pb.Comparison.SUBJECT_MOD_REVISION: Subject.MOD_REVISION,
+}
+_LEVELS: Final = {
+    Consistency.LINEARIZABLE: pb.CONSISTENCY_LINEARIZABLE,
+    Consistency.SESSION: pb.CONSISTENCY_SESSION,
+    Consistency.STALE: pb.CONSISTENCY_STALE,
+}
+
+# --- requests; all raise InvalidArgument
+
+
+def operation_of(request: Any) -> Any:
+    """The write that `request` asks for."""
+    operation, least = _OPERATIONS[type(request)]
+    given = least.copy()
+    for field, value in request.ListFields():
+        name = field.name
+        if name == "ttl_ms":
+            given["ttl"] = _ttl_of(value)
+        elif name != "fence":
+            given[name] = value
+    return operation(**given)
+
+
+def _ttl_of(ttl_ms: int) -> timedelta:
+    if not 1 <= ttl_ms <= LIFETIME_MS_MAX:
+        raise InvalidArgument(f"ttl_ms is {ttl_ms}; it must be 1 to {LIFETIME_MS_MAX}, or absent")
+    return timedelta(milliseconds=ttl_ms)
+
+
+def fence_of(request: Any) -> Fence | None:
+    """The fence of a write, where it has one."""
+    return Fence(request.fence.lock, request.fence.token) if request.HasField("fence") else None
+
+
+def operations_of(name: str, messages: Iterable[pb.Operation]) -> list[Operation]:
+    """The operations of one branch of a transaction."""
+    operations: list[Operation] = []
+    for position, each in enumerate(messages):
+        try:
+            operations.append(_part_of(each))
+        except InvalidArgument as problem:
+            raise InvalidArgument(f"{name}[{position}]: {problem}") from problem
+    return operations
+
+
+def _part_of(message: pb.Operation) -> Operation:
+    which = message.WhichOneof("operation")
+    if which is None:
+        raise InvalidArgument("says no operation")
+    request = getattr(message, which)
+    for field, _ in request.ListFields():
+        if field.name not in _TAKEN:
+            raise InvalidArgument(f"{field.name} does not stand inside a transaction")
+    operation: Operation = Get(request.key) if which == "get" else operation_of(request)
+    return operation
+
+
+def compares_of(messages: Iterable[pb.Comparison]) -> list[Compare]:
+    """The comparisons of a transaction."""
+    compares: list[Compare] = []
+    for position, each in enumerate(messages):
+        where = f"compare[{position}]"
+        subject, relation = _SUBJECTS.get(each.subject), _RELATIONS.get(each.relation)
+        if subject is None or relation is None:
+            raise InvalidArgument(
+                f"{where}: subject is {each.subject}, relation is {each.relation}; "
+                "both must be 1 to 4"
+            )
+        wanted = "value" if subject is Subject.VALUE else "number"
+        if each.WhichOneof("operand") != wanted:
+            raise InvalidArgument(f"{where}: a {subject.name.lower()} is compared with a {wanted}")
+        compares.append(Compare(each.key, subject, relation, getattr(each, wanted)))
+    return compares
+
+
+def level_of(request: pb.GetRequest | pb.GetManyRequest | pb.ScanRequest) -> Level:
+    """The level of consistency that a read asks for."""
+    match request.consistency:
+        case pb.CONSISTENCY_UNSPECIFIED | pb.CONSISTENCY_LINEARIZABLE:
+            return Consistency.LINEARIZABLE
+        case pb.CONSISTENCY_SESSION:
+            if isinstance(request, pb.GetRequest):
+                return Consistency.SESSION
+            return Seen(dict(request.min_indexes))
+        case pb.CONSISTENCY_STALE:
+            return Stale(request.max_staleness_ms / 1000)
+    raise InvalidArgument(f"consistency {request.consistency} is not known here")
+
+
+# --- answers
+
+
+def answer_to(operation: Operation, result: OperationResult | PutResult | DeleteResult) -> Any:
+    """The response that says what came of `operation`."""
+    response, name = _ANSWERS[type(operation)]
+    record = result if isinstance(result, Record) else getattr(result, "previous", None)
+    answer = response() if name == "record" else response(**{name: getattr(result, name, result)})
+    if record is not None:
+        key = operation.key if isinstance(operation.key, bytes) else operation.key.encode()
+        place = answer.record if name == "record" else answer.previous
+        place.CopyFrom(record_message(key, record))
+    return answer
+
+
+def part_answers(
+    operations: Sequence[Operation], results: Sequence[OperationResult]
+) -> list[pb.OperationResult]:
+    """The results of a transaction's operations."""
+    return [
+        pb.OperationResult(**{type(each).__name__.lower(): answer_to(each, result)})
+        for each, result in zip(operations, results, strict=True)
+    ]
+
+
+def record_message(key: bytes, record: Record) -> pb.Record:
+    """A record with its key."""
+    return pb.Record(
+        key=key,
+        value=record.value,
+        version=record.version,
+        create_revision=record.create_revision,
+        mod_revision=record.mod_revision,
+        expiry_ms=record.expiry_ms,
+    )
+
+
+def receipt_message(receipt: Receipt) -> pb.Receipt:
+    """The same, as a message."""
+    return pb.Receipt(
+        node_id=receipt.node,
+        partition_id=receipt.partition,
+        term=receipt.term,
+        revision=receipt.revision,
+        index=receipt.index,
+        consistency=_LEVELS[receipt.level],
+        age_ms=0 if receipt.age_s is None else round(receipt.age_s * 1000),
+    )

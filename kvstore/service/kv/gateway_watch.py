@@ -1,0 +1,135 @@
+"""The plain call `Watch`: changes as a stream, for any language, sent to any node.
+
+A caller that does not read holds nothing here but its place: its watch ends, and another one begins
+there when it reads again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final
+
+from kvstore.client import AsyncClient
+from kvstore.client.watch.change import Change, ChangeKind
+from kvstore.client.watch.watch import AsyncWatch
+from kvstore.errors import Unavailable
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.service.kv.gateway_messages import record_message
+from kvstore.service.kv.watch_shares import WatchShares
+from kvstore.service.rpc.handlers import Context, time_left_s
+
+WATCHES_MAX: Final = 8192
+"""So many may be under way. A user may have no more of them than it leaves to others."""
+CHANGES_MAX: Final = 1024
+"""Changes in one message. Their bytes are bounded by what a watch reads ahead."""
+PROGRESS_S: Final = 30.0
+"""A stream without changes gets a message so often, also with the same cursor as before: proxies
+end silent streams."""
+PATIENCE_S: Final = 2.0
+"""A caller that takes longer to read a message is slow: see the module."""
+_STOPPING: Final = "this node stops: go on at another one, with the last cursor"
+_KINDS: Final = {
+    ChangeKind.PUT: pb.KeyChange.KIND_PUT,
+    ChangeKind.DELETE: pb.KeyChange.KIND_DELETE,
+    ChangeKind.EXPIRY: pb.KeyChange.KIND_EXPIRY,
+}
+
+
+class WatchCalls:
+    """See the module. `client` watches the leaders, wherever they are."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._client = client
+        self._calls = WatchShares(WATCHES_MAX, "watches are open")
+        self._open: dict[AsyncWatch[bytes], None] = {}
+        self._is_stopping = False
+
+    async def watch(self, request: pb.WatchRequest, context: Context) -> None:
+        """Streams changes until the caller has enough."""
+        if self._is_stopping:
+            raise Unavailable(_STOPPING)
+        watch = self._begin(request, context)
+        with self._calls.waiting(request, context):
+            cursor = await self._stream(watch, context)
+            while True:
+                await context.write(pb.WatchResponse(cursor=cursor))  # returns when it was read
+                cursor = await self._stream(self._again(request, cursor, context), context)
+
+    async def stop(self) -> None:
+        """The node stops: callers go on at other ones."""
+        self._is_stopping = True
+        for watch in list(self._open):
+            await watch.aclose()
+
+    def _begin(self, request: pb.WatchRequest, context: Context) -> AsyncWatch[bytes]:
+        if request.cursor:
+            wanted = _keys(request)
+            return self._again(request, request.cursor, context, **wanted)
+        begin: Any = self._client.snapshot_and_watch if request.snapshot else self._client.watch
+        watch: AsyncWatch[bytes] = begin(**_keys(request), **_how(request, context))
+        return watch
+
+    def _again(
+        self, request: pb.WatchRequest, cursor: str, context: Context, **keys: Any
+    ) -> AsyncWatch[bytes]:
+        return self._client.watch(cursor=cursor, **keys, **_how(request, context))
+
+    async def _stream(self, watch: AsyncWatch[bytes], context: Context) -> str:
+        """Sends what `watch` gives. Returns its cursor when the caller has fallen behind."""
+        self._open[watch] = None
+        try:
+            async with watch:
+                changes: list[Change[bytes]] = []
+                while not watch.is_closed:
+                    cursor = watch.cursor
+                    message = pb.WatchResponse(changes=map(_message, changes), cursor=cursor)
+                    if not await _is_read(message, context):
+                        return cursor
+                    changes = await watch.take(CHANGES_MAX, wait_s=PROGRESS_S)
+        finally:
+            del self._open[watch]
+        raise Unavailable(_STOPPING)
+
+
+async def _is_read(message: pb.WatchResponse, context: Context) -> bool:
+    """Sends `message`; whether the caller soon has room for the next one."""
+    try:
+        async with asyncio.timeout(PATIENCE_S):
+            await context.write(message)
+    except TimeoutError:
+        return False
+    return True
+
+
+def _keys(request: pb.WatchRequest) -> dict[str, bytes]:
+    """Which keys, as the library calls that."""
+    wanted = {
+        "key": request.key,
+        "prefix": request.prefix,
+        "start": request.start,
+        "end": request.end,
+    }
+    return {name: value for name, value in wanted.items() if value}
+
+
+def _how(request: pb.WatchRequest, context: Context) -> dict[str, Any]:
+    return {
+        "previous": request.previous,
+        "keys_only": request.keys_only,
+        "timeout_s": time_left_s(context),
+    }
+
+
+def _message(change: Change[bytes]) -> pb.KeyChange:
+    previous = change.previous
+    return pb.KeyChange(
+        kind=_KINDS[change.kind],
+        key=change.key,
+        value=change.value or b"",
+        revision=change.revision,
+        partition_id=change.partition,
+        previous=None if previous is None else record_message(change.key, previous),
+        transaction_id=change.transaction or "",
+        transaction_writes=change.transaction_writes,
+        is_snapshot=change.is_snapshot,
+    )

@@ -1,0 +1,47 @@
+"""Finds watch positions that are ahead of their partitions, as after a rollback of all volumes.
+
+A position that is ahead of the local replica usually means that the replica lags. Only a read that
+the leader has confirmed tells the two apart.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Final
+
+from kvstore.cluster.ids import GroupId
+from kvstore.replica.host import Host
+from kvstore.replica.requests import Answer, StaleRead, Status
+from kvstore.replica.watch.events_call import EventsStatus, FoundEvents
+
+_WAIT_TICKS: Final = 20
+
+
+class _Reply:
+    """Receives the answer to one read."""
+
+    def __init__(self) -> None:
+        self.answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
+
+    def settle(self, slot: int, answer: Answer) -> None:
+        """See Reply."""
+        if not self.answer.done():
+            self.answer.set_result(answer)
+
+
+async def refusals(host: Host, positions: Mapping[GroupId, int]) -> dict[GroupId, FoundEvents]:
+    """The answers for partitions that have not reached their position: GONE with the revision if
+    that is certain, and ELSEWHERE if this node cannot find out."""
+    here = host.feeds.revisions(positions)
+    replies = {group: _Reply() for group, position in positions.items() if position > here[group]}
+    for group, reply in replies.items():
+        host.read_anywhere(group, StaleRead(reply, 0, [], 0.0), _WAIT_TICKS)
+    found: dict[GroupId, FoundEvents] = {}
+    for group, reply in replies.items():
+        answer = await reply.answer
+        if answer.status is not Status.OK:
+            found[group] = FoundEvents(EventsStatus.ELSEWHERE)
+        elif answer.revision < positions[group]:
+            found[group] = FoundEvents(EventsStatus.GONE, through=answer.revision)
+    return found

@@ -1,0 +1,40 @@
+"""Bounds the calls that wait for changes, so that no user can take all of a node's room."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from kvstore.errors import ResourceExhausted
+from kvstore.service.kv.quotas import Shares, Sized, caller_of
+from kvstore.service.rpc.handlers import Context
+
+CALL_BYTES: Final = 16 << 10
+"""A request counts as one more call for each so many bytes: it stays in memory while it waits."""
+
+
+class WatchShares:
+    """Counts waiting calls by user, or by connection where the node requires no users."""
+
+    def __init__(self, calls_max: int, what: str) -> None:
+        """`what` names the calls in a refusal, such as "watches are open"."""
+        self._shares = Shares(calls_max)
+        self._what = what
+
+    @contextmanager
+    def waiting(self, request: Sized, context: Context) -> Iterator[None]:
+        """Counts the call during the block; raises ResourceExhausted if its caller has no room."""
+        shares, caller = self._shares, caller_of(context)
+        count = 1 + request.ByteSize() // CALL_BYTES
+        if count > shares.left_for(caller):
+            kind = "connection" if caller == context.peer() else "user"
+            raise ResourceExhausted(
+                f"{shares.bytes} {self._what} on this node; the limit is {shares.bytes_max}, and "
+                f"no {kind} may have more than it leaves to others"
+            )
+        shares.add(caller, count)
+        try:
+            yield
+        finally:
+            shares.leave(caller, count)

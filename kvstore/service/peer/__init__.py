@@ -1,0 +1,1 @@
+"""Streams between nodes, which carry the Raft messages of all groups."""

@@ -1,0 +1,79 @@
+"""The peer service: rounds that come in from other nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from kvstore.cluster.ids import ReplicaId
+from kvstore.codec.byteslist import CodecError
+from kvstore.errors import InvalidArgument
+from kvstore.generated.cluster.v1 import peer_pb2 as pb
+from kvstore.net.methods import Method
+from kvstore.net.status import Code
+from kvstore.net.wire.peer import Introduction, decode_introduction, decode_round, is_introduced_as
+from kvstore.service.peer.handshake import Introductions
+from kvstore.service.rpc.handlers import PEER, Context, Methods, Refusal, service
+from kvstore.system.environment import GroupMessage
+
+ROUNDS: Final = Method(pb.Round, pb.RoundsSummary)
+REFUSED_FOR_GOOD: Final = Code.DATA_LOSS
+"""The sender's data are not those by which the cluster knows it, and never will be."""
+_REFUSED: Final = Code.FAILED_PRECONDITION
+
+
+class PeerService:
+    """See the module. `meet` is told of each peer that was introduced, and `receive` takes each
+    round."""
+
+    def __init__(
+        self,
+        introductions: Introductions,
+        meet: Callable[[ReplicaId, Introduction], None],
+        receive: Callable[[ReplicaId, list[GroupMessage]], None],
+    ) -> None:
+        self._introductions = introductions
+        self._meet = meet
+        self._receive = receive
+
+    def handler(self) -> Methods:
+        """The methods for a server."""
+        return service(PEER, self)
+
+    async def rounds(self, _requests: object, context: Context) -> pb.RoundsSummary:
+        """Takes rounds until the sender ends the stream or turns out not to belong here."""
+        introduced: tuple[ReplicaId, Introduction] | None = None
+        version = 0
+
+        def take(message: pb.Round) -> None:
+            nonlocal introduced, version
+            sender = ReplicaId(message.sender_replica_id)
+            if (
+                introduced is None
+                or introduced[0] != sender
+                or version != self._introductions.version
+                or not is_introduced_as(message, introduced[1])
+            ):
+                introduced = self._introduced(message, introduced)
+                version = self._introductions.version
+            try:
+                messages = decode_round(message)
+            except CodecError as problem:
+                raise InvalidArgument(str(problem)) from None
+            self._receive(sender, messages)
+
+        await context.take_all(take)
+        return pb.RoundsSummary()
+
+    def _introduced(
+        self, message: pb.Round, before: tuple[ReplicaId, Introduction] | None
+    ) -> tuple[ReplicaId, Introduction]:
+        """The sender of `message`, and what it says of itself; raises Refusal if it does not belong
+        here."""
+        sender, said = ReplicaId(message.sender_replica_id), decode_introduction(message)
+        wrong = self._introductions.objection(sender, ReplicaId(message.receiver_replica_id), said)
+        if wrong is not None:
+            raise Refusal(REFUSED_FOR_GOOD if wrong.is_final else _REFUSED, wrong.sentence)
+        if before is None or (sender, said.address) != (before[0], before[1].address):
+            self._meet(sender, said)
+        return sender, said

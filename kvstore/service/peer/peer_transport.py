@@ -1,0 +1,269 @@
+"""The streams to other nodes: one writer per peer, which sends what gathered while it last wrote.
+
+Raft makes up for what is lost, so a peer that cannot be reached costs nothing but what fits in its
+bounded queue.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from random import Random
+from types import MappingProxyType
+from typing import Final
+
+import structlog
+
+from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.raft.messages import AppendRequest
+from kvstore.codec.host_messages import StateChunk
+from kvstore.net.http2.calls import ClientLink, MessageStream
+from kvstore.net.http2.dialer import Dialer
+from kvstore.net.status import Code
+from kvstore.net.wire.peer import Introduction, encode_round
+from kvstore.security.tls import Credentials
+from kvstore.service.peer.peer_service import REFUSED_FOR_GOOD, ROUNDS
+from kvstore.system.environment import GroupMessage
+
+_QUEUE_BYTES_MAX: Final = 32 << 20
+_ROUND_BYTES_MAX: Final = 8 << 20
+"""Messages beyond it go into a round of their own, which keeps rounds below gRPC's limit."""
+_MESSAGE_OVERHEAD_BYTES: Final = 64
+_CONNECT_TIMEOUT_S: Final = 2.0
+_IDLE_S: Final = 5.0
+ANSWER_S: Final = 3.0
+"""A connection that is dead is noticed, too, if nothing tells: see Link.keep_alive."""
+_BACKOFF_S_MIN: Final = 0.05
+_BACKOFF_S_MAX: Final = 0.25
+"""A peer that comes back is soon reached; to knock four times a second costs next to nothing."""
+
+Introduce = Callable[[ReplicaId], Introduction]
+"""Makes the introduction of this node to a peer."""
+
+_log = structlog.get_logger(__name__)
+
+
+class PeerStream:
+    """The way to one peer."""
+
+    def __init__(
+        self,
+        me: ReplicaId,
+        to: ReplicaId,
+        ways: Sequence[str],
+        *,
+        introduce: Introduce,
+        on_refused: Callable[[str], None],
+        random: Random,
+        tls: Credentials | None = None,
+    ) -> None:
+        self._tls = tls
+        self._me = me
+        self._to = to
+        self.ways = ways
+        """Its addresses, to be tried in turn."""
+        self._address = ways[0]
+        self._introduce = introduce
+        self._on_refused = on_refused
+        self._random = random
+        self._queue: list[GroupMessage] = []
+        self._has_round = False
+        self.queued_bytes = 0
+        self._dialer: Dialer | None = None
+        self._link: ClientLink | None = None
+        self._stream: MessageStream | None = None
+        self._reported: dict[str, str] = {}
+        """Why the peer is not reached, by address."""
+        self._task = asyncio.get_running_loop().create_task(self._run())
+
+    def send(self, messages: Sequence[GroupMessage]) -> None:
+        """Writes `messages` as a round, or queues them while there is no way or no room; an empty
+        sequence makes an empty round."""
+        self._has_round = True
+        self._queue.extend(messages)
+        for message in messages:
+            self.queued_bytes += _size(message)
+        if self._link is not None:
+            self._write()
+        if self.queued_bytes > _QUEUE_BYTES_MAX:
+            # The peer is too slow or away. Raft starts over from what it acknowledges next.
+            self._queue.clear()
+            self.queued_bytes = 0
+
+    async def close(self) -> None:
+        """Ends the stream."""
+        self._task.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await self._task
+        if self._dialer is not None:
+            await self._dialer.close()
+
+    async def _run(self) -> None:
+        backoff_s = _BACKOFF_S_MIN
+        while True:
+            for address in tuple(self.ways):
+                self._address = address
+                if await self._use(address):
+                    backoff_s = _BACKOFF_S_MIN
+                await asyncio.sleep(backoff_s * self._random.uniform(0.5, 1.0))
+            backoff_s = min(2 * backoff_s, _BACKOFF_S_MAX)
+
+    async def _use(self, address: str) -> bool:
+        """Carries rounds to `address` while streams there last; whether one did."""
+        dialer = self._dialer = Dialer(
+            address,
+            connect_timeout_s=_CONNECT_TIMEOUT_S,
+            backoff_s_min=0.0,
+            backoff_s_max=0.0,
+            idle_s=_IDLE_S,
+            answer_s=ANSWER_S,
+            tls=self._tls,
+        )
+        has_lasted = False
+        while await dialer.connected(_CONNECT_TIMEOUT_S) and dialer.link is not None:
+            if not await self._carry(dialer.link):
+                break
+            has_lasted = True
+            self._forget_queue()
+        else:
+            self._report(dialer.problem)
+        self._forget_queue()
+        await dialer.close()
+        return has_lasted
+
+    def _forget_queue(self) -> None:
+        self._queue.clear()
+        self.queued_bytes = 0
+
+    async def _carry(self, link: ClientLink) -> bool:
+        """Writes rounds until the stream breaks; whether it lasted: a peer that refuses it ends it
+        at once."""
+        loop = asyncio.get_running_loop()
+        over: asyncio.Future[tuple[Code, str]] = loop.create_future()
+
+        def on_over(code: Code, reason: str) -> None:
+            if not over.done():
+                over.set_result((code, reason))
+
+        self._stream = link.open_stream(ROUNDS.path, on_over)
+        self._link = link
+        link.outflow.on_room = self._write
+        lasting = loop.call_later(_BACKOFF_S_MAX, self._report, None)
+        try:
+            if self._has_round:
+                self._write()
+            code, reason = await over
+        finally:
+            lasting.cancel()
+            self._link = None
+            self._stream.cancel()
+        has_lasted = loop.time() >= lasting.when()
+        self._report(reason or code.name)
+        if code is REFUSED_FOR_GOOD:
+            self._on_refused(reason)
+        return has_lasted
+
+    def _write(self) -> None:
+        """Writes what is queued, if there is room for it: in one round, as a rule."""
+        link, stream = self._link, self._stream
+        while (
+            self._has_round and link is not None and stream is not None and not link.outflow.is_full
+        ):
+            introduction = self._introduce(self._to)
+            round_ = encode_round(self._me, self._to, introduction, self._take())
+            stream.write(round_.SerializeToString())
+
+    def _take(self) -> list[GroupMessage]:
+        """Takes the messages of the next round: the whole queue, if it fits."""
+        queue = self._queue
+        if self.queued_bytes <= _ROUND_BYTES_MAX:
+            self._queue = []
+            self.queued_bytes = 0
+            self._has_round = False
+            return queue
+        size = count = 0
+        for message in queue:
+            size += _size(message)
+            if count and size > _ROUND_BYTES_MAX:
+                break
+            count += 1
+        self._queue = queue[count:]
+        self.queued_bytes = sum(map(_size, self._queue))
+        self._has_round = bool(self._queue)
+        return queue[:count]
+
+    def _report(self, reason: str | None) -> None:
+        """Logs a change between reachable and not; not every attempt."""
+        address = self._address
+        if reason is None:
+            if self._reported:
+                _log.info("peer reached", peer=self._to, address=address)
+            self._reported.clear()
+        elif self._reported.get(address) != reason:
+            _log.warning("peer not reached", peer=self._to, address=address, reason=reason)
+            self._reported[address] = reason
+
+
+class PeerTransport:
+    """See the module; the `Transport` of a real node."""
+
+    def __init__(
+        self,
+        me: ReplicaId,
+        introduce: Introduce,
+        on_refused: Callable[[str], None],
+        random: Random,
+        detours: Mapping[str, str] = MappingProxyType({}),
+        tls: Credentials | None = None,
+    ) -> None:
+        """`detours`: where to connect instead, by the address of the peer that is meant. Without
+        `tls` nothing is encrypted."""
+        self._detours = detours
+        self._make = partial(
+            PeerStream, me, introduce=introduce, on_refused=on_refused, random=random, tls=tls
+        )
+        self._streams: dict[ReplicaId, PeerStream] = {}
+        self._closing: dict[asyncio.Task[None], None] = {}
+
+    def follow(self, ways: Mapping[ReplicaId, Sequence[str]]) -> None:
+        """See PeerLinks."""
+        before, self._streams = self._streams, {}
+        for replica, known_at in ways.items():
+            addresses = [self._detours.get(address, address) for address in known_at]
+            stream = before.get(replica)
+            if stream is None or stream.ways[0] != addresses[0]:
+                stream = self._make(to=replica, ways=addresses)
+            stream.ways = addresses
+            self._streams[replica] = stream
+        kept = set(map(id, self._streams.values()))
+        for stream in before.values():
+            if id(stream) not in kept:
+                task = asyncio.get_running_loop().create_task(stream.close())
+                self._closing[task] = None
+                task.add_done_callback(self._closing.pop)
+
+    def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
+        """See Transport. What is for nobody that is known here is lost."""
+        stream = self._streams.get(to)
+        if stream is not None:
+            stream.send(messages)
+
+    def queued_bytes(self, to: ReplicaId) -> int:
+        """The bytes that wait to be written to a peer, roughly."""
+        return self._streams[to].queued_bytes
+
+    async def close(self) -> None:
+        """Ends all streams."""
+        await asyncio.gather(*(stream.close() for stream in self._streams.values()), *self._closing)
+
+
+def _size(message: GroupMessage) -> int:
+    """Bytes on the wire, roughly."""
+    body = message[1]
+    if isinstance(body, AppendRequest):
+        return _MESSAGE_OVERHEAD_BYTES + sum([len(entry.data) + 8 for entry in body.entries])
+    if isinstance(body, StateChunk):
+        return _MESSAGE_OVERHEAD_BYTES + len(body.data)
+    return _MESSAGE_OVERHEAD_BYTES

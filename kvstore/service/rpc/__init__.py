@@ -1,0 +1,1 @@
+"""The gRPC server of a node: its port, handlers and the limits that callers share."""

@@ -1,0 +1,1 @@
+"""The state machine: applies committed log entries to the state."""

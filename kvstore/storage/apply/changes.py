@@ -1,0 +1,376 @@
+"""Applies commands that depend on the present records: conditions, transactions, expiry.
+
+One `PartitionChanges` takes all commands of one partition in one round, in order. It reads a record
+when that is first needed, and keeps its changes until all commands are done. Only the last record
+of each key goes into the batch. Nothing here reads a clock: the time stands in the entries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from struct import Struct
+from typing import Final
+
+from kvstore.cluster.ids import Index
+from kvstore.codec.change import (
+    Action,
+    Change,
+    ChangeAnswer,
+    ChangeStatus,
+    changed_value,
+    decode_change,
+    encode_answer,
+)
+from kvstore.codec.command import (
+    BODY_AT,
+    HEAD_KINDS,
+    STEP_KINDS,
+    Command,
+    OperationKind,
+)
+from kvstore.codec.events import events_of_command
+from kvstore.codec.history import decode_order
+from kvstore.codec.record import (
+    Record,
+    decode_record,
+    encode_record,
+    record_expiry_ms,
+    record_origin,
+)
+from kvstore.codec.results import REVISIONS_AT, encode_results, has_extras
+from kvstore.codec.steps import StepAnswer, StepStatus, encode_step_answer
+from kvstore.codec.transaction import (
+    Branch,
+    Operations,
+    Transaction,
+    TransactionAnswer,
+    decode_transaction,
+    encode_transaction_answer,
+)
+from kvstore.storage.apply.journal import Journal
+from kvstore.storage.apply.overlay import Trial
+from kvstore.storage.apply.two_phase import Pass, Steps
+from kvstore.storage.engine.engine import WriteBatch
+from kvstore.storage.state.expiry import expiry_key
+from kvstore.storage.state.history import HistoryChanges
+from kvstore.storage.state.partition_state import PartitionState
+
+WORK_BYTES_MAX: Final = 32 << 20
+"""One command may rewrite or return so many bytes of stored values."""
+
+_U64: Final = Struct("<Q")
+_KEEP_LIFETIME: Final = frozenset((Action.INCREMENT, Action.APPEND))
+_HELD: Final = ChangeAnswer(ChangeStatus.HELD)
+_STEPS: Final = STEP_KINDS + bytes((OperationKind.YIELD,))
+_WRITES_ONE: Final = bytes((OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE))
+
+
+class PartitionChanges:
+    """See the module. `revision` and `clock_ms` are the partition's after what was applied."""
+
+    __slots__ = (
+        "_budget",
+        "_decoded",
+        "_fences",
+        "_history",
+        "_holds",
+        "_index",
+        "_is_prepared",
+        "_journal",
+        "_records",
+        "_rules",
+        "_state",
+        "_steps",
+        "clock_ms",
+        "revision",
+    )
+
+    def __init__(self, state: PartitionState, history: HistoryChanges) -> None:
+        self._state = state
+        self._history = history
+        self._journal = Journal(state.group)
+        self._records = Trial[bytes](state.get_many)
+        self._fences = Trial[int](state.fence_tokens)
+        self._holds = state.holds
+        self._steps = Steps(state.holds, state.fates, self._journal, self._attempt)
+        self._index = Index(0)
+        self._rules = 0
+        self._budget = 0
+        self._is_prepared = False
+        """The operations under way were checked by a prepare, and hold their keys."""
+        self._decoded: dict[bytes, tuple[bytes, Record]] = {}
+        """The last record that was decoded for each key: decoding copies the value."""
+        self.revision = state.revision
+        self.clock_ms = state.clock_ms
+
+    def apply(self, command: Command, index: Index) -> bytes:
+        """Does `command`, which stands in the entry `index`; returns its result
+        (codec/results.py)."""
+        self._index, self._rules = index, command.rules
+        if command.is_timed:
+            self.clock_ms = max(self.clock_ms, command.clock_ms)
+        self._budget = WORK_BYTES_MAX
+        self._journal.clear()
+        operations = Operations(command.kinds, command.keys, command.arguments)
+        revisions, extras, _ = self._do_all(operations)
+        return encode_results(revisions, extras if any(extras) else None)
+
+    def events(self, command: Command, data: bytes, result: bytes) -> bytes:
+        """The events of the last command: `data`, which came to `result`. Those of puts and deletes
+        are as the short way would have made them, which other replicas may have taken. That way is
+        not open where a key is held, and has an extra for that."""
+        keeps_previous = self._history.head is not None and self._history.head.previous
+        if keeps_previous or has_extras(result) or command.kinds.translate(None, HEAD_KINDS):
+            return self._journal.encoded(keeps_previous=keeps_previous)
+        return events_of_command(result[REVISIONS_AT:], data[BODY_AT:])
+
+    def write(self, batch: WriteBatch) -> list[bytes]:
+        """Puts everything into `batch`; returns the keys whose records it changes."""
+        state = self._state
+        changed: list[bytes] = []
+        for key, before, after in self._records.changes():
+            changed.append(key)
+            if after is None:
+                batch.delete(state.data_prefix + key)
+            else:
+                batch.put(state.data_prefix + key, after)
+            old, new = _expiry_of(before), _expiry_of(after)
+            if old == new:
+                continue
+            if old:
+                batch.delete(expiry_key(state.expiries.prefix, old, key))
+            if new:
+                batch.put(expiry_key(state.expiries.prefix, new, key), b"")
+        for lock, _, token in self._fences.changes():
+            batch.put(state.fence_key(lock), _U64.pack(token or 0))
+        return changed
+
+    def expiries(self) -> Iterable[int]:
+        """The expiry times that `write` gave to records, of those that expire."""
+        return (each for _, _, after in self._records.changes() if (each := _expiry_of(after)))
+
+    # --- operations
+
+    def _do_all(
+        self, operations: Operations, *, stops: bool = False
+    ) -> tuple[list[int], list[bytes | None], ChangeAnswer | None]:
+        """Does `operations` in order. Returns the revision of each (0: it changed nothing) and its
+        answer. If it `stops`, it ends at the first that cannot be done, and returns why."""
+        if operations.kinds.translate(None, STEP_KINDS):  # steps name their keys themselves
+            self._records.fetch(operations.keys)
+        revisions: list[int] = []
+        extras: list[bytes | None] = []
+        parts = zip(operations.kinds, operations.keys, operations.arguments, strict=True)
+        for kind, key, argument in parts:
+            before = self.revision
+            extra, failure = self._do(kind, key, argument)
+            if stops and failure is not None:
+                return revisions, extras, failure
+            extras.append(extra)
+            revisions.append(self.revision if self.revision != before else 0)
+        return revisions, extras, None
+
+    def _do(
+        self, kind: int, key: bytes, argument: bytes
+    ) -> tuple[bytes | None, ChangeAnswer | None]:
+        """Does one operation; returns its answer, and why it could not be done."""
+        if kind in _STEPS:
+            step = self._steps.apply(kind, argument, self._index, self.clock_ms, self._rules)
+            return encode_step_answer(step), None
+        if len(self._holds) and not self._is_prepared and self._is_held(kind, key):
+            return encode_answer(_HELD), _HELD
+        if kind == OperationKind.PUT:
+            self._put(key, argument, 0)
+        elif kind == OperationKind.DELETE:
+            self._delete(key)
+        elif kind == OperationKind.CHANGE:
+            answer = self._change(key, decode_change(argument))
+            is_done = answer.status in (ChangeStatus.DONE, ChangeStatus.ABSENT)
+            return encode_answer(answer), None if is_done else answer
+        elif kind == OperationKind.TRANSACTION:
+            return self._transaction(argument), None
+        elif kind == OperationKind.GET:
+            stored = self._records.get(key)
+            self._budget -= len(stored or b"")
+            return stored, ChangeAnswer(ChangeStatus.BUSY) if self._budget < 0 else None
+        elif kind == OperationKind.EXPIRE:
+            self._expire(key, _U64.unpack(argument)[0])
+        elif kind == OperationKind.DROP_RESULTS:
+            self._state.sessions.drop_large_results(Index(_U64.unpack(argument)[0]))
+        else:
+            self._history.follow(decode_order(argument), self.revision, self.clock_ms)
+        return None, None
+
+    def _is_held(self, kind: int, key: bytes) -> bool:
+        """Whether a transaction over several partitions stands in the way of an operation."""
+        if kind == OperationKind.GET:
+            return self._holds.writer(key) is not None
+        return kind in _WRITES_ONE and self._holds.holder(key) is not None
+
+    def _put(self, key: bytes, value: bytes, expiry_ms: int) -> None:
+        stored = self._records.get(key)
+        self.revision += 1
+        version, created = (0, self.revision) if stored is None else record_origin(stored)
+        record = encode_record(value, version + 1, created, self.revision, expiry_ms)
+        self._records.set(key, record)
+        self._journal.note(self.revision, OperationKind.PUT, key, value, stored)
+
+    def _delete(self, key: bytes, kind: OperationKind = OperationKind.DELETE) -> None:
+        stored = self._records.get(key)
+        if stored is not None:
+            self.revision += 1
+            self._records.set(key, None)
+            self._journal.note(self.revision, kind, key, b"", stored)
+
+    def _expire(self, key: bytes, expiry_ms: int) -> None:
+        """Removes the key if its time has come, and it got no other lifetime since. The lifetime of
+        a key that a transaction holds goes on until that is over."""
+        record = self._record(key)
+        if (
+            record is not None
+            and record.expiry_ms == expiry_ms <= self.clock_ms
+            and self._holds.holder(key) is None
+        ):
+            self._delete(key, OperationKind.EXPIRE)
+
+    # --- changes
+
+    def _change(self, key: bytes, change: Change) -> ChangeAnswer:
+        stored, old, fence = self._records.get(key), self._record(key), change.fence
+        refusal = None if self._is_prepared else self._refusal(change, old)
+        if refusal is not None:
+            return refusal
+        if not self._afford(change, stored):
+            return ChangeAnswer(ChangeStatus.BUSY)
+        answer = self._act(key, change, old)
+        is_done = answer.status is ChangeStatus.DONE
+        # The caller has learnt that the key is absent, and relies on that as on its own write.
+        is_absent = self._rules > 0 and answer.status is ChangeStatus.ABSENT
+        if fence is not None and (is_done or is_absent):
+            self._fences.set(fence.lock, max(fence.token, self._token_seen(fence.lock)))
+        if not is_done:
+            return answer
+        previous = stored if change.returns_previous else None
+        return ChangeAnswer(ChangeStatus.DONE, answer.number, previous)
+
+    def _refusal(self, change: Change, old: Record | None) -> ChangeAnswer | None:
+        fence = change.fence
+        if fence is not None:
+            seen = self._token_seen(fence.lock)
+            if seen > fence.token:
+                return ChangeAnswer(ChangeStatus.FENCED, seen)
+            if self._holds.is_fenced(fence.lock, fence.token):
+                return _HELD
+            if self._rules and self._holds.has_other_token(fence.lock, fence.token):
+                return _HELD
+        holds = (
+            not (change.if_absent and old is not None)
+            and change.if_revision in (None, 0 if old is None else old.mod_revision)
+            and change.if_value in (None, None if old is None else old.value)
+        )
+        if holds:
+            return None
+        return ChangeAnswer(ChangeStatus.CONDITION_FAILED, 0 if old is None else old.mod_revision)
+
+    def _token_seen(self, lock: bytes) -> int:
+        self._fences.fetch([lock])
+        return self._fences.get(lock) or 0
+
+    def _afford(self, change: Change, stored: bytes | None) -> bool:
+        """Whether the command may still rewrite or give back this much."""
+        cost = 0 if stored is None else len(stored)
+        rewrites = change.action in (Action.APPEND, Action.TOUCH)
+        cost *= rewrites + change.returns_previous
+        if cost > self._budget:
+            return False
+        self._budget -= cost
+        return True
+
+    def _act(self, key: bytes, change: Change, old: Record | None) -> ChangeAnswer:
+        answer, value = changed_value(change, None if old is None else old.value)
+        if answer.status is not ChangeStatus.DONE:
+            return answer
+        if value is None:
+            self._delete(key)
+            return answer
+        expiry_ms = 0 if change.lifetime_ms is None else self.clock_ms + change.lifetime_ms
+        if change.lifetime_ms is None and old is not None and change.action in _KEEP_LIFETIME:
+            expiry_ms = old.expiry_ms
+        self._put(key, value, expiry_ms)
+        return answer
+
+    # --- transactions
+
+    def _transaction(self, argument: bytes) -> bytes:
+        transaction = decode_transaction(argument)
+        keys = [each.key for each in transaction.comparisons]
+        self._records.fetch(keys)
+        if len(self._holds) and any(self._holds.writer(key) is not None for key in keys):
+            held = TransactionAnswer(Branch.FAILED, 0, encode_answer(_HELD))
+            return encode_transaction_answer(held)
+        holds = all(each.holds_for(self._record(each.key)) for each in transaction.comparisons)
+        operations = transaction.then if holds else transaction.otherwise
+        first = len(self._journal)
+        revisions, extras, failure = self._do_all_or_none(operations, keeps=True)
+        if failure is None:
+            self._journal.note_transaction(first)
+            branch = Branch.THEN if holds else Branch.ELSE
+            answer = TransactionAnswer(branch, 0, encode_results(revisions, extras))
+        else:
+            answer = TransactionAnswer(Branch.FAILED, len(revisions), encode_answer(failure))
+        return encode_transaction_answer(answer)
+
+    def _do_all_or_none(
+        self, operations: Operations, *, keeps: bool
+    ) -> tuple[list[int], list[bytes | None], ChangeAnswer | None]:
+        """Does `operations` as `_do_all` does, up to the first that cannot be done. Then nothing
+        has changed, nor where it does not keep the changes."""
+        revision, events = self.revision, len(self._journal)
+        self._records.begin()
+        self._fences.begin()
+        revisions, extras, failure = self._do_all(operations, stops=True)
+        if failure is None and keeps:
+            self._records.commit()
+            self._fences.commit()
+        else:
+            self.revision = revision
+            self._records.rollback()
+            self._fences.rollback()
+            self._journal.take_back(events)
+        return revisions, extras, failure
+
+    def _attempt(self, transaction: Transaction, reason: Pass, clock_ms: int) -> StepAnswer:
+        """See Attempt in storage/apply/two_phase.py."""
+        is_prepared = reason is Pass.REPEAT or reason is Pass.RESOLVE
+        keeps = reason is Pass.COMMIT or reason is Pass.RESOLVE
+        comparisons = () if is_prepared else transaction.comparisons
+        self._records.fetch([*transaction.then.keys, *(each.key for each in comparisons)])
+        for place, each in enumerate(comparisons):
+            if not each.holds_for(self._record(each.key)):
+                return StepAnswer(StepStatus.CHANGED, place)
+        # A resolve has to be done, however much its command has used up.
+        granted = WORK_BYTES_MAX - self._budget
+        if reason is Pass.RESOLVE or (keeps and not self._rules):
+            self._budget += granted
+        now_ms, self.clock_ms, self._is_prepared = self.clock_ms, clock_ms, is_prepared
+        revisions, extras, failure = self._do_all_or_none(transaction.then, keeps=keeps)
+        self.clock_ms, self._is_prepared = now_ms, False
+        if reason is Pass.RESOLVE and self._rules:
+            self._budget = max(0, self._budget - granted)
+        if failure is not None:
+            return StepAnswer(StepStatus.FAILED, len(revisions), rest=encode_answer(failure))
+        writes = sum(map(bool, revisions))
+        return StepAnswer(StepStatus.DONE, 0, writes, rest=encode_results(revisions, extras))
+
+    def _record(self, key: bytes) -> Record | None:
+        stored = self._records.get(key)
+        if stored is None:
+            return None
+        known = self._decoded.get(key)
+        if known is None or known[0] is not stored:
+            known = self._decoded[key] = stored, decode_record(stored)
+        return known[1]
+
+
+def _expiry_of(stored: bytes | None) -> int:
+    return 0 if stored is None else record_expiry_ms(stored)

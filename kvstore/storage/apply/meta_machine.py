@@ -1,0 +1,102 @@
+"""The meta group's state machine: the cluster map, and the users of the cluster with their roles,
+kept in the engine as of the applied index.
+
+The two have epochs of their own. Clients follow that of the map, which users do not change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from kvstore.cluster.ids import META_GROUP
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.partition.meta import apply
+from kvstore.cluster.raft.messages import Entry, EntryKind
+from kvstore.codec.byteslist import CodecError
+from kvstore.codec.meta import decode_map, decode_meta_command, encode_map
+from kvstore.codec.scrub import is_mark
+from kvstore.errors import InvariantViolation
+from kvstore.security.access import Access
+from kvstore.security.access_format import (
+    decode_access,
+    decode_access_change,
+    encode_access,
+    is_access_change,
+)
+from kvstore.storage.apply.applier import latest_configuration
+from kvstore.storage.engine.engine import Engine
+from kvstore.storage.engine.keys import Section, section_prefix
+from kvstore.storage.state.position import encode_position, load_position
+
+_ACCESS: Final = b"access"
+"""Behind the prefix of the section. There is no such record before somebody speaks of users: nodes
+of 0.1.0 hold the same bytes until then."""
+
+
+class MetaMachine:
+    """Applies the meta group's entries; `map` is None before the cluster was bootstrapped."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self.reload()
+
+    def reload(self) -> None:
+        """Reads anew what is there: another generation may have become the current one."""
+        position = load_position(self._engine, META_GROUP)
+        self._generation = position.generation
+        self.applied_index = position.applied_index
+        data = self._key(Section.DATA)
+        stored, access = self._engine.get_many([data, data + _ACCESS])
+        self.map: ClusterMap | None = decode_map(stored) if stored else None
+        self.access = decode_access(access) if access else Access()
+
+    def apply(self, entries: Sequence[Entry]) -> bool:
+        """Applies `entries`, which follow the applied index; says whether the map changed.
+
+        Raises what the engine raises: then nothing was applied."""
+        cluster_map, access = self.map, self.access
+        applied_index = self.applied_index
+        for entry in entries:
+            if entry.index != applied_index + 1:
+                raise InvariantViolation(f"meta entry {entry.index} applied after {applied_index}")
+            applied_index = entry.index
+            if not entry.data or entry.kind is not EntryKind.NORMAL or is_mark(entry):
+                continue
+            if is_access_change(entry.data):
+                access = _apply_access_change(access, entry)
+            else:
+                cluster_map = _apply_command(cluster_map, entry)
+        batch = self._engine.new_batch()
+        batch.put(self._key(Section.STATE), encode_position(applied_index, 0, entries[-1].term))
+        # Empty: applied, but the cluster has not begun.
+        batch.put(self._key(Section.DATA), encode_map(cluster_map) if cluster_map else b"")
+        if access is not self.access:
+            batch.put(self._key(Section.DATA) + _ACCESS, encode_access(access))
+        configuration = latest_configuration(entries)
+        if configuration is not None:
+            batch.put(self._key(Section.CONFIGURATION), configuration)
+        self._engine.write(batch)
+        self.applied_index = applied_index
+        changed = cluster_map is not self.map
+        self.map, self.access = cluster_map, access
+        return changed
+
+    def _key(self, section: Section) -> bytes:
+        return section_prefix(META_GROUP, self._generation, section)
+
+
+def _apply_command(cluster_map: ClusterMap | None, entry: Entry) -> ClusterMap | None:
+    try:
+        command = decode_meta_command(entry.data)
+    except CodecError as problem:
+        # Only a leader proposes here, and it encodes what it proposes.
+        raise InvariantViolation(f"meta entry {entry.index} is no command") from problem
+    return apply(cluster_map, command).state
+
+
+def _apply_access_change(access: Access, entry: Entry) -> Access:
+    try:
+        return access.changed(decode_access_change(entry.data))
+    except CodecError as problem:
+        raise InvariantViolation(f"meta entry {entry.index} is no change of users") from problem

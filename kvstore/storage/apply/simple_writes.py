@@ -1,0 +1,82 @@
+"""The short way of apply, for puts, deletes and expiries: they do not read the old value."""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import Final
+
+from kvstore.cluster.ids import Index
+from kvstore.codec.command import BODY_AT, Command, OperationKind
+from kvstore.codec.events import events_of_command
+from kvstore.codec.record import HEADER, RECORD_FORMAT
+from kvstore.codec.results import REVISIONS_AT, encode_results
+from kvstore.storage.apply.header_cache import ABSENT, Head, parts_of, rewritten
+from kvstore.storage.engine.engine import WriteBatch
+from kvstore.storage.state.expiry import expiry_key
+from kvstore.storage.state.partition_state import PartitionState
+
+_PUT: Final = int(OperationKind.PUT)
+_EXPIRE: Final = int(OperationKind.EXPIRE)
+_U64: Final = Struct("<Q")
+
+
+class SimpleWrites:
+    """Applies HEAD_KINDS straight into the batch, by the heads of the records they replace."""
+
+    __slots__ = ("_batch", "_engine_keys", "_known", "_state", "clock_ms", "revision")
+
+    def __init__(
+        self,
+        batch: WriteBatch,
+        state: PartitionState,
+        engine_keys: list[list[bytes]],
+        known: dict[bytes, Head],
+    ) -> None:
+        """`engine_keys` has the keys of each entry of this round. `known` has their heads, and is
+        changed for what follows."""
+        self._batch = batch
+        self._engine_keys = engine_keys
+        self._known = known
+        self._state = state
+        self.revision = state.revision
+        self.clock_ms = state.clock_ms
+
+    def apply(self, command: Command, index: Index) -> bytes:
+        """Does `command`, which has nothing but HEAD_KINDS."""
+        if command.is_timed:
+            self.clock_ms = max(self.clock_ms, command.clock_ms)
+        put, delete, pack = self._batch.put, self._batch.delete, HEADER.pack
+        known, revision, kinds = self._known, self.revision, command.kinds
+        revisions: list[int] = []
+        for place, key in enumerate(self._engine_keys[index - self._state.applied_index - 1]):
+            kind, value = kinds[place], command.arguments[place]
+            if kind == _PUT:
+                revision += 1
+                version, create_revision, expiry_ms, known[key] = rewritten(known[key], revision)
+                put(key, pack(RECORD_FORMAT, version, create_revision, revision, 0) + value)
+                revisions.append(revision)
+            else:
+                version, _, expiry_ms = parts_of(known[key])
+                is_early = kind == _EXPIRE and (
+                    # It was given another lifetime since, or is gone.
+                    expiry_ms != _U64.unpack(value)[0] or expiry_ms > self.clock_ms
+                )
+                if is_early or not version:
+                    revisions.append(0)
+                    continue
+                revision += 1
+                known[key] = ABSENT
+                delete(key)
+                revisions.append(revision)
+            if expiry_ms:
+                delete(expiry_key(self._state.expiries.prefix, expiry_ms, command.keys[place]))
+        self.revision = revision
+        return encode_results(revisions)
+
+    def events(self, command: Command, data: bytes, result: bytes) -> bytes:
+        """The events of `command`, whose `data` came to `result`."""
+        return events_of_command(result[REVISIONS_AT:], data[BODY_AT:])
+
+    def write(self, batch: WriteBatch) -> list[bytes]:
+        """Nothing is left to be written."""
+        return []

@@ -1,0 +1,167 @@
+"""Does the steps of transactions over several partitions, as codec/steps.py has them.
+
+Steps depend on the log and the state alone, as all that is applied. Each is one log entry at most,
+and none waits: where another transaction stands in the way, the answer names it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum
+
+from kvstore.cluster.ids import Index
+from kvstore.codec.command import OperationKind
+from kvstore.codec.steps import (
+    WRITES_MAX,
+    Fate,
+    FateKind,
+    StepAnswer,
+    StepStatus,
+    decode_abort,
+    decode_commit,
+    decode_forget,
+    decode_prepare,
+    decode_resolve,
+    encode_fate,
+    shown_name,
+)
+from kvstore.codec.transaction import Transaction
+from kvstore.errors import InvariantViolation
+from kvstore.storage.apply.journal import Journal
+from kvstore.storage.state.intents import (
+    FATES_MAX,
+    HOLDS_MAX,
+    Claims,
+    Fates,
+    Hold,
+    Holds,
+    claims_of,
+)
+
+
+class Pass(Enum):
+    """The reason for which a transaction's part in one partition is run."""
+
+    PREPARE = 1
+    """Checks everything, and takes the changes back."""
+    COMMIT = 2
+    """Checks everything, and keeps the changes."""
+    REPEAT = 3
+    """Gives the results of a prepared part once more, and takes the changes back."""
+    RESOLVE = 4
+    """Keeps the changes of a prepared part. Other partitions have done theirs, so nothing may
+    refuse it: its comparisons, conditions and fences were checked by the prepare."""
+
+
+Attempt = Callable[[Transaction, Pass, int], StepAnswer]
+"""Runs a transaction's part, as if the clock showed so many milliseconds."""
+
+
+class Steps:
+    """See the module."""
+
+    def __init__(self, holds: Holds, fates: Fates, journal: Journal, attempt: Attempt) -> None:
+        self._holds = holds
+        self._fates = fates
+        self._journal = journal
+        self._attempt = attempt
+
+    def apply(
+        self, kind: int, argument: bytes, index: Index, clock_ms: int, rules: int
+    ) -> StepAnswer:
+        """Does the step that stands in the entry `index`, at `clock_ms` of the partition."""
+        if kind == OperationKind.PREPARE:
+            return self._prepare(argument, index, clock_ms, rules)
+        if kind == OperationKind.YIELD:
+            return StepAnswer(StepStatus.HELD, rest=argument)
+        if kind == OperationKind.COMMIT:
+            return self._commit(argument, index, clock_ms)
+        if kind == OperationKind.RESOLVE:
+            return self._resolve(argument, rules)
+        if kind == OperationKind.ABORT:
+            return self._abort(decode_abort(argument), index)
+        self._fates.forget(*decode_forget(argument))
+        return StepAnswer(StepStatus.DONE)
+
+    def _prepare(self, argument: bytes, index: Index, clock_ms: int, rules: int) -> StepAnswer:
+        """Holds the keys, unless another transaction does. Asked again, it answers the same."""
+        step = decode_prepare(argument)
+        hold, reason = self._holds.get(step.id), Pass.PREPARE
+        if hold is None:
+            claims = claims_of(step.transaction)
+            rival = self._rival(claims)
+            if rival is not None:
+                return rival
+            if len(self._holds) >= HOLDS_MAX:
+                return StepAnswer(StepStatus.FULL)
+            hold = Hold(index, clock_ms, step, claims)
+        elif rules:
+            reason = Pass.REPEAT
+        else:
+            # Release 0.2.0 checks it anew, and loses the hold if that fails.
+            self._holds.set(step.id, None)
+        answer = self._attempt(hold.step.transaction, reason, hold.clock_ms)
+        if answer.status is not StepStatus.DONE:
+            return answer
+        self._holds.set(step.id, hold)
+        return StepAnswer(StepStatus.DONE, hold.number, answer.writes, step.id, answer.rest)
+
+    def _commit(self, argument: bytes, index: Index, clock_ms: int) -> StepAnswer:
+        """Decides, and does what the transaction does here."""
+        step = decode_commit(argument)
+        fate = self._fates.get(step.id)
+        if fate is not None:
+            is_over = fate.kind is FateKind.ABORTED
+            return StepAnswer(StepStatus.ABORTED if is_over else StepStatus.COMMITTED)
+        if step.ticket < self._fates.floor:
+            return StepAnswer(StepStatus.STALE, index)
+        rival = self._rival(claims_of(step.transaction)) if len(self._holds) else None
+        if rival is not None:
+            return rival
+        if not self._fates.has_room(FATES_MAX):
+            return StepAnswer(StepStatus.FULL)
+        first = len(self._journal)
+        answer = self._attempt(step.transaction, Pass.COMMIT, clock_ms)
+        if answer.status is not StepStatus.DONE:
+            return answer
+        writes = min(step.writes + answer.writes, WRITES_MAX)
+        self._journal.note_transaction(first, shown_name(step.id), writes)
+        if step.keys:  # else nobody else needs to know
+            self._fates.set(step.id, Fate(FateKind.COMMITTED, index, writes, step.holds, step.keys))
+        return StepAnswer(StepStatus.DONE, index, writes, step.id, answer.rest)
+
+    def _resolve(self, argument: bytes, rules: int) -> StepAnswer:
+        """Ends a hold, and does what it was for if the transaction committed with it."""
+        step = decode_resolve(argument)
+        hold = self._holds.get(step.id)
+        if hold is None:
+            return StepAnswer(StepStatus.DONE)
+        self._holds.set(step.id, None)
+        # A transaction that changes no key may still raise a fence.
+        if not (step.writes or rules) or hold.number != step.hold:
+            return StepAnswer(StepStatus.DONE)
+        first = len(self._journal)
+        answer = self._attempt(hold.step.transaction, Pass.RESOLVE, hold.clock_ms)
+        if answer.status is not StepStatus.DONE:
+            raise InvariantViolation(
+                f"transaction {step.id.hex()} has committed, and its part of entry {hold.number} "
+                f"cannot be done: {answer.status.name}"
+            )
+        self._journal.note_transaction(first, shown_name(step.id), step.writes)
+        return StepAnswer(StepStatus.DONE, hold.number, answer.writes, step.id)
+
+    def _abort(self, name: bytes, index: Index) -> StepAnswer:
+        """Decides that a transaction is not to commit, unless it has."""
+        fate = self._fates.get(name)
+        if fate is None and not self._fates.has_room(FATES_MAX):
+            return StepAnswer(StepStatus.FULL)
+        if fate is None:
+            fate = Fate(FateKind.ABORTED, index)
+            self._fates.set(name, fate)
+        is_over = fate.kind is FateKind.ABORTED
+        status = StepStatus.ABORTED if is_over else StepStatus.COMMITTED
+        return StepAnswer(status, fate.index, fate.writes, name, encode_fate(fate))
+
+    def _rival(self, claims: Claims) -> StepAnswer | None:
+        key = self._holds.rival(claims)
+        return None if key is None else StepAnswer(StepStatus.HELD, rest=key)

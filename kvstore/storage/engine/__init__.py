@@ -1,0 +1,1 @@
+"""The ordered key-value engine under all partitions of a node: its interface, and RocksDB."""

@@ -1,0 +1,184 @@
+"""Estimates where deleted keys still take space in the engine's files, and what to compact next.
+
+RocksDB compacts when new data arrive, so deletes alone give no space back. This module only
+decides; `reclaimer.py` acts. Most data are in the files of the deepest level. Those files divide
+the keys among them, so deletes are counted for each of them.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
+from dataclasses import dataclass
+from math import ceil
+from typing import Final
+
+from kvstore.storage.engine.keys import is_data_key
+
+REWRITE_RATIO_MAX: Final = 8
+"""A compaction is profitable if it rewrites at most so many bytes for each byte that it frees."""
+OVERHEAD_BYTES: Final = 16 << 20
+"""The fixed cost of a compaction, as bytes to rewrite. It keeps small compactions rare."""
+TOMBSTONE_BYTES: Final = 64
+"""What a deleted record is assumed to take at least, together with its tombstone."""
+TOMBSTONES_MIN: Final = 4096
+"""Fewer tombstones of internal records are never worth a compaction. Each write leaves one."""
+
+
+@dataclass(frozen=True, slots=True)
+class TableFile:
+    """One of the engine's files. `first` and `last` are its lowest and highest key."""
+
+    level: int
+    first: bytes
+    last: bytes
+    size: int
+    entries: int
+    """Values and tombstones."""
+    tombstones: int
+
+
+@dataclass(frozen=True, slots=True)
+class Deletes:
+    """The deletes in start ≤ key < end that no compaction has seen yet."""
+
+    start: bytes
+    end: bytes
+    tombstones: int
+    values: int
+    """How many of the tombstones may hide a user's value, which can be of any size."""
+
+    def joined(self, other: Deletes) -> Deletes:
+        """These and the `other` deletes in one range."""
+        return Deletes(
+            min(self.start, other.start),
+            max(self.end, other.end),
+            self.tombstones + other.tombstones,
+            self.values + other.values,
+        )
+
+
+_NO_FILE: Final = TableFile(level=0, first=b"", last=b"", size=0, entries=0, tombstones=0)
+
+
+class Garbage:
+    """The deletes that wait for a compaction: at most one range for each file."""
+
+    def __init__(self, files: Sequence[TableFile]) -> None:
+        """Starts with the tombstones in `files`, which an earlier process has left."""
+        self._files: list[TableFile] = []
+        self._firsts: list[bytes] = []
+        self._deletes: dict[int, Deletes] = {}
+        """By the place of their file in `_files`."""
+        self._all_bytes = self._all_values = 0
+        """Of the files of all levels."""
+        self.set_files(files)
+        for file in files:
+            end = file.last + b"\0"
+            if file.tombstones >= len(self._cut(file.first, end)):
+                self.add(Deletes(file.first, end, file.tombstones, file.tombstones))
+
+    def __len__(self) -> int:
+        return len(self._deletes)
+
+    def set_files(self, files: Sequence[TableFile]) -> None:
+        """Takes note of the files that the engine has now."""
+        self._all_bytes = sum([file.size for file in files])
+        self._all_values = sum([file.entries - file.tombstones for file in files])
+        level = max([file.level for file in files], default=0)
+        deepest = [file for file in files if file.level == level]
+        self._files = sorted(deepest, key=lambda file: file.first) or [_NO_FILE]
+        self._firsts = [file.first for file in self._files]
+        known, self._deletes = self._deletes, {}
+        for deletes in known.values():
+            self.add(deletes)
+
+    def add(self, deletes: Deletes) -> None:
+        """Counts `deletes`, in equal shares for the files of their range."""
+        parts = self._cut(deletes.start, deletes.end)
+        tombstones, values = (
+            ceil(deletes.tombstones / len(parts)),
+            ceil(deletes.values / len(parts)),
+        )
+        for start, end in parts:
+            place, share = self._place(start), Deletes(start, end, tombstones, values)
+            known = self._deletes.get(place)
+            self._deletes[place] = share if known is None else known.joined(share)
+
+    def add_keys(self, deleted: Sequence[bytes]) -> None:
+        """Counts deleted keys. Long keys may be cut short."""
+        keys = sorted(deleted)
+        at = 0
+        while at < len(keys):
+            following = self._place(keys[at]) + 1
+            is_last = following == len(self._firsts)
+            until = len(keys) if is_last else bisect_left(keys, self._firsts[following])
+            values = sum(map(is_data_key, keys[at:until]))
+            self.add(Deletes(keys[at], keys[until - 1] + b"\xff", until - at, values))
+            at = until
+
+    def add_range(self, start: bytes, end: bytes) -> None:
+        """Counts a deleted range. Of a file that is only partly inside, one value is counted."""
+        for low, high in self._cut(start, end):
+            file = self._files[self._place(low)]
+            count = file.entries if low <= file.first and file.last < high else 1
+            self.add(Deletes(low, high, count, count))
+
+    def take_profitable(self, bytes_max: int, *, needs_space: bool) -> Deletes | None:
+        """Removes and returns the next range that repays its compaction; None if there is none.
+
+        The range spans neighboring files of which about `bytes_max` or less will remain. If the
+        disk `needs_space`, or much of the engine is garbage, every deleted value is profitable.
+        """
+        takes_all = needs_space or self._is_much()
+        taken: Deletes | None = None
+        kept_bytes = following = 0
+        for place in sorted(self._deletes):
+            size, freed = self._files[place].size, self._freed_bytes(place)
+            is_needed = takes_all and self._deletes[place].values > 0
+            kept = max(size - freed, size // REWRITE_RATIO_MAX)  # the estimate may be wrong
+            fits = kept_bytes + kept <= bytes_max and (taken is None or place == following)
+            if fits and (is_needed or _is_profitable(freed, size)):
+                deletes = self._deletes.pop(place)
+                taken = deletes if taken is None else taken.joined(deletes)
+                kept_bytes, following = kept_bytes + kept, place + 1
+            elif taken is not None:
+                break
+        return taken
+
+    def take_largest(self) -> Deletes | None:
+        """Removes and returns the range with the most garbage; None if none is worth any work."""
+        places = [
+            place
+            for place, deletes in self._deletes.items()
+            if deletes.values or deletes.tombstones >= TOMBSTONES_MIN
+        ]
+        return self._deletes.pop(max(places, key=self._freed_bytes)) if places else None
+
+    def estimated_bytes(self, values: int) -> int:
+        """The space that so many values of the engine's average size take."""
+        return self._all_bytes * min(values, self._all_values) // max(1, self._all_values)
+
+    def _is_much(self) -> bool:
+        """Judges the engine as a whole: young values are not in the deepest files yet."""
+        values = sum([deletes.values for deletes in self._deletes.values()])
+        return _is_profitable(self.estimated_bytes(values), self._all_bytes)
+
+    def _freed_bytes(self, place: int) -> int:
+        """Assumes that the deleted values are of the average size in their file."""
+        deletes, file = self._deletes[place], self._files[place]
+        value_bytes = file.size // max(1, file.entries)
+        return deletes.tombstones * TOMBSTONE_BYTES + deletes.values * value_bytes
+
+    def _place(self, key: bytes) -> int:
+        """The place of the file that has `key`, or else of the nearest file below it."""
+        return max(0, bisect_right(self._firsts, key) - 1)
+
+    def _cut(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
+        """The parts of a range that belong to different files."""
+        cuts = self._firsts[self._place(start) + 1 : bisect_left(self._firsts, end)]
+        return list(zip([start, *cuts], [*cuts, end], strict=True))
+
+
+def _is_profitable(freed_bytes: int, rewritten_bytes: int) -> bool:
+    return freed_bytes * REWRITE_RATIO_MAX >= rewritten_bytes + OVERHEAD_BYTES

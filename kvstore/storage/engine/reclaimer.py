@@ -1,0 +1,182 @@
+"""Gives the space of deleted keys back to the disk, by compactions in a thread of its own.
+
+Compaction changes no key or value, so each node decides alone. The work is bounded in three ways:
+
+- A step compacts a few neighboring files, and is followed by a pause of its own length.
+- Steps that free much run within seconds. `garbage.py` says which steps these are.
+- Other steps take at most a hundredth of the time. So the space of every delete comes back.
+"""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from threading import Event, Thread
+from typing import Final, Protocol
+
+import structlog
+
+from kvstore.errors import KVStoreError
+from kvstore.storage.engine.garbage import Deletes, Garbage, TableFile
+from kvstore.storage.engine.keys import is_data_key
+
+LOOK_S: Final = 5.0
+"""The least time between two looks for work."""
+PAUSE_S_MAX: Final = 30.0
+"""The most time between two looks for work."""
+STEP_BYTES: Final = 64 << 20
+"""About so much of what one step compacts may be live data."""
+UNPROFITABLE_PAUSE_S: Final = 10.0
+"""The least time between any step and a step that frees little."""
+
+_COUNT_S: Final = 1.0
+"""Deletes are counted so often, also during pauses."""
+_COUNTED_AT_ONCE: Final = 2048
+"""Counting holds the GIL, so the event loop gets a turn after so many keys."""
+_PAUSE_RATIO: Final = 10
+_UNPROFITABLE_PAUSE_RATIO: Final = 100
+_WAITING_MAX: Final = 1 << 19
+"""So many deleted keys wait to be counted. Beyond that, the oldest are left to RocksDB."""
+_KEY_BYTES_MAX: Final = 256
+"""So much of a waiting key is kept: enough to find its file."""
+
+_log = structlog.get_logger("kvstore.node")
+
+
+class Compactable(Protocol):
+    """What the reclaimer needs of an engine. The methods fail as those of Engine do."""
+
+    def table_files(self) -> list[TableFile]:
+        """The files that hold the data now."""
+
+    def compact(self, start: bytes, end: bytes) -> None:
+        """Rewrites the files with keys in the range, without deleted keys. Blocks until then."""
+
+    def ask_to_reopen(self) -> None:
+        """Has the next `flush` raise EngineStopped, so that the node opens the engine anew."""
+
+
+class Reclaimer:
+    """Counts the deletes of one engine, and compacts where they are."""
+
+    def __init__(
+        self,
+        engine: Compactable,
+        free_bytes: Callable[[], int],
+        reserve_bytes: int,
+        monotonic_s: Callable[[], float] = time.monotonic,
+    ) -> None:
+        """`free_bytes` measures the disk, of which the node keeps `reserve_bytes` free."""
+        self._engine = engine
+        self._free_bytes = free_bytes
+        self._reserve_bytes = reserve_bytes
+        self._monotonic_s = monotonic_s
+        self._garbage = Garbage(engine.table_files())
+        # The writer's thread appends to these two, and the reclaimer's thread empties them.
+        self._keys: deque[bytes] = deque(maxlen=_WAITING_MAX)
+        self._ranges: deque[tuple[bytes, bytes]] = deque(maxlen=_WAITING_MAX)
+        self._worked_s = 0.0
+        """The duration of the steps since the last long pause."""
+        self._values_deleted = 0
+        """By this engine, since its last successful step."""
+        self._files_due_s = 0.0
+        self._step_due_s = monotonic_s() + LOOK_S
+        self._unprofitable_from_s = monotonic_s() + UNPROFITABLE_PAUSE_S
+        self._stopping = Event()
+        self._thread = Thread(target=self._run, name="kvstore-reclaim", daemon=True)
+
+    def note(self, keys: Iterable[bytes], ranges: Iterable[tuple[bytes, bytes]]) -> None:
+        """Takes the keys and ranges that a write has deleted."""
+        self._keys.extend([key[:_KEY_BYTES_MAX] for key in keys])
+        self._ranges.extend(ranges)
+
+    def start(self) -> None:
+        """Starts the thread."""
+        self._thread.start()
+
+    def stop(self, interrupt: Callable[[], None]) -> None:
+        """Ends the thread. `interrupt` aborts a compaction that is under way."""
+        self._stopping.set()
+        interrupt()
+        self._thread.join()
+
+    def _run(self) -> None:
+        while not self._stopping.wait(min(_COUNT_S, self._step_due_s - self._monotonic_s())):
+            self.work()
+
+    def work(self) -> None:
+        """Counts the latest deletes, and compacts one range if any is due."""
+        try:
+            self._count()
+            if self._monotonic_s() >= self._step_due_s:
+                pause_s = self._step()
+                self._step_due_s = self._monotonic_s() + pause_s
+        except (KVStoreError, OSError) as problem:
+            # If the engine is damaged or the disk is full, the node's next write finds that, too.
+            self._step_due_s = self._monotonic_s() + PAUSE_S_MAX
+            if not self._stopping.is_set():
+                _log.warning("the space of deleted keys was not reclaimed", reason=str(problem))
+
+    def _count(self) -> None:
+        waiting, now_s = len(self._keys), self._monotonic_s()
+        if (waiting or self._ranges) and now_s >= self._files_due_s:
+            self._files_due_s = now_s + LOOK_S
+            self._garbage.set_files(self._engine.table_files())
+        for first in range(0, waiting, _COUNTED_AT_ONCE):
+            count = min(_COUNTED_AT_ONCE, waiting - first)
+            keys = [self._keys.popleft() for _ in range(count)]
+            self._garbage.add_keys(keys)
+            self._values_deleted += sum(map(is_data_key, keys))
+            time.sleep(0)
+        for _ in range(len(self._ranges)):
+            start, end = self._ranges.popleft()
+            self._garbage.add_range(start, end)
+
+    def _step(self) -> float:
+        """Compacts one range if any is due. Returns how long to pause."""
+        began_s = self._monotonic_s()
+        deletes = self._take_due(began_s) if len(self._garbage) else None
+        if deletes is None:
+            worked_s, self._worked_s = self._worked_s, 0.0
+            return min(PAUSE_S_MAX, max(LOOK_S, worked_s * _PAUSE_RATIO))
+        try:
+            self._engine.compact(deletes.start, deletes.end)
+        except (KVStoreError, OSError):
+            self._garbage.add(deletes)
+            if self._is_worth_reopening():
+                self._engine.ask_to_reopen()
+            raise
+        self._values_deleted = 0
+        self._garbage.set_files(self._engine.table_files())
+        now_s = self._monotonic_s()
+        took_s = now_s - began_s
+        self._worked_s += took_s
+        self._unprofitable_from_s = now_s + max(
+            UNPROFITABLE_PAUSE_S, took_s * _UNPROFITABLE_PAUSE_RATIO
+        )
+        return took_s
+
+    def _is_worth_reopening(self) -> bool:
+        """After RocksDB has met a full disk, it refuses every compaction whose input is larger than
+        the free space, however small the output. Opening it anew ends that. Only many new deletes
+        justify it, so a node that cannot be helped does not restart again and again."""
+        deleted_bytes = self._garbage.estimated_bytes(self._values_deleted)
+        reserve = self._reserve_bytes
+        return deleted_bytes >= reserve // 2 and self._free_bytes() < reserve + reserve // 4
+
+    def _take_due(self, now_s: float) -> Deletes | None:
+        free = self._free_bytes()
+        if free < self._reserve_bytes // 2:
+            return None  # a compaction writes new files before it removes the old ones
+        needs_space = free < 2 * self._reserve_bytes
+        deletes = self._garbage.take_profitable(min(STEP_BYTES, free // 2), needs_space=needs_space)
+        if deletes is None and not needs_space and now_s >= self._unprofitable_from_s:
+            return self._garbage.take_largest()
+        return deletes
+
+
+def free_bytes_at(path: str) -> int:
+    """The free space of the disk that holds `path`."""
+    return shutil.disk_usage(path).free

@@ -1,0 +1,187 @@
+"""Reads pages from RocksDB's iterators, and avoids long runs of tombstones.
+
+A scan uses iterators that give up after SKIPPED_MAX tombstones in a row. When one gives up, the
+scan finds the end of the run, records it (`empty_ranges.py`), and goes on behind it. Later scans
+jump over the run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Final, Protocol
+
+from kvstore.storage.engine.empty_ranges import EmptyRanges
+from kvstore.storage.engine.engine import EnginePage
+
+SKIPPED_MAX: Final = 128
+"""Passing so many tombstones takes about as long as a jump, which needs another iterator."""
+
+
+class RocksIterator(Protocol):
+    """The methods of rocksdict's iterator that are used here."""
+
+    def seek(self, key: bytes, /) -> None:
+        """Goes to the first key at or above `key`."""
+
+    def seek_for_prev(self, key: bytes, /) -> None:
+        """Goes to the last key at or below `key`."""
+
+    def seek_to_last(self) -> None:
+        """Goes to the last key below the iterator's bound."""
+
+    def next(self) -> None:
+        """Goes one key up."""
+
+    def prev(self) -> None:
+        """Goes one key down."""
+
+    def valid(self) -> bool:
+        """Whether the iterator stands at a key."""
+
+    def key(self) -> bytes:
+        """The key at which the iterator stands."""
+
+    def value(self) -> bytes:
+        """The value of that key."""
+
+    def status(self) -> None:
+        """Raises if the iterator has stopped for another reason than the end of the keys."""
+
+
+OpenIterator = Callable[[bytes, int], AbstractContextManager[RocksIterator]]
+"""Opens an iterator over the keys below a bound. It gives up after the given number of tombstones
+in a row; 0: never."""
+
+
+class PageReader:
+    """Fills one page from one or more iterators. The arguments are those of `Engine.scan`."""
+
+    def __init__(self, *, limit: int, bytes_max: int, keys_only: bool, reverse: bool) -> None:
+        self._limit = limit
+        self._bytes_max = bytes_max
+        self._keys_only = keys_only
+        self._reverse = reverse
+        self._keys: list[bytes] = []
+        self._values: list[bytes] = []
+        self._size = 0
+        self.more = False
+        """Whether the page is full, and another key follows."""
+
+    @property
+    def page(self) -> EnginePage:
+        """The keys that were read so far."""
+        return EnginePage(self._keys, self._values, self.more)
+
+    def read(self, iterator: RocksIterator, start: bytes, end: bytes | None = None) -> None:
+        """Adds the keys of a range; without an `end`, up to the iterator's own bound."""
+        valid, key_of, value_of = iterator.valid, iterator.key, iterator.value
+        step = iterator.prev if self._reverse else iterator.next
+        seek = _seek_last if self._reverse else _seek_first
+        has_any, final = seek(iterator, start, end)
+        keys, values, size = self._keys, self._values, self._size
+        limit, bytes_max, keys_only = self._limit, self._bytes_max, self._keys_only
+        while has_any and valid():
+            if len(keys) == limit:
+                self.more = True
+                return
+            key = key_of()
+            value = b"" if keys_only else value_of()
+            size += len(key) + len(value)
+            if keys and size > bytes_max:
+                self.more = True
+                return
+            keys.append(key)
+            if not keys_only:
+                values.append(value)
+            if key == final:
+                break
+            step()
+        self._size = size
+        iterator.status()
+
+    def read_around(
+        self, empty: EmptyRanges, open_iterator: OpenIterator, start: bytes, end: bytes
+    ) -> None:
+        """Adds the keys of a range. Jumps over the `empty` ranges, and records new ones there."""
+        reverse, keys = self._reverse, self._keys
+        while not self.more:
+            low, high = empty.last_part(start, end) if reverse else empty.first_part(start, end)
+            if low >= high:
+                return
+            count = len(keys)
+            if self._read_part(open_iterator, low, high):
+                if len(keys) == count and not self.more and (low, high) != (start, end):
+                    empty.add(low, high)  # joins the ranges beside it, which saves a jump
+                start, end = (start, low) if reverse else (high, end)
+                continue
+            if len(keys) > count:
+                low, high = (low, keys[-1]) if reverse else (keys[-1] + b"\0", high)
+            with open_iterator(high, 0) as iterator:
+                _record_tombstones(empty, iterator, low, high, at_both_ends=reverse)
+            start, end = (start, high) if reverse else (low, end)
+
+    def _read_part(self, open_iterator: OpenIterator, start: bytes, end: bytes) -> bool:
+        """Returns False if the iterator gave up among tombstones."""
+        with open_iterator(end, SKIPPED_MAX) as iterator:
+            try:
+                self.read(iterator, start)
+            except Exception as problem:
+                if "Too many internal keys skipped" not in str(problem):
+                    raise
+                return False
+        return True
+
+
+def _record_tombstones(
+    empty: EmptyRanges, iterator: RocksIterator, start: bytes, end: bytes, *, at_both_ends: bool
+) -> None:
+    """Records what lies before the first key of a range and, `at_both_ends`, behind its last."""
+    iterator.seek(start)
+    iterator.status()
+    if not iterator.valid():
+        empty.add(start, end)
+        return
+    empty.add(start, iterator.key())
+    if at_both_ends:
+        iterator.seek_to_last()
+        iterator.status()
+        empty.add(iterator.key() + b"\0", end)
+
+
+def _seek_first(
+    iterator: RocksIterator, start: bytes, end: bytes | None
+) -> tuple[bool, bytes | None]:
+    """Goes to the first key of the range. Returns whether there is one, and the last key; None: the
+    iterator ends there by itself."""
+    final = None
+    if end is not None:
+        final = _key_before(iterator, end)
+        if final is None or final < start:
+            return False, None
+    iterator.seek(start)
+    return True, final
+
+
+def _seek_last(
+    iterator: RocksIterator, start: bytes, end: bytes | None
+) -> tuple[bool, bytes | None]:
+    """Goes to the last key of the range. Returns whether there is one, and the first key: a step
+    below it may lead through any number of deleted keys."""
+    iterator.seek(start)
+    final = iterator.key() if iterator.valid() else None
+    if final is None or (end is not None and final >= end):
+        return False, None
+    _key_before(iterator, end)
+    return True, final
+
+
+def _key_before(iterator: RocksIterator, end: bytes | None) -> bytes | None:
+    """The last key before `end`, to which it goes; None where there is none."""
+    if end is None:
+        iterator.seek_to_last()
+    else:
+        iterator.seek_for_prev(end)
+        if iterator.valid() and iterator.key() == end:
+            iterator.prev()
+    return iterator.key() if iterator.valid() else None

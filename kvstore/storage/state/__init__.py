@@ -1,0 +1,1 @@
+"""The applied state of a partition: records, sessions, TTLs, history and intents."""

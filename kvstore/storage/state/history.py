@@ -1,0 +1,173 @@
+"""The history of a partition: the events of its latest log entries, for the change stream.
+
+```
+section prefix                                                  the head (codec/history.py)
+section prefix | u64 revision | u64 bytes, big-endian           the events of one log entry
+```
+
+`revision` is the last one of the entry, and `bytes` counts all events before it. Apply
+writes both, so the history is the same on all replicas, and travels with the partition. Leaders
+decide how far it goes back (kvstore/replica/watch/history.py), by entries of the log.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from struct import Struct
+from typing import Final
+
+from kvstore.cluster.ids import GroupId
+from kvstore.codec.byteslist import CodecError
+from kvstore.codec.history import HistoryHead, HistoryOrder, HistoryPoint, decode_head, encode_head
+from kvstore.errors import CorruptionError, HistoryGone
+from kvstore.storage.engine.engine import Engine, WriteBatch
+from kvstore.storage.engine.keys import Section, section_end, section_prefix
+
+RECORDS_MAX = 4096
+"""One read gives so many records. Simulation changes it, so it is not Final."""
+LATEST_BYTES_MAX: Final = 64 << 10
+"""The events of the last round are remembered if they take no more: whoever watches reads them
+next."""
+POINTS_MAX: Final = 256
+"""No more are noted. Leaders trim long before."""
+
+_REVISION: Final = Struct(">Q")
+_PLACE: Final = Struct(">QQ")
+
+
+@dataclass(frozen=True, slots=True)
+class HistoryPage:
+    """Some events in order, and how far that is all."""
+
+    records: list[bytes]
+    """The events of one log entry each (codec/events.py). The first may have earlier ones, too."""
+    through: int
+    """With these the reader has all events up to this revision that were applied here."""
+    more: bool
+    """Whether later ones follow."""
+
+
+class History:
+    """The history as of the last entry that the engine has."""
+
+    def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
+        """Reads the head; raises CorruptionError where that makes no sense."""
+        self._engine = engine
+        self.prefix: Final = section_prefix(group, generation, Section.EVENTS)
+        self.end: Final = section_end(group, generation, Section.EVENTS)
+        (stored,) = engine.get_many([self.prefix])
+        try:
+            self.head = None if stored is None else decode_head(stored)
+        except CodecError as problem:
+            raise CorruptionError(f"the history of group {group} is unreadable") from problem
+        self.bytes = self._bytes()
+        """Of all events that were ever kept without a break; those that went are counted, too."""
+        self._latest: list[tuple[int, bytes]] = []
+        """The last records, each with its revision."""
+        self._latest_after = 0
+        """They are all that is later than this revision."""
+
+    @property
+    def since(self) -> int | None:
+        """The events of later revisions are kept; None: none are."""
+        return None if self.head is None else self.head.since
+
+    def read(self, after: int, bytes_max: int) -> HistoryPage:
+        """The first events of revisions later than `after`: so many bytes, but one record at least.
+
+        Raises HistoryGone where some of them are not kept.
+        """
+        since = self.since
+        if since is None or after < since:
+            raise HistoryGone(_gone(after, since))
+        if self._latest and self._latest_after <= after and bytes_max >= LATEST_BYTES_MAX:
+            latest = [events for revision, events in self._latest if revision > after]
+            return HistoryPage(latest, max(after, self._latest[-1][0]), more=False)
+        page = self._engine.scan(
+            self.prefix + _REVISION.pack(after + 1),
+            self.end,
+            limit=RECORDS_MAX,
+            bytes_max=bytes_max,
+        )
+        through = self._place(page.keys[-1])[0] if page.keys else after
+        return HistoryPage(page.values, through, page.more)
+
+    def commit(self, changes: HistoryChanges) -> None:
+        """The engine took `changes`."""
+        added = changes.bytes - self.bytes
+        self.head, self.bytes = changes.head, changes.bytes
+        if changes.added:
+            self._latest = changes.added if 0 < added <= LATEST_BYTES_MAX else []
+            self._latest_after = changes.added_after
+
+    def _bytes(self) -> int:
+        if self.head is None:
+            return 0
+        start = self.prefix + b"\0"
+        last = self._engine.scan(start, self.end, limit=1, bytes_max=1, reverse=True)
+        if not last.keys:
+            return self.head.points[0].bytes
+        return self._place(last.keys[0])[1] + len(last.values[0])
+
+    def _place(self, key: bytes) -> tuple[int, int]:
+        """Revision and bytes of the record under `key`."""
+        if len(key) != len(self.prefix) + _PLACE.size:
+            raise CorruptionError(f"the events under engine key {key!r} are unreadable")
+        revision, before = _PLACE.unpack_from(key, len(self.prefix))
+        return revision, before
+
+
+class HistoryChanges:
+    """What one round does to a history. The engine takes all of it or nothing."""
+
+    __slots__ = ("_batch", "_end", "_prefix", "added", "added_after", "bytes", "head")
+
+    def __init__(self, history: History, batch: WriteBatch) -> None:
+        self._batch = batch
+        self._prefix = history.prefix
+        self._end = history.end
+        self.head = history.head
+        """None: no events are kept."""
+        self.bytes = history.bytes
+        self.added: list[tuple[int, bytes]] = []
+        """The new records, each with its revision."""
+        self.added_after = 0
+        """The revision before the first of them."""
+
+    def add(self, before: int, revision: int, events: bytes) -> None:
+        """Keeps the events of an entry, from after `before` up to `revision`."""
+        if not self.added:
+            self.added_after = before
+        self.added.append((revision, events))
+        self._batch.put(self._prefix + _PLACE.pack(revision, self.bytes), events)
+        self.bytes += len(events)
+
+    def follow(self, order: HistoryOrder, revision: int, clock_ms: int) -> None:
+        """Does what a leader has ordered; the partition stands at `revision` and `clock_ms`."""
+        if not order.keeps:
+            self._batch.delete_range(self._prefix, self._end)
+            self.head, self.bytes = None, 0
+            return
+        here = HistoryPoint(clock_ms, revision, self.bytes)
+        if self.head is None:
+            points: tuple[HistoryPoint, ...] = (here,)
+        else:
+            points = self._trimmed(self.head.points, order.trim_through)
+            if revision > points[-1].revision and len(points) < POINTS_MAX:
+                points += (here,)
+        self.head = HistoryHead(points, order.previous)
+        self._batch.put(self._prefix, encode_head(self.head))
+
+    def _trimmed(self, points: tuple[HistoryPoint, ...], through: int) -> tuple[HistoryPoint, ...]:
+        """`points` from that of revision `through` on, if there is one: what came before goes."""
+        for place, point in enumerate(points):
+            if place and point.revision == through:
+                first = self._prefix + _REVISION.pack(0)
+                self._batch.delete_range(first, self._prefix + _REVISION.pack(through + 1))
+                return points[place:]
+        return points
+
+
+def _gone(after: int, since: int | None) -> str:
+    what = "no changes" if since is None else f"only the changes after revision {since}"
+    return f"revision {after} was asked for, and {what} are kept: begin anew with a snapshot"

@@ -1,0 +1,319 @@
+"""Transactions over several partitions, as one partition knows them (docs/transactions.md).
+
+A *hold* keeps keys as they are for a transaction that this partition has prepared: shared holds
+those that it has read, exclusive ones those that it will write. A *fate* says how a transaction
+ended that this partition decided.
+
+```
+holds    section prefix | 16 bytes id      u64 number | u64 clock ms | argument of the prepare
+fates    section prefix | 16 bytes id      codec/steps.py
+         section prefix | floor            a fate, too: its index is the floor
+```
+
+The *floor* is the last entry whose abort is forgotten. A transaction that may be older than that
+may have been aborted, so it cannot commit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from heapq import heapify, heappop, heappush
+from struct import Struct
+from typing import Final, TypeVar
+
+from kvstore.cluster.ids import GroupId
+from kvstore.codec.byteslist import CodecError
+from kvstore.codec.change import decode_change
+from kvstore.codec.command import CLIENT_KINDS, Command, OperationKind
+from kvstore.codec.steps import (
+    Fate,
+    FateKind,
+    Prepare,
+    decode_fate,
+    decode_prepare,
+    encode_fate,
+    encode_prepare,
+    keys_of,
+    transaction_in,
+)
+from kvstore.codec.transaction import Operations, Transaction
+from kvstore.storage.engine.engine import Engine
+from kvstore.storage.engine.keys import Section
+from kvstore.storage.state.round_table import RoundTable
+
+HOLDS_MAX = 4096
+"""Transactions that may hold keys of one partition."""
+FATES_MAX = 1 << 16
+"""Transactions that one partition remembers. It decides no more while it has so many."""
+_FLOOR: Final = b"floor"
+_HOLD: Final = Struct("<QQ")
+
+T = TypeVar("T")
+
+
+@dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
+class Claims:
+    """What a transaction needs to stay as it is."""
+
+    read: Sequence[bytes]
+    """Keys that others may read, too."""
+    written: Sequence[bytes]
+    fences: Sequence[tuple[bytes, int]]
+    """Locks under which it writes, with their tokens."""
+
+    def __init__(
+        self,
+        read: Sequence[bytes],
+        written: Sequence[bytes],
+        fences: Sequence[tuple[bytes, int]],
+    ) -> None:
+        self.read = read
+        self.written = written
+        self.fences = fences
+
+
+@dataclass(init=False, slots=True)  # as in cluster.raft.messages
+class Hold:
+    """See the module."""
+
+    number: int
+    """The entry that made it. A transaction may hold the same keys twice, one after the other."""
+    clock_ms: int
+    """The partition's clock then."""
+    step: Prepare
+    claims: Claims = field(compare=False)
+
+    def __init__(self, number: int, clock_ms: int, step: Prepare, claims: Claims) -> None:
+        self.number = number
+        self.clock_ms = clock_ms
+        self.step = step
+        self.claims = claims
+
+
+def meets_hold(holds: Holds, command: Command) -> bool:
+    """Whether `command` comes from a client that does not know holds, and meets one."""
+    if command.knows_holds:
+        return False
+    if any(key in holds for key in keys_of(command)):
+        return True
+    return command.rules > 0 and any(
+        holds.has_other_token(lock, token)
+        for claims in claims_in(command)
+        for lock, token in claims.fences
+    )
+
+
+def claims_in(command: Command) -> list[Claims]:
+    """What each operation of `command` may read and write."""
+    found: list[Claims] = []
+    for kind, key, argument in zip(command.kinds, command.keys, command.arguments, strict=True):
+        transaction = transaction_in(kind, argument)
+        if transaction is not None:
+            found.append(claims_of(transaction))
+        elif kind in CLIENT_KINDS:
+            found.append(_claims((), [Operations(bytes((kind,)), [key], [argument])]))
+        else:
+            found.append(Claims((), (), ()))
+    return found
+
+
+def claims_of(transaction: Transaction) -> Claims:
+    """What `transaction` may read and write, each key once."""
+    compared = [each.key for each in transaction.comparisons]
+    return _claims(compared, [transaction.then, transaction.otherwise])
+
+
+def _claims(compared: Sequence[bytes], branches: Sequence[Operations]) -> Claims:
+    written: dict[bytes, None] = {}
+    read = dict.fromkeys(compared)
+    fences: dict[tuple[bytes, int], None] = {}
+    for branch in branches:
+        for kind, key, argument in zip(branch.kinds, branch.keys, branch.arguments, strict=True):
+            if kind == OperationKind.GET:
+                read[key] = None
+                continue
+            written[key] = None
+            fence = decode_change(argument).fence if kind == OperationKind.CHANGE else None
+            if fence is not None:
+                fences[fence.lock, fence.token] = None
+    return Claims([key for key in read if key not in written], list(written), list(fences))
+
+
+class _HoldForm:
+    """How holds are stored."""
+
+    def encode(self, value: Hold) -> bytes:
+        """See Form."""
+        return _HOLD.pack(value.number, value.clock_ms) + encode_prepare(value.step)
+
+    def decode(self, data: bytes) -> Hold:
+        """See Form."""
+        if len(data) < _HOLD.size:
+            raise CodecError(f"a hold of {len(data)} bytes is cut short")
+        number, clock_ms = _HOLD.unpack_from(data)
+        step = decode_prepare(data[_HOLD.size :])
+        return Hold(number, clock_ms, step, claims_of(step.transaction))
+
+
+class _FateForm:
+    """How fates are stored."""
+
+    def encode(self, value: Fate) -> bytes:
+        """See Form."""
+        return encode_fate(value)
+
+    def decode(self, data: bytes) -> Fate:
+        """See Form."""
+        return decode_fate(data)
+
+
+class Holds(RoundTable[Hold]):
+    """The transactions that hold keys of one partition, by their ids, and who holds which key."""
+
+    def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
+        self._writers: dict[bytes, Hold] = {}
+        self._readers: dict[bytes, dict[bytes, Hold]] = {}
+        self._fenced: dict[bytes, dict[bytes, list[int]]] = {}
+        """By lock and transaction: the tokens under which it is going to write."""
+        super().__init__(engine, group, generation, Section.HOLDS, _HoldForm())
+
+    def __contains__(self, key: object) -> bool:
+        """Whether somebody holds `key`."""
+        return key in self._writers or key in self._readers
+
+    def held_keys(self) -> frozenset[bytes]:
+        """All that are held."""
+        return frozenset([*self._writers, *self._readers])
+
+    def holder(self, key: bytes) -> Hold | None:
+        """One that holds `key`, so that nobody else may write it."""
+        writer = self._writers.get(key)
+        if writer is not None:
+            return writer
+        readers = self._readers.get(key)
+        return None if readers is None else next(iter(readers.values()))
+
+    def writer(self, key: bytes) -> Hold | None:
+        """The one that is going to write `key`. Its home knows whether that has happened."""
+        return self._writers.get(key)
+
+    @property
+    def first_writer(self) -> int:
+        """The number of the oldest hold with something to write; 0: there is none."""
+        return min([hold.number for hold in self._writers.values()], default=0)
+
+    def is_fenced(self, lock: bytes, token: int) -> bool:
+        """Whether a transaction is going to write under an older token of `lock` than `token`.
+        As release 0.2.0 does, this looks only at the last token of each transaction."""
+        return any(tokens[-1] < token for tokens in self._fenced.get(lock, {}).values())
+
+    def has_other_token(self, lock: bytes, token: int) -> bool:
+        """Whether a write under `token` has to wait for a transaction with another token of `lock`.
+        An older token has to write first. A newer one may have committed already."""
+        return any(
+            other != token for tokens in self._fenced.get(lock, {}).values() for other in tokens
+        )
+
+    def rival(self, claims: Claims) -> bytes | None:
+        """The first key or lock for which another stands against `claims`; None: they can be
+        granted. Several may share a key, and which of them comes first differs between replicas:
+        so it is not said."""
+        for key in claims.written:
+            if key in self:
+                return key
+        for key in claims.read:
+            if key in self._writers:
+                return key
+        for lock, token in claims.fences:
+            if self.is_fenced(lock, token):
+                return lock
+        return None
+
+    def written_between(self, start: bytes, end: bytes | None) -> list[Hold]:
+        """Those that are going to write a key with start ≤ key < end (None: the last)."""
+        found = {
+            hold.step.id: hold
+            for key, hold in self._writers.items()
+            if start <= key and (end is None or key < end)
+        }
+        return list(found.values())
+
+    def _put(self, name: bytes, value: Hold | None) -> None:
+        before = self._rows.get(name)
+        super()._put(name, value)
+        if before is not None:
+            self._let_go(name, before.claims)
+        if value is not None:
+            for key in value.claims.written:
+                self._writers[key] = value
+            for key in value.claims.read:
+                self._readers.setdefault(key, {})[name] = value
+            for lock, token in value.claims.fences:
+                self._fenced.setdefault(lock, {}).setdefault(name, []).append(token)
+
+    def _let_go(self, name: bytes, claims: Claims) -> None:
+        for key in claims.written:
+            del self._writers[key]
+        _drop(self._readers, claims.read, name)
+        _drop(self._fenced, [lock for lock, _token in claims.fences], name)
+
+
+def _drop(owners: dict[bytes, dict[bytes, T]], keys: Iterable[bytes], name: bytes) -> None:
+    for key in keys:
+        of_key = owners.get(key)
+        if of_key is not None:
+            of_key.pop(name, None)
+            if not of_key:
+                del owners[key]
+
+
+class Fates(RoundTable[Fate]):
+    """How the transactions ended that one partition has decided, by their ids."""
+
+    def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
+        self._aborts: list[tuple[int, bytes]] = []
+        """A heap of all aborts by index and id. It may also have some that are forgotten."""
+        super().__init__(engine, group, generation, Section.FATES, _FateForm())
+
+    def transactions(self) -> list[tuple[bytes, Fate]]:
+        """Their ids and fates."""
+        return [(name, fate) for name, fate in self.items() if name != _FLOOR]
+
+    @property
+    def floor(self) -> int:
+        """See the module."""
+        fate = self.get(_FLOOR)
+        return 0 if fate is None else fate.index
+
+    def has_room(self, most: int) -> bool:
+        """Whether another one may come, with so many at `most`. The oldest aborts make way."""
+        if len(self) < most:
+            return True
+        while self._aborts:
+            index, name = heappop(self._aborts)
+            if self._is_abort(name, index):
+                self.forget(name, index)
+                return True
+        return False
+
+    def forget(self, name: bytes, index: int) -> None:
+        """The fate that was decided at `index` is not needed any more."""
+        fate = self.get(name)
+        if fate is None or fate.index != index:
+            return
+        self.set(name, None)
+        if fate.kind is FateKind.ABORTED and index > self.floor:
+            self.set(_FLOOR, Fate(FateKind.ABORTED, index))
+
+    def _is_abort(self, name: bytes, index: int) -> bool:
+        fate = self.get(name)
+        return fate is not None and fate.kind is FateKind.ABORTED and fate.index == index
+
+    def _put(self, name: bytes, value: Fate | None) -> None:
+        super()._put(name, value)
+        if value is not None and value.kind is FateKind.ABORTED and name != _FLOOR:
+            heappush(self._aborts, (value.index, name))
+        if len(self._aborts) > 2 * len(self):
+            self._aborts = list({each for each in self._aborts if self._is_abort(each[1], each[0])})
+            heapify(self._aborts)

@@ -1,0 +1,140 @@
+"""How far a group's state has come, which copy is the current one, and whether it may be used.
+
+```
+position       u8 format = 3 | u64 applied index | u64 revision | u64 term
+               | u64 clock ms | u64 forgotten through                           little-endian
+               u8 format = 2 | u64 applied index | u64 revision | u64 term      read, not written
+               u8 format = 1 | u64 applied index | u64 revision                 read, not written
+configuration  cluster/raft/configuration_format.py
+generation     u32 generation | u64 index | u64 term                            little-endian
+quarantine     why the state must not be used any more, as text in UTF-8
+```
+
+A state in quarantine can be read; but a scrub has found that it is not what the others have.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from struct import Struct, error
+from typing import Final
+
+from kvstore.cluster.ids import GroupId, Index, Term
+from kvstore.cluster.raft.configuration import Configuration
+from kvstore.cluster.raft.configuration_format import decode_configuration
+from kvstore.errors import CorruptionError
+from kvstore.storage.engine.engine import Engine
+from kvstore.storage.engine.keys import Section, generation_key, quarantine_key, section_prefix
+
+_POSITION_FORMAT: Final = 3
+_POSITION: Final = Struct("<BQQQQQ")
+_OLDER_POSITIONS: Final = {1: Struct("<BQQ"), 2: Struct("<BQQQ")}
+_GENERATION: Final = Struct("<IQQ")
+
+
+@dataclass(frozen=True, slots=True)
+class Position:
+    """Where a group's state stands; all 0 before its first entry."""
+
+    generation: int
+    applied_index: Index
+    revision: int
+    term: Term
+    """The term of the entry at the applied index; 0 in a state of an older version."""
+    configuration: Configuration | None
+    """The members as of the applied index; None: as the group began, or an older version's."""
+    clock_ms: int = 0
+    """The latest time that stood in an applied entry; see storage/state/expiry.py."""
+    forgotten_through: Index = Index(0)
+    """No session that was forgotten has written after this entry; see storage/state/sessions.py."""
+
+
+def encode_position(
+    applied_index: int, revision: int, term: int, clock_ms: int = 0, forgotten_through: int = 0
+) -> bytes:
+    """The value of the STATE section."""
+    return _POSITION.pack(
+        _POSITION_FORMAT, applied_index, revision, term, clock_ms, forgotten_through
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Generation:
+    """Which copy of a group's state is the current one."""
+
+    number: int = 0
+    index: Index = Index(0)
+    """Index of the last entry that its snapshot covered; 0: it was made from the log alone."""
+    term: Term = Term(0)
+
+
+def encode_generation(generation: Generation) -> bytes:
+    """The value of the record that says which generation is the current one."""
+    return _GENERATION.pack(generation.number, generation.index, generation.term)
+
+
+def load_generation(engine: Engine, group: GroupId) -> Generation:
+    """The current generation of `group`; raises CorruptionError when it makes no sense."""
+    (stored,) = engine.get_many([generation_key(group)])
+    if stored is None:
+        return Generation()
+    if len(stored) != _GENERATION.size:
+        raise CorruptionError(f"the generation of group {group} is unreadable")
+    number, index, term = _GENERATION.unpack(stored)
+    return Generation(number, Index(index), Term(term))
+
+
+def load_position(engine: Engine, group: GroupId) -> Position:
+    """Where `group` stands in `engine`; raises CorruptionError when its records make no sense."""
+    return load_position_of(engine, group, load_generation(engine, group).number)
+
+
+def load_position_of(engine: Engine, group: GroupId, generation: int) -> Position:
+    """Where `generation` of `group` stands, current or not."""
+    try:
+        state, configuration = engine.get_many(
+            [
+                section_prefix(group, generation, Section.STATE),
+                section_prefix(group, generation, Section.CONFIGURATION),
+            ]
+        )
+        numbers = (0,) * 5 if state is None else _decode(state)
+        applied_index, revision, term, clock_ms, forgotten_through = numbers
+        return Position(
+            generation,
+            Index(applied_index),
+            revision,
+            Term(term),
+            None if configuration is None else decode_configuration(configuration),
+            clock_ms,
+            Index(forgotten_through),
+        )
+    except (error, ValueError) as problem:
+        raise CorruptionError(f"the position of group {group} is unreadable: {problem}") from None
+
+
+def _decode(stored: bytes) -> tuple[int, ...]:
+    """All five numbers; raises struct.error or ValueError."""
+    older = _OLDER_POSITIONS.get(stored[0]) if stored else None
+    if older is not None:
+        known = older.unpack(stored)[1:]
+        return known + (0,) * (5 - len(known))
+    numbers = _POSITION.unpack(stored)
+    if numbers[0] != _POSITION_FORMAT:
+        raise ValueError(f"it has format {numbers[0]}")
+    return numbers[1:]
+
+
+def quarantine(engine: Engine, group: GroupId, reason: str) -> None:
+    """Forbids any further use of the state of `group`; on stable storage on return."""
+    batch = engine.new_batch()
+    batch.put(quarantine_key(group), reason.encode())
+    engine.write(batch)
+    engine.flush()
+
+
+def check_not_quarantined(engine: Engine, group: GroupId) -> None:
+    """Raises CorruptionError, with the reason, when the state of `group` must not be used."""
+    (reason,) = engine.get_many([quarantine_key(group)])
+    if reason is not None:
+        raise CorruptionError(reason.decode(errors="replace"))

@@ -1,0 +1,209 @@
+"""Files of other programs: dumps, TSV without quoting, long numbers, and cells for spreadsheets."""
+
+from __future__ import annotations
+
+import csv
+import json
+from base64 import b64encode
+from pathlib import Path
+
+import pytest
+
+from kvstore.cli.files import row_reader
+from kvstore.cli.files.row_layout import Dump, Layout
+from kvstore.cli.files.row_writer import row_writer
+from tests.cli.files.test_row_layouts import read, refusal, rows_of, there_and_back
+from tests.conftest import Command, one_sentence
+
+
+def packed(data: bytes) -> str:
+    return b64encode(data).decode()
+
+
+REVISIONS = {"create_revision": 2, "mod_revision": 2, "version": 1}
+KVS = [
+    {"key": packed(b"db/host"), **REVISIONS, "value": packed(b"alpha")},
+    {"key": packed(b"\xff"), **REVISIONS},
+]
+ETCD = {"header": {"cluster_id": 14841639068965178418, "revision": 9}, "kvs": KVS, "count": 12345}
+CONSUL = [
+    {"key": "db/", "flags": 0, "value": ""},
+    {"key": "db/host", "flags": 0, "value": packed(b"\xffalpha")},
+]
+
+
+def pairs(path: Path, text: str, layout: Layout) -> list[tuple[bytes, bytes]]:
+    path.write_text(text)
+    return [row[:2] for row in rows_of(path, layout)]
+
+
+# --- dumps
+
+
+@pytest.mark.parametrize("piece", [1, 5, 1000])
+@pytest.mark.parametrize(
+    "text",
+    [
+        json.dumps(ETCD),
+        json.dumps(ETCD, indent=2),
+        json.dumps(KVS),
+        "\n".join(map(json.dumps, KVS)),
+        "\n".join(json.dumps(ETCD | {"kvs": [each]}) for each in KVS),
+    ],
+    ids=["whole", "indented", "kvs", "lines", "pages"],
+)
+def test_a_dump_of_etcd_is_decoded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, piece: int
+) -> None:
+    monkeypatch.setattr(row_reader, "_PIECE_CHARACTERS", piece)
+    found = pairs(tmp_path / "dump", text, Layout(dump=Dump.ETCD))
+    assert found == [(b"db/host", b"alpha"), (b"\xff", b"")]
+
+
+def test_an_empty_etcd_has_no_rows(tmp_path: Path) -> None:
+    assert pairs(tmp_path / "dump", '{"header":{"revision":1}}\n', Layout(dump=Dump.ETCD)) == []
+
+
+def test_a_dump_of_consul_is_decoded_and_may_get_a_prefix(tmp_path: Path) -> None:
+    text, layout = json.dumps(CONSUL, indent="\t"), Layout(dump=Dump.CONSUL, key="old/{key}")
+    found = pairs(tmp_path / "dump", text, layout)
+    assert found == [(b"old/db/", b""), (b"old/db/host", b"\xffalpha")]
+
+
+@pytest.mark.parametrize(
+    ("name", "dump", "warning"),
+    [
+        ("etcd", ETCD | {"kvs": [each | {"lease": 7} for each in KVS]}, "they will not expire"),
+        ("etcd", ETCD | {"more": True}, "etcd has more keys"),
+        ("consul", [each | {"flags": 42} for each in CONSUL], "flags, which are not imported"),
+    ],
+)
+def test_what_an_import_leaves_out_is_said_once(
+    command: Command, tmp_path: Path, name: str, dump: object, warning: str
+) -> None:
+    (tmp_path / "dump").write_text(json.dumps(dump))
+    finished = command("import", str(tmp_path / "dump"), "--format", name, "--dry-run")
+    assert (finished.code, finished.out.count(b"\n"), finished.err.count(warning)) == (0, 2, 1)
+
+
+@pytest.mark.parametrize(("name", "dump"), [("etcd", ETCD), ("etcd", KVS[:1]), ("consul", CONSUL)])
+def test_without_the_format_nothing_is_decoded_and_the_format_is_named(
+    command: Command, tmp_path: Path, name: str, dump: object
+) -> None:
+    path = tmp_path / "dump.json"
+    path.write_text(json.dumps(dump))
+    assert f"--format {name}" in one_sentence(command("import", str(path), "--dry-run"))
+    finished = command("import", str(path), "--dry-run", "--value", "value")
+    assert finished.err.count(f"--format {name}") == 1
+    assert b"alpha" not in finished.out
+
+
+@pytest.mark.parametrize(
+    ("dump", "text", "what"),
+    [
+        (Dump.ETCD, "db/host\nalpha\n", "line 1: this is not the output of `etcdctl get -w json`"),
+        (Dump.ETCD, '{"data": []}', "line 1: this is not the output of `etcdctl"),
+        (Dump.ETCD, json.dumps(CONSUL[1:]), "line 1: key is not valid base64"),
+        (Dump.ETCD, json.dumps(ETCD)[:-20], "line 1: not JSON: the file ends in the middle"),
+        (Dump.CONSUL, json.dumps(ETCD), "line 1: this is not the output of `consul kv export`"),
+    ],
+)
+def test_another_file_is_no_dump(tmp_path: Path, dump: Dump, text: str, what: str) -> None:
+    assert refusal(tmp_path / "a", text, dump=dump).startswith(what)
+
+
+# --- quotes
+
+
+@pytest.mark.parametrize(
+    "titles",
+    [
+        ['"Blue" and other songs', "plain"],
+        ['"Come in, she said.', "It was late.", 'And stay."', "plain"],
+        ['"Never closed', "plain"],
+    ],
+)
+def test_tsv_with_plain_quotes_is_refused_or_read_line_by_line(
+    tmp_path: Path, titles: list[str]
+) -> None:
+    path = tmp_path / "a.tsv"
+    text = "id\ttitle\n" + "".join(f"t{n}\t{title}\n" for n, title in enumerate(titles))
+    refused = refusal(path, text, key="id", value="title")
+    assert refused.startswith("line 2: ")
+    assert "--no-quotes" in refused
+    assert list(read(path, text, key="id", value="title", quotes=False).values()) == titles
+
+
+def test_quoted_cells_of_tsv_may_have_several_lines(tmp_path: Path) -> None:
+    path, layout = tmp_path / "a.tsv", {"key": "id", "value": "text"}
+    assert read(path, 'id\ttext\n1\t"a\nb"\n', **layout) == {"1": "a\nb"}
+    assert read(path, 'id\ttext\n1\t"a\n2\tb"\n', **layout, quotes=True) == {"1": "a\n2\tb"}
+
+
+@pytest.mark.parametrize("header", [True, False])
+def test_exported_tsv_is_never_in_doubt(tmp_path: Path, header: bool) -> None:
+    rows = {b"1": b"a\n2\tb", b"2": b"a\t\n2\tb", b"3": b"a\t\n\n2\tb\t"}
+    assert there_and_back(tmp_path / "a.tsv", rows, Layout(header=header)) == rows
+
+
+# --- numbers
+
+
+@pytest.mark.parametrize(
+    "number",
+    ["1234567.123456789012345678", "1e400", "-1E-400", "9007199254740993.0", "1e" + "9" * 30],
+)
+def test_numbers_keep_their_digits(tmp_path: Path, number: str) -> None:
+    path, row = tmp_path / "a.json", f'{{"id": {number}, "v": [{{"ä": {number}}}, 0.1, null]}}'
+    assert read(path, row, key="id", value="id") == {number: number}
+    assert read(path, row, key="id") == {number: row}
+    for name in ("b.jsonl", "b.csv"):
+        with row_writer(tmp_path / name, Layout(key="id")) as writer:
+            writer.write(number.encode(), row.encode())
+        assert (tmp_path / name).read_text().count(number) == 2
+
+
+# --- spreadsheets
+
+FORMULAS = ["=1+1", "+1+1", "-1+1", "@SUM(A1)", "\t=1", "\r=1", " =1", "＝1", '=A1&",x"']
+OTHERS = ["-5", "-1.5", "a=1", "'quoted'", "'=1", "''=1", "'-5", ""]
+
+
+def cells_of(path: Path) -> list[list[str]]:
+    with path.open(newline="") as file:
+        return list(csv.reader(file))
+
+
+def test_an_export_for_spreadsheets_has_no_formulas_and_loses_nothing(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    rows = {f"{cell}k".encode(): cell.encode() for cell in FORMULAS + OTHERS}
+    path = tmp_path / "a.csv"
+    assert there_and_back(path, rows, Layout(spreadsheet=True)) == rows
+    assert capsys.readouterr().err == ""
+    values = [value for _key, value, _ttl in cells_of(path)[1:]]
+    assert values[: len(FORMULAS) + 4] == [f"'{cell}" for cell in FORMULAS] + OTHERS[:4]
+    assert rows_of(path, Layout())[0].value == b"'=1+1"
+    assert capsys.readouterr().err.count("import it with --spreadsheet") == 1
+
+
+def test_names_of_columns_are_no_formulas_either(tmp_path: Path) -> None:
+    path, layout = tmp_path / "a.csv", Layout(key="id", spreadsheet=True)
+    with row_writer(path, layout) as writer:
+        writer.write(b"1", b'{"id": "1", "=1+1": "=2"}')
+    assert cells_of(path) == [["id", "'=1+1"], ["1", "'=2"]]
+    assert rows_of(path, layout)[0].value == b'{"id": "1", "=1+1": "=2"}'
+
+
+def test_a_plain_export_keeps_formulas_and_warns(kvstore: Command, tmp_path: Path) -> None:
+    path = tmp_path / "a.csv"
+    kvstore("put", "balance", "-5")
+    assert "formula" not in kvstore("export", str(path)).err
+    kvstore("put", "note", "=1+1")
+    assert "1 of the cells as formulas; --spreadsheet" in kvstore("export", str(path)).err
+    assert cells_of(path)[2] == ["note", "=1+1", ""]
+    finished = kvstore("export", str(path), "--spreadsheet")
+    assert "formula" not in finished.err
+    assert cells_of(path)[2] == ["note", "'=1+1", ""]
+    refused = kvstore("export", str(tmp_path / "a.json"), "--spreadsheet")
+    assert one_sentence(refused) == "--spreadsheet is for CSV and TSV, not for JSON"

@@ -1,0 +1,138 @@
+"""import, export and backups with real nodes: what arrives on the other side."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from kvstore import AsyncClient, Client, LocalCluster
+from kvstore.cli.files.transfer import Lifetimes
+from kvstore.errors import Unavailable
+from tests.conftest import Command
+
+pytestmark = pytest.mark.process
+
+HOUR_MS = 3_600_000
+
+
+def test_lifetimes_survive_export_and_import(
+    at_cluster: Command, cluster: LocalCluster, tmp_path: Path
+) -> None:
+    file = tmp_path / "sessions.jsonl"
+    with Client(cluster.endpoints, timeout_s=20) as kv:
+        kv.put("export/{1}/session", "ada", ttl=3600)
+        kv.put("export/{1}/name", "Ada")
+        assert at_cluster("export", str(file), "--prefix", "export/").code == 0
+        kv.delete_range(prefix="export/")
+        assert at_cluster("import", str(file)).code == 0
+        name, session = (kv.get_record(f"export/{{1}}/{each}") for each in ("name", "session"))
+        kv.put("export/{1}/other", "b", ttl=3600)
+        other = kv.get_record("export/{1}/other")
+    assert name is not None
+    assert session is not None
+    assert other is not None
+    assert name.expiry_ms == 0
+    # The clock of a partition is read up to 5 s late, and the test takes its time.
+    assert abs(other.expiry_ms - session.expiry_ms) < 120_000
+    assert [json.loads(line).keys() for line in file.read_text().splitlines()] == [
+        {"key", "value"},
+        {"key", "value", "ttl_ms"},
+    ]
+
+
+async def test_an_export_writes_what_a_key_is_by_now(cluster: LocalCluster) -> None:
+    async with AsyncClient(cluster.endpoints, timeout_s=20) as kv:
+        await kv.put("left/a", "1", ttl=HOUR_MS / 1000)
+        record = await kv.get_record("left/a")
+        assert record is not None
+        partitions = (await kv.cluster_map()).settings.partitions
+        found = await Lifetimes(kv, partitions).living(b"left/a", record)
+        assert found is not None
+        assert found[0] == b"1"
+        assert HOUR_MS - 120_000 < found[1] <= HOUR_MS
+        await kv.put("left/a", "2")
+        assert await Lifetimes(kv, partitions).living(b"left/a", record) == (b"2", 0)
+        await kv.delete("left/a")
+        assert await Lifetimes(kv, partitions).living(b"left/a", record) is None
+
+
+async def test_nodes_of_an_earlier_release_give_a_file_without_lifetimes(
+    cluster: LocalCluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    class ClientOfThem(AsyncClient):
+        async def ttl(self, key: bytes | str, *, timeout_s: float | None = None) -> float | None:
+            raise Unavailable("upgrade the nodes")
+
+    async with ClientOfThem(cluster.endpoints, timeout_s=20) as kv:
+        await kv.put("left/a", "1", ttl=HOUR_MS / 1000)
+        record = await kv.get_record("left/a")
+        assert record is not None
+        lifetimes = Lifetimes(kv, 1)
+        for _ in range(2):
+            assert await lifetimes.living(b"left/a", record) == (b"1", 0)
+    said = "kvstore: the file has no lifetimes of partition 0: upgrade the nodes\n"
+    assert capsys.readouterr().err == said
+
+
+def test_an_export_of_keys_that_end_meanwhile_ends_well(
+    at_cluster: Command, cluster: LocalCluster
+) -> None:
+    with Client(cluster.endpoints, timeout_s=20) as kv:
+        kv.put("ending/a", "1", ttl=0.3)
+    finished = at_cluster("export", "-", "--prefix", "ending/")
+    assert finished.code == 0
+    assert all(json.loads(line)["ttl_ms"] <= HOUR_MS for line in finished.out.splitlines())
+
+
+def test_standard_output_takes_the_records_and_the_summary_goes_elsewhere(
+    at_cluster: Command, cluster: LocalCluster
+) -> None:
+    with Client(cluster.endpoints, timeout_s=20) as kv:
+        kv.put("standard/a", "1")
+    finished = at_cluster("export", "-", "--prefix", "standard/")
+    assert finished.out == b'{"key": "standard/a", "value": "1"}\n'
+    assert finished.err.startswith("kvstore: exported 1 records in ")
+
+
+@pytest.mark.parametrize("name", ["export", "backup"])
+def test_a_full_disk_is_named(at_cluster: Command, name: str) -> None:
+    finished = at_cluster(name, "/dev/full")
+    assert finished.code == 2
+    assert finished.err == "kvstore: /dev/full: No space left on device\n"
+
+
+def test_a_key_that_is_too_long_is_named_shortly_with_its_line(
+    at_cluster: Command, tmp_path: Path
+) -> None:
+    file = tmp_path / "long.jsonl"
+    lines = [{"key": "long/a", "value": "1"}, {"key": "k" * 5_000_000, "value": "1"}]
+    file.write_text("".join(json.dumps(each) + "\n" for each in lines))
+    finished = at_cluster("import", str(file))
+    assert finished.code == 5
+    assert f"{file}, line 2, key kkk" in finished.err
+    assert "key has 5000000 bytes; the limit is 1 to 4096" in finished.err
+    assert len(finished.err) < 1000
+
+
+def test_a_backup_passes_through_a_pipe_with_its_lifetimes(
+    cluster: LocalCluster, tmp_path: Path
+) -> None:
+    with (
+        LocalCluster(nodes=1, partitions=2, data_dir=tmp_path / "other") as other,
+        Client(cluster.endpoints, timeout_s=20) as kv,
+        Client(other.endpoints, timeout_s=20) as there,
+    ):
+        kv.put("backup/session", "ada", ttl=3600)
+        line = (
+            f"{sys.executable} -m kvstore backup - --endpoints {cluster.endpoints} | "
+            f"{sys.executable} -m kvstore restore - --verify --endpoints {other.endpoints}"
+        )
+        subprocess.run(line, shell=True, check=True, capture_output=True, timeout=120)
+        found = there.get_record("backup/session")
+        assert found is not None
+        assert found.value == b"ada"
+        assert 0 < found.expiry_ms < 2 * HOUR_MS

@@ -1,0 +1,104 @@
+"""The picture of `kvstore top`, for terminals of all sizes and keys of all kinds."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from rich.cells import cell_len
+
+from kvstore.cli.top.top_figures import Look, NodeFigures, PartitionFigures
+from kvstore.cli.top.top_picture import Style, picture
+from kvstore.client.admin.hot_keys import HotKey
+from kvstore.cluster.ids import PartitionId
+from kvstore.dashboard.moments import Pace
+from kvstore.dashboard.verdict import Mood, Verdict
+
+
+def node(name: str, state: str = "up") -> NodeFigures:
+    figures = (123_456.7, 0.84, 98_765.4, 12.34, 0.3, 7.0, 1.07, 3 << 30, 42)
+    return NodeFigures(name, "10.0.0.1:7001", state, 12, 1_234_567, 5 << 40, *figures)
+
+
+def hot(key: bytes) -> HotKey:
+    return HotKey(key, PartitionId(7), 812.4, 0.613)
+
+
+def look(
+    nodes: int = 3, partitions: int = 16, keys: tuple[bytes, ...] = (b"user/1",), down: str = ""
+) -> Look:
+    names = [f"n{number}" for number in range(1, nodes + 1)]
+    return Look(
+        at_s=0.0,
+        problem=None,
+        is_healthy=not down,
+        verdict=Verdict(Mood.WARNING if down else Mood.GOOD, "It is as it is", ("What to do.",)),
+        reads=Pace(1234.0, 0.5, 2.0),
+        writes=Pace(0.4, 0.5, 2.0),
+        scans=Pace(),
+        refused_per_s=0.0,
+        nodes=[node(name, "down" if name == down else "up") for name in names],
+        partitions=[
+            PartitionFigures(each, "n1", 9.0, 1.0, 2048.0, 0) for each in range(partitions)
+        ],
+        hot_by="reads",
+        hot_keys=[hot(key) for key in keys],
+        hot_keys_problem=None,
+    )
+
+
+def text_of(look: Look, width: int, height: int) -> str:
+    return "\n".join(line.text.rstrip() for line in picture(look, width, height, "q quit"))
+
+
+@pytest.mark.parametrize("height", [1, 2, 10, 24, 60, 200])
+@pytest.mark.parametrize("width", [1, 2, 40, 80, 100, 140, 400])
+@pytest.mark.parametrize(("nodes", "partitions"), [(1, 1), (3, 16), (64, 1024)])
+def test_it_fills_every_terminal_exactly(
+    width: int, height: int, nodes: int, partitions: int
+) -> None:
+    keys = (b"plain", "漢字".encode() * 300, b"\xff" * 4096, "e\u0301".encode() * 50)
+    lines = picture(look(nodes, partitions, keys), width, height, "q quit")
+    assert len(lines) == height
+    assert {cell_len(line.text) for line in lines} == {width}
+
+
+def test_80_columns_are_enough_for_all_figures_of_a_node() -> None:
+    titles, first = text_of(look(), 80, 24).splitlines()[4:6]
+    assert " ".join(titles.split()) == (
+        "node state reads/s p99 ms writes/s p99 ms cpu memory free lag leads"
+    )
+    assert " ".join(first.split()) == "n1 up 123K 0.8 98,765 12.3 107% 3.0G 5.0T 1.2M 12"
+
+
+@pytest.mark.parametrize(
+    ("key", "shown"),
+    [
+        (b"\x1b]0;title\x07\x1b[2J", r"\x1b]0;title\x07\x1b[2J"),
+        (b"\xc2\x9b31m", r"\x9b31m"),
+        (b"a\r\nb\tc\x08\x7f", r"a\r\nb\tc\x08\x7f"),
+        ("\u202egnp.exe\u2028\u200b".encode(), r"\u202egnp.exe\u2028\u200b"),
+        (b"\xff\x1b", r"\xff\x1b"),
+        ("Zürich 漢字".encode(), "Zürich 漢字"),
+    ],
+    ids=["escape", "c1", "controls", "invisible", "no-text", "text"],
+)
+def test_what_is_not_for_looking_at_is_escaped(key: bytes, shown: str) -> None:
+    lines = picture(look(keys=(key,)), 80, 24)
+    assert all(line.text.isprintable() for line in lines)
+    assert shown in text_of(look(keys=(key,)), 80, 24)
+
+
+def test_of_many_nodes_those_in_trouble_come_first() -> None:
+    lines = picture(look(nodes=64, down="n50"), 80, 24, "q quit")
+    rows = [line for line in lines if line.text.startswith("n")]
+    assert rows[1].text.split()[:2] == ["n50", "down"]
+    assert rows[1].style is Style.BAD
+    assert "58 more nodes" in text_of(look(nodes=64, down="n50"), 80, 24)
+
+
+def test_an_unanswered_look_says_why_and_shows_no_old_figures() -> None:
+    unanswered = replace(look(), problem="refused", reads=None, refused_per_s=None)
+    text = text_of(unanswered, 80, 24)
+    assert "reads -" in text
+    assert "partition" not in text

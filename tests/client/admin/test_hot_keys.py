@@ -1,0 +1,113 @@
+"""Partitions that carry far more than their share, and what helps."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+import pytest
+
+from kvstore.client.admin.hot_keys import HotKey, advice_on, ask_hot_keys, ask_hot_spots
+from kvstore.client.admin.status import GroupStatus
+from kvstore.cluster.ids import PartitionId, group_of
+from kvstore.cluster.partition.ranges import partition_of_hash
+from kvstore.codec.routing import key_hash
+from kvstore.errors import InvalidArgument, Outcome, PermissionDenied, Unavailable
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.status import DENIED, OUTCOME_KEY, REASON_KEY, CallFailed, Code
+from tests.partition.maps import map_of
+
+PARTITIONS = 16
+MAP = map_of(3, PARTITIONS)
+
+
+def hot(key: bytes, per_s: float) -> HotKey:
+    return HotKey(key, PartitionId(0), per_s, 0.5)
+
+
+@pytest.mark.parametrize(
+    ("keys", "is_read", "said"),
+    [
+        ([hot(b"a", 50)], True, "near_cache_bytes"),
+        ([hot(b"a", 50)], False, "split it into several keys"),
+        ([hot(b"{t}a", 9), hot(b"{t}b", 9)], True, "share the tag {t}"),
+        ([hot(b"a", 9), hot(b"b", 9)], True, "none of its keys stands out"),
+        ([], True, "none of its keys stands out"),
+    ],
+)
+def test_advice(keys: list[HotKey], is_read: bool, said: str) -> None:
+    assert said in advice_on(keys, 100, is_read=is_read)
+
+
+class Nodes:
+    """Nodes that say which keys are hot. One is down."""
+
+    def __init__(self, *answers: dict[bytes, float]) -> None:
+        self._answers = list(answers)
+        self.calls = 0
+
+    def to(self, _address: str) -> Nodes:
+        return self
+
+    async def call(self, *_asked: object) -> pb.HotKeysResponse:
+        self.calls += 1
+        if not self._answers:
+            raise CallFailed(Code.UNAVAILABLE, "down")
+        answer = self._answers.pop(0)
+        keys = [pb.HotKey(key=key, per_s=per_s) for key, per_s in answer.items()]
+        return pb.HotKeysResponse(keys=keys, total_per_s=2 * sum(answer.values()))
+
+
+class Denying(Nodes):
+    """Nodes that do not tell this user."""
+
+    async def call(self, *_asked: object) -> pb.HotKeysResponse:
+        trailers = {OUTCOME_KEY: Outcome.DEFINITE.value, REASON_KEY: DENIED}
+        raise CallFailed(Code.PERMISSION_DENIED, "you may not", trailers)
+
+
+async def test_a_key_that_is_hot_on_several_nodes_is_named_once() -> None:
+    nodes = cast("Any", Nodes({b"a": 10, b"b": 30}, {b"a": 25}))
+    found = await ask_hot_keys(nodes, MAP, "reads", 1, 1.0)
+    partition = partition_of_hash(key_hash(b"a"), PARTITIONS)
+    assert found == (HotKey(b"a", PartitionId(partition), 35, 0.25 * 35 / 32.5),)
+
+
+async def test_without_any_answer_there_is_a_reason() -> None:
+    with pytest.raises(Unavailable, match="no node says which keys are hot: down"):
+        await ask_hot_keys(cast("Any", Nodes()), MAP, "reads", 1, 1.0)
+
+
+@pytest.mark.parametrize(("by", "limit"), [("size", 10), ("reads", 0), ("reads", 65)])
+async def test_a_wrong_question_is_refused(by: Any, limit: int) -> None:
+    with pytest.raises(InvalidArgument, match="it must be"):
+        await ask_hot_keys(cast("Any", Nodes()), MAP, by, limit, 1.0)
+
+
+def groups(rates: dict[int, float]) -> list[GroupStatus]:
+    return [
+        GroupStatus(group_of(PartitionId(place)), (), None, reads_per_s=rates.get(place, 10))
+        for place in range(PARTITIONS)
+    ]
+
+
+async def test_a_partition_with_four_times_its_share_is_a_hot_spot() -> None:
+    partition = partition_of_hash(key_hash(b"a"), PARTITIONS)
+    nodes = cast("Any", Nodes({b"a": 100}, {b"a": 0}, {}, {}))
+    (spot,) = await ask_hot_spots(nodes, MAP, groups({partition: 150}), 1.0)
+    assert (spot.partition, spot.share) == (partition, 0.5)
+    assert "near_cache_bytes" in spot.advice
+
+
+async def test_a_user_who_may_not_know_keys_still_hears_of_the_partition() -> None:
+    (spot,) = await ask_hot_spots(cast("Any", Denying()), MAP, groups({3: 150}), 1.0)
+    assert (spot.partition, spot.keys) == (3, ())
+    assert "may not" in spot.advice
+    with pytest.raises(PermissionDenied):
+        await ask_hot_keys(cast("Any", Denying()), MAP, "reads", 1, 1.0)
+
+
+@pytest.mark.parametrize("rates", [{}, {3: 30}, dict.fromkeys(range(PARTITIONS), 0) | {3: 50}])
+async def test_others_are_none_and_nobody_is_asked(rates: dict[int, float]) -> None:
+    nodes = Nodes()
+    assert await ask_hot_spots(cast("Any", nodes), MAP, groups(rates), 1.0) == ()
+    assert not nodes.calls

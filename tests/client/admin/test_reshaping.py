@@ -1,0 +1,171 @@
+"""A change of the cluster's shape is asked of one node after another, and its progress is told."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from kvstore.client.admin.draining import DrainWatch
+from kvstore.client.admin.reshaping import ReshapeRun
+from kvstore.client.admin.status import ClusterStatus, NodeShape, Shape
+from kvstore.client.transport.connection import Connections
+from kvstore.cluster.ids import NodeId
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.errors import InvalidArgument, KVStoreError, OutcomeUnknown, Unavailable
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.status import CallFailed, Code
+from tests.partition.maps import map_of
+from tests.support.virtual_time import run
+
+TIMEOUT_S = 5.0
+ANSWER_S = 0.01
+Answer = Callable[[], pb.ReshapeResponse]
+
+
+SLOW_S = 0.6 * TIMEOUT_S
+"""More than the share of any of three nodes."""
+
+
+def failing(code: Code, details: str, outcome: str = "definite") -> Answer:
+    def answer() -> pb.ReshapeResponse:
+        raise CallFailed(code, details, {"kvstore-outcome": outcome})
+
+    return answer
+
+
+hanging = failing(Code.DEADLINE_EXCEEDED, "no answer", "unknown")
+
+
+class Nodes:
+    """Three of them, which give these answers in turn; the last one for ever."""
+
+    def __init__(self, *answers: Answer, answer_s: float = ANSWER_S) -> None:
+        self.answer_s = answer_s
+        self.answers = deque(answers)
+        self.asked: list[pb.ReshapeRequest] = []
+
+    def to(self, _address: str) -> Any:
+        async def call(
+            _method: Any, request: pb.ReshapeRequest, timeout_s: float
+        ) -> pb.ReshapeResponse:
+            asked = pb.ReshapeRequest()
+            asked.CopyFrom(request)
+            self.asked.append(asked)
+            answer = self.answers.popleft() if len(self.answers) > 1 else self.answers[0]
+            if answer is hanging or timeout_s < self.answer_s:
+                await asyncio.sleep(timeout_s)
+                return hanging()
+            await asyncio.sleep(self.answer_s)
+            return answer()
+
+        return SimpleNamespace(call=call)
+
+    def remove(self, change: Any = "remove") -> bool:
+        """Asks them to remove n2."""
+
+        async def ask() -> bool:
+            reshaping = ReshapeRun(cast("Connections", self), newest_map, TIMEOUT_S)
+            return await reshaping.run(change, "n2", dry_run=False)
+
+        return run(ask())
+
+
+async def newest_map() -> ClusterMap:
+    return map_of(3)
+
+
+def done(*, is_done: bool = True) -> Answer:
+    return lambda: pb.ReshapeResponse(is_done=is_done)
+
+
+def test_a_node_that_hangs_leaves_time_for_the_others() -> None:
+    assert Nodes(hanging, hanging, done()).remove() is True
+
+
+def test_the_first_answer_counts_even_if_all_nodes_are_slow() -> None:
+    nodes = Nodes(done(), answer_s=SLOW_S)
+    assert nodes.remove() is True
+    assert len(nodes.asked) == 2, "the third one would have been asked after the answer"
+
+
+def test_a_change_names_the_map_that_it_has_seen_and_is_made_again_for_a_newer_one() -> None:
+    """Else a late request might undo a later change. Moves of partitions change the map, too."""
+    nodes = Nodes(lambda: pb.ReshapeResponse(newest_epoch=7), done())
+    assert nodes.remove() is True
+    assert [asked.seen_epoch for asked in nodes.asked] == [map_of(3).epoch, 7]
+
+
+def test_whoever_can_answers() -> None:
+    nodes = Nodes(failing(Code.UNAVAILABLE, "no leader"), done(is_done=False))
+    assert nodes.remove() is False
+    expected = pb.ReshapeRequest(
+        change=pb.CHANGE_REMOVE, node_id="n2", replica_id=2, seen_epoch=map_of(3).epoch
+    )
+    assert nodes.asked == [expected, expected]
+
+
+def test_a_change_that_there_is_not_is_refused_before_anybody_is_asked() -> None:
+    nodes = Nodes(done())
+    with pytest.raises(InvalidArgument, match="change is 'shrink'; it must be one of"):
+        nodes.remove("shrink")
+    assert nodes.asked == []
+
+
+def test_nodes_of_an_older_release_are_named_where_no_other_answers() -> None:
+    older = failing(Code.UNIMPLEMENTED, "there is no method Reshape here", "unknown")
+    assert Nodes(older, older, done()).remove()
+    with pytest.raises(Unavailable, match=r"; node n3 runs an older release: upgrade it; nothing"):
+        Nodes(older).remove()
+
+
+@pytest.mark.parametrize("code", [Code.INVALID_ARGUMENT, Code.FAILED_PRECONDITION])
+def test_a_refusal_ends_it(code: Code) -> None:
+    nodes = Nodes(failing(code, "too few nodes"))
+    with pytest.raises(InvalidArgument, match=r"^too few nodes$"):
+        nodes.remove()
+    assert len(nodes.asked) == 1
+
+
+@pytest.mark.parametrize(
+    ("outcome", "error", "said"),
+    [
+        ("definite", Unavailable, "no leader; nothing was changed"),
+        ("unknown", OutcomeUnknown, "no leader. It may hold from now on"),
+    ],
+)
+def test_without_an_answer_it_says_whether_it_may_hold(
+    outcome: str, error: type[KVStoreError], said: str
+) -> None:
+    with pytest.raises(error, match=said):
+        Nodes(failing(Code.UNAVAILABLE, "no leader", outcome)).remove()
+
+
+def status_with(partitions: int, waiting: str = "", *, votes: bool = False) -> ClusterStatus:
+    """The status of a cluster in which n4 holds so much."""
+    own = NodeShape("", 1, True, votes, partitions, 0, 0.0, waiting)
+    shape = Shape({NodeId("n4"): own}, False, 1, False, "")
+    return cast("ClusterStatus", SimpleNamespace(shape=shape))
+
+
+def test_a_drain_tells_how_much_is_left_and_for_how_long(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = SimpleNamespace(s=100.0)
+    monkeypatch.setattr(
+        "kvstore.client.admin.draining.time", SimpleNamespace(monotonic=lambda: now.s)
+    )
+    watch = DrainWatch("n4")
+    assert watch.left(status_with(12)) == "n4: 12 of 12 partitions are left"
+    now.s += 40
+    assert watch.left(status_with(8)) == "n4: 8 of 12 partitions are left, for about 80 s"
+    now.s += 400
+    said = watch.left(status_with(4, "no other node has room for partition 7"))
+    assert said == (
+        "n4: 4 of 12 partitions are left, for about 4 min; waiting: no other node has room for"
+        " partition 7"
+    )
+    assert watch.left(status_with(0, votes=True)), "the meta group still needs it"
+    assert watch.left(status_with(0)) == ""

@@ -1,0 +1,66 @@
+"""A client that is closed leaves no large results, and so no deleted values, in its sessions."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvstore import AsyncClient, Client
+from kvstore.client.dispatch import last_results
+from kvstore.client.sync.blocking_calls import CALLS_BEFORE
+from kvstore.codec.results import LARGE_BYTES
+from tests.client.background import Background
+from tests.client.fake_cluster import FakeCluster, hang
+
+LARGE = b"v" * LARGE_BYTES
+
+
+def keeps_value(cluster: FakeCluster) -> bool:
+    return any(
+        LARGE in result
+        for partition in cluster.partitions
+        for session in partition.sessions.by_client.values()
+        for result in session.results.values()
+    )
+
+
+async def test_closing_releases_the_result_and_changes_no_key(
+    cluster: FakeCluster, kv: AsyncClient
+) -> None:
+    await kv.put("job", LARGE)
+    await kv.put("job", "next", return_previous=True)
+    assert keeps_value(cluster)
+    await kv.aclose()
+    assert not keeps_value(cluster)
+    assert cluster.data == {b"job": b"next"}
+
+
+@pytest.mark.parametrize("calls_before", [0, 2 * CALLS_BEFORE], ids=["event loop", "own socket"])
+def test_the_client_for_threads_releases_it_too(background: Background, calls_before: int) -> None:
+    with Client(background.cluster.endpoints) as kv:
+        for _ in range(calls_before + 1):
+            kv.put("job", LARGE)
+        kv.delete("job", return_previous=True)
+        assert keeps_value(background.cluster)
+    assert not keeps_value(background.cluster)
+
+
+async def test_closing_sends_nothing_if_a_later_write_has_released_it(
+    cluster: FakeCluster, kv: AsyncClient
+) -> None:
+    await kv.put("job", LARGE)
+    await kv.delete("job", return_previous=True)
+    await kv.put("job", "next")
+    calls = cluster.calls
+    await kv.aclose()
+    assert cluster.calls == calls
+
+
+async def test_closing_ends_although_the_leader_does_not_answer(
+    cluster: FakeCluster, kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(last_results, "RELEASE_TIMEOUT_S", 0.05)
+    await kv.put("job", LARGE)
+    await kv.delete("job", return_previous=True)
+    cluster.leader_of(b"job").always = hang
+    await kv.aclose()
+    assert keeps_value(cluster)

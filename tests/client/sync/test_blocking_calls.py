@@ -1,0 +1,203 @@
+"""A thread that calls alone waits at a socket of its own, and nobody can tell the difference."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+
+from kvstore import Client, Put
+from kvstore.client.sync import blocking_calls
+from kvstore.client.sync import direct as own_sockets
+from kvstore.client.sync.blocking_calls import CALLS_BEFORE
+from kvstore.errors import ClientClosed, KVStoreError, OutcomeUnknown
+from kvstore.generated.kvstore.v1 import kv_pb2
+from kvstore.net.http2.blocking import BlockingConnection
+from tests.client.background import Background
+
+Ask = Callable[[], bytes]
+Fault = Callable[[Ask], bytes]
+"""Gets the call, and answers in its place."""
+
+
+@pytest.fixture
+def kv(background: Background, patient: None) -> Iterator[Client]:
+    """One that has seen all partitions, so that its next call is a blocking one."""
+    with Client(background.cluster.endpoints) as kv:
+        for number in range(max(CALLS_BEFORE, 32)):
+            kv.put(f"warm/{number}", b"")
+        yield kv
+
+
+class Wire:
+    """Counts the blocking calls, and has the next ones fail as it is told to."""
+
+    def __init__(self) -> None:
+        self.calls = 0
+        self.faults: Iterator[Fault] = iter(())
+
+
+@pytest.fixture
+def wire(monkeypatch: pytest.MonkeyPatch) -> Wire:
+    wire = Wire()
+    call = BlockingConnection.call
+
+    def counted(connection: BlockingConnection, *arguments: Any) -> bytes:
+        wire.calls += 1
+        fault = next(wire.faults, lambda ask: ask())
+        return fault(lambda: call(connection, *arguments))
+
+    monkeypatch.setattr(BlockingConnection, "call", counted)
+    monkeypatch.setattr(own_sockets, "TROUBLE_S", 0.0)
+    return wire
+
+
+def lost(_ask: Ask) -> bytes:
+    raise ConnectionError("it did not arrive")
+
+
+def unanswered(ask: Ask) -> bytes:
+    ask()
+    raise TimeoutError("no answer")
+
+
+def interrupted(ask: Ask) -> bytes:
+    ask()
+    raise KeyboardInterrupt
+
+
+ONE_KEY: list[Callable[[Client], object]] = [
+    lambda kv: kv.put("a", "1"),
+    lambda kv: kv.get("a"),
+    lambda kv: kv.get("a", consistency="session"),
+    lambda kv: kv.get_record("a"),
+    lambda kv: kv.increment("a", 41),
+    lambda kv: kv.append("a", "0"),
+    lambda kv: kv.put("a", "x", if_absent=True),
+    lambda kv: kv.put("a", "x", return_previous=True),
+    lambda kv: kv.increment("a"),
+    lambda kv: kv.touch("a", 100),
+    lambda kv: kv.apply(Put("b", "2")),
+    lambda kv: kv.delete("a", if_value="y"),
+    lambda kv: kv.delete("a"),
+    lambda kv: kv.get("a"),
+    lambda kv: kv.put("", "no key"),
+    lambda kv: kv.put("large", bytes(100_000)),
+    lambda kv: len(kv.get("large") or b""),
+    lambda kv: kv.prefixed("la").get_record("rge") is None,
+]
+
+
+def test_calls_alone_say_what_others_say(
+    kv: Client, wire: Wire, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def said() -> list[str]:
+        told = []
+        for ask in ONE_KEY:
+            try:
+                told.append(str(ask(kv)))
+            except KVStoreError as problem:
+                told.append(repr(problem))
+        kv.delete_range(start="")
+        return told
+
+    alone = said()
+    assert wire.calls >= len(ONE_KEY) - 5, "all but other levels, what breaks a rule, and the large"
+    calls = wire.calls
+    monkeypatch.setattr(blocking_calls.BlockingCalls, "_is_alone", lambda *_: False)
+    assert without_numbers(said()) == without_numbers(alone)
+    assert wire.calls == calls
+
+
+def without_numbers(told: list[str]) -> list[str]:
+    """Revisions go on."""
+    return ["".join(filter(str.isalpha, each)) for each in told]
+
+
+def test_a_write_takes_effect_once_whatever_is_lost(kv: Client, wire: Wire) -> None:
+    wire.faults = itertools.cycle([lost, unanswered, lambda ask: ask(), unanswered])
+    assert [kv.increment("n") for _ in range(40)] == list(range(1, 41))
+    assert kv.get("n") == b"40"
+    assert wire.calls >= 40
+
+
+def test_a_read_whose_answer_is_lost_is_asked_again(kv: Client, wire: Wire) -> None:
+    kv.put("key", "value")
+    wire.faults = iter([lost, unanswered])
+    assert [kv.get("key") for _ in range(3)] == [b"value"] * 3
+
+
+def test_what_ctrl_c_interrupts_does_not_answer_the_next_call(kv: Client, wire: Wire) -> None:
+    kv.put("a", "1")
+    kv.put("b", "2")
+    for call in (lambda: kv.get("a"), lambda: kv.increment("n")):
+        wire.faults = iter([interrupted])
+        with pytest.raises(KeyboardInterrupt):
+            call()
+        assert kv.get("b") == b"2"
+    assert kv.increment("n") == 2
+
+
+def test_a_refusal_of_the_node_is_not_taken_for_doubt(
+    background: Background, kv: Client, wire: Wire
+) -> None:
+    async def full(_node: Any, request: kv_pb2.BatchRequest, _context: Any) -> Any:
+        count = len(request.bodies)
+        return kv_pb2.BatchResponse(
+            statuses=[kv_pb2.SECTION_STATUS_INVALID] * count,
+            results=[b""] * count,
+            details=["the disk is too small for that"] * count,
+        )
+
+    for node in background.cluster.nodes.values():
+        node.faults.extend([full] * 2)
+    with pytest.raises(KVStoreError, match="too small") as raised:
+        kv.put("key", "value")
+    assert not isinstance(raised.value, OutcomeUnknown)
+    assert wire.calls == 1
+
+
+def test_session_reads_see_what_a_thread_wrote_alone(kv: Client, wire: Wire) -> None:
+    for number in range(20):
+        kv.put("key", str(number))
+        assert kv.index_of(b"key") > 0
+        assert kv.get("key", consistency="session") == str(number).encode()
+    assert wire.calls == 20
+
+
+def test_threads_that_meet_send_their_calls_together(kv: Client, wire: Wire) -> None:
+    with ThreadPoolExecutor(16) as threads:
+        sums = list(threads.map(lambda _: kv.increment("n"), range(800)))
+    assert sorted(sums) == list(range(1, 801))
+    assert wire.calls < 400
+
+
+def test_closing_the_client_ends_a_call_in_another_thread(kv: Client, wire: Wire) -> None:
+    begun = threading.Event()
+
+    def silent(ask: Ask) -> bytes:
+        begun.set()
+        closer.join(10)
+        return ask()
+
+    closer = threading.Thread(target=lambda: (begun.wait(10), kv.close()))
+    wire.faults = iter([silent])
+    closer.start()
+    with pytest.raises((ClientClosed, OutcomeUnknown)):
+        kv.put("key", "value")
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork")
+def test_after_a_fork_both_processes_go_on_alone(kv: Client, wire: Wire) -> None:
+    kv.put("key", "value")
+    child = os.fork()
+    if not child:
+        os._exit(0 if [kv.get("key") for _ in range(20)] == [b"value"] * 20 else 1)
+    assert [kv.get("key") for _ in range(20)] == [b"value"] * 20
+    assert os.waitpid(child, 0)[1] == 0
+    assert wire.calls >= 20

@@ -1,0 +1,272 @@
+"""Programs that fork after they have used a client: what parent and child can go on with."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+from tests.client.background import Background
+
+PROGRAM = """
+import asyncio, multiprocessing, os, socket, sys, threading, time
+from random import Random
+from kvstore import AsyncClient, Client, LockLost
+
+def in_child(do):
+    child = os.fork()
+    if child == 0:
+        do()
+        sys.exit(0)
+    assert os.waitpid(child, 0)[1] == 0
+
+kv = Client(sys.argv[1], timeout_s=20, random=Random(1))
+kv.put("parent", "1")
+"""
+
+
+WARNINGS = ("-W", "default", "-W", "ignore:This process:DeprecationWarning")
+"""From 3.12 on, Python warns of every fork beside a thread."""
+
+
+def run(background: Background, program: str) -> None:
+    """Runs `program` behind PROGRAM: all asserts hold, and nobody reports anything."""
+    code = PROGRAM + textwrap.dedent(program)
+    done = subprocess.run(
+        [sys.executable, *WARNINGS, "-c", code, background.cluster.endpoints[0]],
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert (done.stderr, done.returncode) == ("", 0)
+
+
+def test_a_client_goes_on_in_parent_child_and_grandchild(background: Background) -> None:
+    run(
+        background,
+        """
+        def child():
+            assert kv.get("parent") == b"1"
+            kv.put("child", "2")
+            in_child(lambda: kv.put("grandchild", kv.get("child")))
+            assert kv.get("grandchild") == b"2"
+
+        in_child(child)
+        assert [key for key, _ in kv.scan()] == [b"child", b"grandchild", b"parent"]
+        """,
+    )
+
+
+def test_a_child_has_a_near_cache_of_its_own(background: Background) -> None:
+    run(
+        background,
+        """
+        kv = Client(sys.argv[1], timeout_s=20, near_cache_bytes=1 << 20)
+
+        def read():
+            hits = kv.near_cache_status().hits
+            while kv.near_cache_status().hits < hits + 3:
+                assert kv.get("parent", consistency="session") == value
+
+        def child():
+            global value
+            assert kv.near_cache_status().hits == 0
+            read()
+            kv.put("parent", "2")
+            value = b"2"
+            read()
+
+        value = b"1"
+        read()
+        in_child(child)
+        while kv.get("parent", consistency="session") != b"2": time.sleep(0.001)
+        """,
+    )
+
+
+def test_children_that_write_at_the_same_time_write_under_identities_of_their_own(
+    background: Background,
+) -> None:
+    run(
+        background,
+        """
+        def increment(key):
+            return kv.increment(key)
+
+        with multiprocessing.get_context("fork").Pool(3) as pool:
+            assert sorted(pool.map(increment, ["count"] * 30, 1)) == list(range(1, 31))
+        assert kv.increment("count") == 31
+        """,
+    )
+
+
+def test_a_fork_beside_threads_that_use_the_client_leaves_no_lock_behind(
+    background: Background,
+) -> None:
+    run(
+        background,
+        """
+        over = threading.Event()
+
+        def write():
+            while not over.is_set():
+                kv.increment("busy")
+
+        threads = [threading.Thread(target=write) for _ in range(4)]
+        for thread in threads: thread.start()
+        for _ in range(10): in_child(lambda: kv.increment("count"))
+        over.set()
+        for thread in threads: thread.join()
+        assert kv.get("count") == b"10"
+        """,
+    )
+
+
+def test_an_idle_child_ends_at_once(background: Background) -> None:
+    run(
+        background,
+        """
+        import kvstore.client.sync.background
+        kvstore.client.sync.background._CLOSE_TIMEOUT_S = 40  # if it waits for its parent's thread
+        began = time.monotonic()
+        in_child(lambda: None)
+        assert time.monotonic() - began < 20
+        assert kv.get("parent") == b"1"
+        """,
+    )
+
+
+def test_a_child_has_none_of_its_parents_connections(background: Background) -> None:
+    run(
+        background,
+        """
+        def connections():
+            found = 0
+            for descriptor in map(int, os.listdir("/proc/self/fd")):
+                try:
+                    with socket.socket(fileno=os.dup(descriptor)) as each:
+                        found += each.family == socket.AF_INET
+                except OSError:
+                    pass  # it is no socket, or was that of the listing
+            return found
+
+        def child():
+            assert connections() == 0
+
+        assert connections() > 0
+        in_child(child)
+        assert kv.get("parent") == b"1"
+        """,
+    )
+
+
+def test_a_lock_stays_the_parents(background: Background) -> None:
+    run(
+        background,
+        """
+        def leave_the_block():
+            try:
+                lock.check()
+            except LockLost as error:
+                assert "forked" in str(error)
+            else:
+                raise AssertionError("the child holds it, too")
+            lock.release()
+
+        with kv.lock("nightly") as lock:
+            in_child(leave_the_block)
+            lock.check()
+            assert kv.get("nightly") is not None
+        """,
+    )
+
+
+def test_a_scan_stays_the_parents_and_another_goes_on_behind_it(background: Background) -> None:
+    run(
+        background,
+        """
+        for number in range(600): kv.put(f"{number:03}", "v")
+        scan = kv.scan_keys()
+        next(scan)
+
+        def child():
+            try:
+                list(scan)
+            except RuntimeError as error:
+                assert "forked" in str(error)
+            else:
+                raise AssertionError("the child went on")
+            assert next(kv.scan_keys(cursor=scan.cursor)) == b"256"
+
+        in_child(child)
+        assert len(list(scan)) == 600
+        """,
+    )
+
+
+def test_an_async_client_says_at_once_that_it_is_the_parents(background: Background) -> None:
+    run(
+        background,
+        """
+        async def refused():
+            for call in (client.get("parent"), client.put("child", "1"), client.count()):
+                try:
+                    await call
+                except RuntimeError as error:
+                    assert "forked" in str(error)
+                else:
+                    raise AssertionError("it went on")
+            await client.aclose()
+
+        def on_another_loop():
+            asyncio.run(refused())
+
+        async def main():
+            global client
+            async with AsyncClient(sys.argv[1]) as client:
+                await client.get("parent")
+                child = os.fork()
+                if child == 0:
+                    await refused()  # on what is left of the parent's event loop
+                    os._exit(0)
+                assert os.waitpid(child, 0)[1] == 0
+                process = multiprocessing.get_context("fork").Process(target=on_another_loop)
+                process.start()
+                process.join()
+                assert process.exitcode == 0
+                assert await client.get("parent") == b"1"
+
+        asyncio.run(main())
+        """,
+    )
+
+
+@pytest.mark.skipif(
+    sys.version_info >= (3, 14), reason="there, such a child of any asyncio program never ends"
+)
+def test_an_async_client_goes_on_beside_children_that_end_its_event_loop(
+    background: Background,
+) -> None:
+    run(
+        background,
+        """
+        async def main():
+            async with AsyncClient(sys.argv[1], timeout_s=20) as client:
+                await client.increment("count")
+                call = asyncio.create_task(client.increment("count"))
+                for _ in range(20): await asyncio.sleep(0)
+                child = os.fork()
+                if child == 0:
+                    os.dup2(os.open(os.devnull, os.O_WRONLY), 2)  # asyncio complains there
+                    sys.exit(0)
+                os.waitpid(child, 0)
+                began = time.monotonic()
+                assert await call == 2
+                assert time.monotonic() - began < 5
+
+        asyncio.run(main())
+        """,
+    )

@@ -1,0 +1,173 @@
+"""The event loop of `Client` serves threads, and waits for those that soon call again."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from queue import SimpleQueue
+from unittest.mock import Mock
+
+import pytest
+
+from kvstore.client.sync import handover
+from kvstore.client.sync.background import PASSED_OVER_MAX, Background
+from kvstore.client.sync.handover import Handover
+
+LOOK_S = 0.1
+"""Longer than usual, so that a busy machine does not count as a thread with other things to do."""
+
+
+class Loop:
+    """An event loop in a thread of its own, which answers questions when a test says so."""
+
+    def __init__(self) -> None:
+        self.loop = asyncio.new_event_loop()
+        self.handover = Handover(self.loop)
+        self.asked: SimpleQueue[asyncio.Future[int]] = SimpleQueue()
+        self._thread = threading.Thread(target=self.loop.run_forever)
+        self._thread.start()
+
+    def ask(self) -> int:
+        """Asks as a thread of a client does; returns the answer."""
+        result: int = self.handover.ask(self._begin)
+        return result
+
+    def answer(self, futures: list[asyncio.Future[int]]) -> None:
+        """Answers all of them in one turn of the event loop."""
+
+        def answer() -> None:
+            for number, future in enumerate(futures):
+                future.set_result(number)
+
+        self.loop.call_soon_threadsafe(answer)
+
+    def close(self) -> None:
+        self.loop.call_soon_threadsafe(self.loop.stop)
+        self._thread.join()
+        self.loop.close()
+
+    def _begin(self) -> asyncio.Future[int]:
+        future: asyncio.Future[int] = self.loop.create_future()
+        self.asked.put(future)
+        return future
+
+
+@pytest.fixture
+def loop(monkeypatch: pytest.MonkeyPatch) -> Iterator[Loop]:
+    monkeypatch.setattr(handover, "LOOK_S", LOOK_S)
+    opened = Loop()
+    yield opened
+    opened.close()
+
+
+def test_each_thread_gets_its_own_answer(loop: Loop) -> None:
+    with ThreadPoolExecutor(20) as threads:
+        for _ in range(50):
+            answers = [threads.submit(loop.ask) for _ in range(20)]
+            loop.answer([loop.asked.get(timeout=9) for _ in range(20)])
+            assert sorted(each.result(9) for each in answers) == list(range(20))
+
+
+def test_what_is_behind_callers_comes_after_their_next_calls(loop: Loop) -> None:
+    """So the client sends these calls together with those that wait already."""
+    behind: SimpleQueue[int] = SimpleQueue()
+
+    def answer(future: asyncio.Future[int]) -> None:
+        future.set_result(0)
+        loop.loop.call_soon(loop.handover.behind_callers, lambda: behind.put(loop.asked.qsize()))
+
+    with ThreadPoolExecutor(1) as thread:
+        calling = thread.submit(lambda: [loop.ask() for _ in range(200)])
+        found = []
+        for number in range(200):
+            loop.loop.call_soon_threadsafe(answer, loop.asked.get(timeout=9))
+            if number < 199:
+                found.append(behind.get(timeout=9))
+        assert len(calling.result(9)) == 200
+    # The first time, nobody knows yet how soon a thread calls again.
+    assert found.count(1) > 190
+
+
+def test_nobody_waits_long_for_threads_that_have_other_things_to_do(loop: Loop) -> None:
+    events: SimpleQueue[str] = SimpleQueue()
+
+    def come_behind() -> None:
+        loop.handover.behind_callers(lambda: events.put("called"))
+        loop.loop.call_soon(events.put, "turn of the loop")
+
+    with ThreadPoolExecutor(1) as thread:
+        for _ in range(3):  # it calls again at once
+            asked = thread.submit(loop.ask)
+            loop.answer([loop.asked.get(timeout=9)])
+            asked.result(9)
+        firsts = []
+        for _ in range(5):
+            asked = thread.submit(loop.ask)
+            loop.answer([loop.asked.get(timeout=9)])
+            asked.result(9)
+            loop.loop.call_soon_threadsafe(come_behind)
+            first, _second = events.get(timeout=9), events.get(timeout=9)
+            firsts.append(first)
+            time.sleep(2 * LOOK_S)
+    # Only the first call may be postponed: from then on the thread is known to be slow.
+    assert firsts[1:] == ["called"] * 4
+
+
+@pytest.mark.parametrize(
+    ("threads", "together"), [(8, True), (3 * handover.LOOKS_MAX, False)], ids=["few", "too many"]
+)
+def test_calls_go_together_while_threads_wake_each_other(
+    monkeypatch: pytest.MonkeyPatch, threads: int, together: bool
+) -> None:
+    """Each thread is prompt, but all of them together take longer than LOOK_S."""
+    now_s = 0.0
+    monkeypatch.setattr(handover, "monotonic", lambda: now_s)
+    loop, future, next_call = Mock(), Mock(), Mock()
+    future.cancelled.return_value = False
+    between = Handover(loop)
+    calls = [between.begin(lambda: future) for _ in range(threads)]
+    between.take()
+    for answered in future.add_done_callback.call_args_list:
+        answered.args[0](future)
+    for call in calls[:-2]:
+        between.result(call)
+        between.begin(next_call)
+        now_s += handover.LOOK_S / 2
+        _delay_s, look = loop.call_later.call_args.args
+        look()
+    assert next_call.called is not together
+
+
+def test_news_arrive_while_there_is_always_work_to_do() -> None:
+    """The event loop for threads looks for them less often then, but it looks."""
+    background = Background()
+
+    async def receive() -> bytes:
+        loop = asyncio.get_running_loop()
+        here, there = socket.socketpair()
+
+        def work() -> None:
+            nonlocal turns
+            turns += 1
+            working.append(loop.call_soon(work))
+
+        turns = 0
+        working = [loop.call_soon(work)]
+        with here, there:
+            here.setblocking(False)
+            asked = loop.create_task(loop.sock_recv(here, 9))
+            while turns < 100:
+                await asyncio.sleep(0)
+            there.send(b"news")
+            turns = 0
+            received = await asked
+            working[-1].cancel()
+            assert turns <= 2 * PASSED_OVER_MAX
+            return received
+
+    assert background.run(receive()) == b"news"
+    background.close(asyncio.sleep(0))

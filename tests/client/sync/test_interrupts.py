@@ -1,0 +1,203 @@
+"""Ctrl-C may interrupt a Client at any step of any call. The client goes on working."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import pytest
+
+from kvstore import AsyncClient, Client, ScanExpired, SyncLock
+from kvstore.client.sync import background as background_module
+from kvstore.client.sync import handover
+from kvstore.client.sync.blocking_calls import CALLS_BEFORE
+from tests.client import fake_cluster as fake
+from tests.client.background import Background
+from tests.client.fake_cluster import FakeCluster, until
+
+pytestmark = [
+    pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),
+    pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
+]
+
+KEYS = [b"scan/%d" % number for number in range(5)]
+
+
+def interrupted_at(step: int, call: Callable[[], object]) -> bool:
+    """Interrupts `call` at the given one of the points where Python runs signal handlers: when a
+    function begins, and when a built-in one returns. False: the call has fewer steps."""
+    steps = itertools.count()
+    has_fired = False
+
+    def profile(_frame: object, event: str, argument: object) -> None:
+        nonlocal has_fired
+        if event in ("call", "c_return") and argument is not sys.setprofile and next(steps) == step:
+            has_fired = True
+            raise KeyboardInterrupt
+
+    with suppress(KeyboardInterrupt):
+        sys.setprofile(profile)
+        try:
+            call()
+        finally:
+            sys.setprofile(None)
+    return has_fired
+
+
+def after_each_interruption(call: Callable[[], object]) -> Iterator[int]:
+    steps = itertools.takewhile(lambda step: interrupted_at(step, call), itertools.count())
+    yield next(steps)
+    yield from steps
+
+
+def within_a_while(call: Callable[[], Any]) -> Any:
+    """Fails where a lost wake-up would make the test hang."""
+    results: list[Any] = []
+    thread = threading.Thread(target=lambda: results.append(call()), daemon=True)
+    thread.start()
+    thread.join(20)
+    (result,) = results
+    return result
+
+
+@pytest.fixture
+def kv(background: Background) -> Iterator[Client]:
+    with Client(background.cluster.endpoints, timeout_s=15) as kv:
+        for _ in range(CALLS_BEFORE):
+            kv.put_many(dict.fromkeys(KEYS, "1"))
+            kv.put("{t}a", "0")
+        yield kv
+
+
+def has_turn(kv: Client) -> bool:
+    """Whether this thread could use the client's own sockets."""
+    assert kv._calls is not None
+    is_free = kv._calls._sockets.turn.acquire(blocking=False)
+    kv._calls._sockets.drop_turn()
+    return is_free
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda kv: kv.get("{t}a"),
+        lambda kv: kv.put("{t}c", "1"),
+        lambda kv: kv.get("{t}a", consistency="session"),
+        lambda kv: kv.get_many(KEYS),
+        lambda kv: kv.run(lambda txn: txn.increment("{t}n")),
+    ],
+    ids=["get", "put", "session get", "get_many", "run"],
+)
+def test_the_next_call_is_answered(kv: Client, call: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(handover, "RECHECK_S", 60.0)
+    for _ in after_each_interruption(partial(call, kv)):
+        assert len(within_a_while(partial(kv.get_many, KEYS))) == len(KEYS)
+        assert within_a_while(partial(has_turn, kv))
+
+
+def test_so_it_is_if_the_first_call_is_interrupted(background: Background) -> None:
+    for step in range(0, 400, 7):
+        with Client(background.cluster.endpoints) as kv:
+            with suppress(RuntimeError):  # what Thread.start may make of the interrupt
+                interrupted_at(step, partial(kv.get, "key"))
+            assert within_a_while(partial(kv.get, "key")) is None
+
+
+def test_so_it_is_if_a_second_interrupt_loses_the_wake_up(kv: Client) -> None:
+    assert kv._background.handover is not None
+    kv._background.handover._is_called = True
+    assert len(within_a_while(lambda: kv.get_many(KEYS))) == len(KEYS)
+
+
+def test_a_thread_is_answered_if_the_one_that_should_wake_it_is_interrupted(
+    kv: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def drops_it(self: handover.Handover) -> bool:
+        self._done.clear()
+        return False
+
+    monkeypatch.setattr(handover.Handover, "_wake_next", drops_it)
+    with ThreadPoolExecutor(8) as threads:
+        calls = [threads.submit(kv.get_many, KEYS) for _ in range(8)]
+        assert all(len(each.result(20)) == len(KEYS) for each in calls)
+
+
+def test_an_interrupted_scan_never_looks_complete(
+    kv: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(background_module, "SCAN_STEP", 3)
+    for step in itertools.count():
+        scan, keys = kv.scan_keys(prefix="scan/"), []
+        if not interrupted_at(step, partial(keys.extend, scan)):
+            break
+        try:
+            keys += scan
+        except ScanExpired:
+            keys += kv.scan_keys(cursor=scan.cursor)
+        assert keys == KEYS
+    assert step > 20
+
+
+async def test_nor_does_a_cancelled_one(cluster: FakeCluster) -> None:
+    node = cluster.lead_all(1)
+    async with AsyncClient(cluster.endpoints) as kv:
+        await kv.put("key", "1")
+        node.always = fake.hang
+        scan = kv.scan_keys()
+        step = asyncio.ensure_future(anext(scan))
+        await until(lambda: len(node.calls) > 1)
+        step.cancel()
+        await asyncio.wait([step])
+        with pytest.raises(ScanExpired, match="interrupted"):
+            await anext(scan)
+
+
+def test_an_interrupted_acquire_leaves_the_lock_free(kv: Client) -> None:
+    acquired: list[SyncLock] = []
+
+    def acquire() -> None:
+        lock = kv.lock("lock")
+        lock.acquire()
+        acquired.append(lock)
+
+    for _ in after_each_interruption(acquire):
+        while acquired:  # Python ignores an interrupt in a finalizer
+            acquired.pop().release()
+        with kv.lock("lock"):
+            pass
+
+
+def test_an_interrupted_wait_for_changes_loses_none(kv: Client) -> None:
+    with kv.watch("watched") as changes:
+        for step in after_each_interruption(partial(changes.take, wait_s=0.001)):
+            kv.put("watched", str(step))
+            assert within_a_while(lambda: next(changes).value) == b"%d" % step
+
+
+@pytest.mark.parametrize(
+    "call", [lambda w: w.take(2), lambda w: w.__next__()], ids=["take", "next"]
+)
+def test_an_interrupted_handover_of_changes_loses_none(kv: Client, call: Any) -> None:
+    with kv.watch("watched") as changes:
+        revisions = [kv.put("watched", str(number)) for number in range(4)]
+        run: Any = changes._source._run
+        kv._background.run(until(lambda: len(run.inbox) >= len(revisions)))
+        given: list[Any] = []
+        cursor = changes.cursor
+
+        def take() -> None:
+            given[:] = [call(changes)]
+
+        for _ in after_each_interruption(take):
+            assert changes.cursor == cursor
+        taken = given[0] if isinstance(given[0], list) else given
+        while len(taken) < len(revisions):
+            taken.append(within_a_while(partial(next, changes)))
+        assert [each.revision for each in taken] == revisions

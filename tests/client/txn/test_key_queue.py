@@ -1,0 +1,100 @@
+"""Transactions of one client that want the same keys try one after the other."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from kvstore import AsyncTransaction
+from kvstore.client import AsyncClient
+from kvstore.client.txn import key_queue as turns
+from kvstore.client.txn.key_queue import Lines, Turn
+from tests.support.turns import settled
+
+
+def later() -> float:
+    return asyncio.get_running_loop().time() + 60
+
+
+def soon() -> float:
+    return asyncio.get_running_loop().time() + 0.01
+
+
+async def test_whoever_came_first_is_first() -> None:
+    lines: Lines = {}
+    order: list[int] = []
+
+    async def work(number: int) -> None:
+        turn = Turn(lines)
+        await turn.take({b"a", b"%d" % number}, later())
+        order.append(number)
+        await settled()
+        turn.end()
+
+    await asyncio.gather(*(work(number) for number in range(6)))
+    assert order == [0, 1, 2, 3, 4, 5]
+    assert not lines
+
+
+async def test_one_that_gives_up_is_passed_over() -> None:
+    lines: Lines = {}
+    first, second, third = Turn(lines), Turn(lines), Turn(lines)
+    await first.take({b"a"}, later())
+    waits = asyncio.create_task(second.take({b"a"}, later()))
+    last = asyncio.create_task(third.take({b"a"}, later()))
+    await settled()
+    waits.cancel()
+    await settled()
+    assert not second
+    assert not last.done()
+    first.end()
+    await last
+    third.end()
+    assert not lines
+
+
+async def test_nobody_waits_for_ever() -> None:
+    lines: Lines = {}
+    first, second = Turn(lines), Turn(lines)
+    await first.take({b"a"}, later())
+    await second.take({b"a", b"b"}, soon())
+    assert not second
+    assert lines.keys() == {b"a"}
+
+
+async def test_a_transaction_inside_another_one_is_not_held_up_for_ever(
+    kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(turns, "PATIENCE_S", 0.01)
+    await kv.put("{t}n", "1")
+    tries = 0
+
+    async def more(txn: AsyncTransaction[bytes]) -> None:
+        txn.put("{t}n", str(int(await txn.get("{t}n") or 0) + 1))
+
+    async def work(txn: AsyncTransaction[bytes]) -> None:
+        nonlocal tries
+        tries += 1
+        number = int(await txn.get("{t}n") or 0)
+        if tries < 3:
+            await kv.run(more)
+        txn.put("{t}n", str(10 * number))
+
+    await kv.run(work)
+    assert await kv.get("{t}n") == b"30"
+    assert not kv._core.lines
+
+
+async def test_callers_that_fight_for_a_key_need_two_tries_at_most(kv: AsyncClient) -> None:
+    await kv.put("{t}n", "0")
+    tries = 0
+
+    async def count(txn: AsyncTransaction[bytes]) -> None:
+        nonlocal tries
+        tries += 1
+        txn.put("{t}n", str(int(await txn.get("{t}n") or 0) + 1))
+
+    await asyncio.gather(*(kv.run(count) for _ in range(20)))
+    assert await kv.get("{t}n") == b"20"
+    assert tries <= 40

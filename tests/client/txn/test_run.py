@@ -1,0 +1,206 @@
+"""`run` and `begin`: when a transaction is tried again, and what becomes of it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from kvstore import (
+    AsyncTransaction,
+    Client,
+    ConditionFailed,
+    DeadlineExceeded,
+    InvalidArgument,
+    NotANumber,
+    OutcomeUnknown,
+    TransactionConflict,
+)
+from kvstore.client import AsyncClient
+from kvstore.client.txn import transaction
+from tests.client.background import Background
+from tests.client.fake_cluster import FakeCluster
+from tests.client.memory_world import World
+
+Txn = AsyncTransaction[bytes]
+
+
+async def test_reads_see_the_writes_before_them(kv: AsyncClient, cluster: FakeCluster) -> None:
+    await kv.put("{t}n", "5")
+
+    async def work(txn: Txn) -> list[bytes | None]:
+        txn.increment("{t}n", 2)
+        txn.put("{t}new", "a")
+        txn.append("{t}new", "b")
+        found = [await txn.get("{t}n"), await txn.get("{t}new")]
+        txn.delete("{t}n")
+        assert "{t}n" not in await txn.get_many(["{t}n", "{t}new"])
+        return found
+
+    assert await kv.run(work) == [b"7", b"ab"]
+    assert cluster.data == {b"{t}new": b"ab"}
+
+
+async def test_the_function_runs_again_where_others_were_faster(kv: AsyncClient) -> None:
+    await kv.put("{t}n", "1")
+    tries = 0
+
+    async def work(txn: Txn) -> None:
+        nonlocal tries
+        tries += 1
+        number = int(await txn.get("{t}n") or 0)
+        if tries < 3:
+            await kv.increment("{t}n")
+        txn.put("{t}n", str(10 * number))
+
+    await kv.run(work)
+    assert tries == 3
+    assert await kv.get("{t}n") == b"30"
+
+
+async def test_an_error_of_the_function_ends_it_and_writes_nothing(kv: AsyncClient) -> None:
+    async def work(txn: Txn) -> None:
+        txn.put("{t}a", "1")
+        raise ValueError("no")
+
+    with pytest.raises(ValueError, match="no"):
+        await kv.run(work)
+    assert await kv.get("{t}a") is None
+
+
+async def test_an_error_that_comes_of_an_old_read_is_no_error(kv: AsyncClient) -> None:
+    await kv.put_many({"{t}a": "1", "{t}b": "1"})
+    tries = 0
+
+    async def work(txn: Txn) -> None:
+        nonlocal tries
+        tries += 1
+        first = await txn.get("{t}a")
+        if tries == 1:
+            await kv.put_many({"{t}a": "2", "{t}b": "2"})
+        if first != await txn.get("{t}b"):
+            raise ValueError("the two always agree")
+
+    await kv.run(work)
+    assert tries == 2
+
+
+@pytest.mark.parametrize(
+    ("operate", "error"),
+    [
+        (lambda txn: txn.put("{t}a", "x", if_absent=True), ConditionFailed),
+        (lambda txn: txn.increment("{t}a"), NotANumber),
+    ],
+)
+async def test_an_operation_that_is_refused_ends_it(
+    kv: AsyncClient, operate: Any, error: type[Exception]
+) -> None:
+    await kv.put("{t}a", "text")
+
+    async def work(txn: Txn) -> None:
+        txn.put("{t}b", "1")
+        operate(txn)
+
+    with pytest.raises(error, match=r"\{t\}a"):
+        await kv.run(work)
+    assert await kv.get("{t}b") is None
+
+
+async def test_what_may_have_been_applied_is_not_tried_again(
+    kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tries = 0
+
+    async def lost(_txn: Txn, **_options: Any) -> None:
+        raise OutcomeUnknown("no answer")
+
+    async def work(txn: Txn) -> None:
+        nonlocal tries
+        tries += 1
+        txn.put("{t}a", "1")
+
+    monkeypatch.setattr(AsyncTransaction, "commit", lost)
+    with pytest.raises(OutcomeUnknown):
+        await kv.run(work)
+    assert tries == 1
+
+
+def test_it_gives_up_when_its_time_is_over() -> None:
+    world = World(iter(()))
+
+    async def main() -> None:
+        async with world.client() as kv:
+
+            async def work(txn: Txn) -> None:
+                await txn.get("{t}n")
+                await kv.increment("{t}n")
+                txn.put("{t}n", "0")
+
+            with pytest.raises(TransactionConflict, match="no try of") as caught:
+                await kv.run(work, timeout_s=1.0)
+            assert caught.value.key == b"{t}n"
+
+    world.run(main)
+
+
+async def test_a_conflict_is_one_even_if_nobody_can_say_which_key_has_changed(
+    kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def too_late(*_: object) -> None:
+        raise DeadlineExceeded("the deadline passed")
+
+    monkeypatch.setattr(transaction, "changed_key", too_late)
+    txn = await kv.begin().__aenter__()
+    await txn.get_many(["{t}a", "{t}b"])
+    await kv.put("{t}b", "1")
+    txn.put("{t}a", "1")
+    with pytest.raises(TransactionConflict, match="a key has changed"):
+        await txn.__aexit__(None)
+
+
+async def test_one_try_says_on_which_key_it_failed(kv: AsyncClient) -> None:
+    txn = await kv.begin().__aenter__()
+    await txn.get_many(["{t}a", "{t}b"])
+    await kv.put("{t}b", "1")
+    txn.put("{t}a", "1")
+    with pytest.raises(TransactionConflict, match="has changed") as caught:
+        await txn.__aexit__(None)
+    assert caught.value.key == b"{t}b"
+
+
+async def test_a_transaction_that_is_over_takes_nothing_more(kv: AsyncClient) -> None:
+    async with kv.begin() as txn:
+        pass
+    with pytest.raises(InvalidArgument, match="is over"):
+        txn.put("{t}a", "1")
+    with pytest.raises(InvalidArgument, match="is over"):
+        await kv.begin().get("{t}a")
+
+
+@pytest.fixture
+def client(background: Background) -> Iterator[Client]:
+    with Client(background.cluster.endpoints) as client:
+        yield client
+
+
+def test_programs_without_asyncio_have_the_same(client: Client) -> None:
+    client.put("{t}alice", "100")
+    tries = 0
+
+    def move(txn: Any) -> int:
+        nonlocal tries
+        tries += 1
+        alice = int(txn.get("{t}alice"))
+        if tries == 1:
+            client.put("{t}alice", "50")
+        txn.put("{t}alice", str(alice - 5))
+        txn.increment("{t}bob", 5)
+        return alice - 5
+
+    assert client.run(move) == 45
+    assert dict(client.get_many(["{t}alice", "{t}bob"])) == {b"{t}alice": b"45", b"{t}bob": b"5"}
+    with client.begin() as txn:
+        txn.delete("{t}bob")
+        assert txn.get_many(["{t}bob"]) == {}
+    assert client.get("{t}bob") is None

@@ -1,0 +1,180 @@
+"""Whatever nodes answer and whoever comes and goes, each gets its events once and in order."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from unittest.mock import Mock
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
+
+from kvstore.client.watch.key_index import KeyRange, are_within, united
+from kvstore.client.watch.subscribers import (
+    RANGES_MAX,
+    Follower,
+    Followers,
+    PartitionAnswer,
+    PartitionProgress,
+)
+from kvstore.codec.command import OperationKind
+from kvstore.codec.events import Events, TransactionEvents, encode_events
+
+KEYS = (b"a", b"b", b"c")
+PARTITIONS = (0, 1)
+
+
+class Reader:
+    """Someone who follows a key, and checks what it is given."""
+
+    def __init__(self, first: bytes, positions: dict[int, int], takes: int) -> None:
+        self.first = first
+        self.positions = positions
+        self.given: dict[int, list[int]] = {partition: [] for partition in positions}
+        self.through = dict(positions)
+        self.takes = takes
+        """Every so many deliveries it is full."""
+        self.deliveries = 0
+        self.who = Follower([(first, first + b"\0")], positions, self.deliver, events_only=False)
+
+    def deliver(self, news: PartitionProgress) -> bool:
+        self.given[news.partition] += [each.revision for each in news.events]
+        assert news.through_revision >= self.through[news.partition]
+        self.through[news.partition] = news.through_revision
+        self.deliveries += 1
+        return self.deliveries % self.takes != 0
+
+
+class FollowersMachine(RuleBasedStateMachine):
+    """Partitions write; nodes answer late, twice, and behind each other."""
+
+    @initialize()
+    def begin(self) -> None:
+        self.followers = Followers(keys_only=False)
+        self.keys: dict[int, list[bytes]] = {partition: [] for partition in PARTITIONS}
+        self.readers: list[Reader] = []
+        self.asked: list[tuple[int, int, int, int, Sequence[KeyRange]]] = []
+        """What `answer` takes, of questions that are under way."""
+
+    def answer(
+        self, partition: int, after: int, most: int, lag: int, ranges: Sequence[KeyRange]
+    ) -> PartitionAnswer:
+        """About `ranges`, of a replica that has not applied the last `lag` writes."""
+        keys = self.keys[partition]
+        known = len(keys) - min(lag, len(keys))
+        through = max(after, min(known, after + most))
+        told = [
+            revision
+            for revision in range(1, through + 1)
+            if are_within([(keys[revision - 1], keys[revision - 1] + b"\0")], ranges)
+        ]
+        names = [keys[revision - 1] for revision in told]
+        kinds = bytes((OperationKind.PUT,)) * len(told)
+        record = encode_events(Events(told, kinds, names, [b""] * len(told)))
+        is_all = through >= known
+        return PartitionAnswer(partition, after, [record], min(through, known), int(is_all))
+
+    @rule(partition=st.sampled_from(PARTITIONS), key=st.sampled_from(KEYS))
+    def write(self, partition: int, key: bytes) -> None:
+        self.keys[partition].append(key)
+
+    @rule(first=st.sampled_from(KEYS), ago=st.integers(0, 3), takes=st.integers(1, 9))
+    def follow(self, first: bytes, ago: int, takes: int) -> None:
+        positions = {each: max(0, len(keys) - ago) for each, keys in self.keys.items()}
+        reader = Reader(first, positions, takes + 1)
+        self.readers.append(reader)
+        for partition in PARTITIONS:
+            if partition in self.followers.through:
+                self.followers.join(reader.who, partition)
+
+    @rule(partition=st.sampled_from(PARTITIONS), most=st.integers(1, 5), lag=st.integers(0, 2))
+    def ask_for_all(self, partition: int, most: int, lag: int) -> None:
+        after = self.followers.through.get(partition)
+        if after is not None:
+            self.asked.append((partition, after, most, lag, self.followers.ranges))
+
+    @rule()
+    def tell_all(self) -> None:
+        for question in self.asked:
+            self.followers.part_with_new(question[:1], question[-1])
+            self.followers.news(self.answer(*question))
+            self.followers.part_with_full()
+        self.asked.clear()
+
+    @rule(most=st.integers(1, 5), lag=st.integers(0, 2))
+    def read_past(self, most: int, lag: int) -> None:
+        for reader in self.readers:
+            who = reader.who
+            who.is_full = False
+            for partition in sorted(who.behind):
+                answer = self.answer(partition, who.seen[partition], most, lag, who.asked)
+                self.followers.past(who, answer)
+            self.followers.part_with_full()
+
+    @rule(which=st.integers(0, 9))
+    def leave(self, which: int) -> None:
+        if self.readers:
+            self.followers.leave(self.readers[which % len(self.readers)].who)
+
+    @invariant()
+    def each_has_its_events_up_to_its_progress(self) -> None:
+        for reader in getattr(self, "readers", ()):
+            progress = self.followers.progress(reader.who)
+            for partition, since in reader.positions.items():
+                expected = [
+                    revision
+                    for revision, key in enumerate(self.keys[partition], 1)
+                    if since < revision <= progress[partition] and key == reader.first
+                ]
+                assert reader.given[partition] == expected
+
+
+TestFollowers = FollowersMachine.TestCase
+TestFollowers.settings = settings(max_examples=150, stateful_step_count=40)
+
+
+@given(st.booleans())
+def test_events_of_a_transaction_carry_its_id_and_size(keys_only: bool) -> None:
+    reader = Reader(b"a", {0: 0}, 99)
+    events = Events([1, 0, 2], bytes((1, 1, 2)), [b"a"] * 3, [b"v", b"", b""])
+    events.transactions = [TransactionEvents(1, 2, 7, b"\x0f")]
+    given: list[PartitionProgress] = []
+    reader.who.deliver = lambda news: bool(given.append(news)) or True
+    followers = Followers(keys_only=keys_only)
+    followers.past(reader.who, PartitionAnswer(0, 0, [encode_events(events)], 2, 5))
+    first, second = given[0].events
+    assert (first.value, first.transaction) == (None if keys_only else b"v", None)
+    assert (second.value, second.transaction, second.transaction_writes) == (None, "0f", 7)
+
+
+def test_nothing_is_asked_for_between_the_keys_of_a_user_who_may_not_read_it() -> None:
+    """Else all who follow would be refused, and ask for themselves again and again."""
+    followers, ranges = Followers(keys_only=False), [(b"%03d" % n, b"%03d!" % n) for n in range(99)]
+    readers = [
+        Follower([each], {0: 0}, lambda _news: True, events_only=True) for each in ranges[:98]
+    ]
+    readers.append(Follower(ranges, {0: 0}, lambda _news: True, events_only=True))
+    for who in readers:
+        assert followers.join(who, 0)
+    assert len(followers.ranges) == len(readers[-1].asked) == RANGES_MAX
+    assert followers.narrow(readers)
+    assert followers.ranges == readers[-1].asked == tuple(ranges)
+    assert not followers.narrow(readers)
+
+
+def test_followers_come_and_go_without_a_look_at_all_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    followers = Followers(keys_only=False)
+    readers = [Reader(b"%04d" % number, {0: 0}, 1).who for number in range(2100)]
+    for who in readers[:2000]:
+        followers.join(who, 0)
+    assert followers.ranges
+    unite = Mock(wraps=united)
+    monkeypatch.setattr("kvstore.client.watch.subscribers.united", unite)
+    for leaving, coming in zip(readers, readers[2000:], strict=False):
+        followers.leave(leaving)
+        followers.join(coming, 0)
+        assert are_within(coming.ranges, followers.ranges)
+    assert max(len(call.args[0]) for call in unite.call_args_list) <= RANGES_MAX + 1

@@ -1,0 +1,146 @@
+"""Watches of programs without asyncio: loops, Ctrl-C, forks, and those who just leave."""
+
+from __future__ import annotations
+
+import signal
+import threading
+import time
+from itertools import islice
+
+import pytest
+
+from kvstore import ClientClosed, SyncWatch
+from kvstore.client import Client
+from tests.client.background import Background
+from tests.client.sync.test_forks import run
+
+
+def test_a_loop_gives_what_other_threads_write(background: Background) -> None:
+    with Client(background.cluster.endpoints) as kv, kv.watch(prefix="k") as changes:
+        writer = threading.Thread(target=lambda: [kv.put(f"k{n:03}", "v") for n in range(300)])
+        writer.start()
+        keys = {change.key for change in islice(changes, 300)}
+        writer.join()
+    assert len(keys) == 300
+
+
+def test_a_cursor_is_behind_what_the_loop_was_given(background: Background) -> None:
+    first, second = background.cluster.keys_of(1, 2)
+    with Client(background.cluster.endpoints) as kv:
+        with kv.watch() as changes:
+            kv.put(first, "v")
+            kv.put(second, "v")
+            while len(changes._source._run.inbox) < 2:  # type: ignore[union-attr]
+                time.sleep(0.001)
+            assert next(changes).key == first
+            cursor = changes.cursor
+        assert next(kv.watch(cursor=cursor)).key == second
+
+
+def test_all_there_is_and_then_a_wait_for_more(background: Background) -> None:
+    with Client(background.cluster.endpoints) as kv:
+        kv.put("a", "1")
+        with kv.snapshot_and_watch() as changes:
+            assert [change.key for change in changes.take()] == [b"a"]
+            assert changes.take(wait_s=0.05) == []
+        threading.Timer(0.05, kv.put, ("b", "2")).start()
+        found = kv.wait_for("b")
+        assert found is not None
+        assert found.value == b"2"
+
+
+@pytest.mark.parametrize("end", ["watch", "client"])
+def test_a_loop_ends_when_another_thread_closes(background: Background, end: str) -> None:
+    with Client(background.cluster.endpoints) as kv:
+        changes = kv.watch("k").__enter__()
+        ended: list[object] = []
+
+        def loop(changes: SyncWatch) -> None:
+            try:
+                ended.append(list(changes))
+            except ClientClosed as problem:
+                ended.append(problem)
+
+        thread = threading.Thread(target=loop, args=(changes,))
+        thread.start()
+        time.sleep(0.05)
+        changes.close() if end == "watch" else kv.close()
+        thread.join(5)
+        assert ended == [[]] if end == "watch" else isinstance(ended[0], ClientClosed)
+
+
+def test_ctrl_c_ends_a_loop_that_waits_and_loses_nothing(background: Background) -> None:
+    run(
+        background,
+        """
+        import signal
+        with kv.watch("k") as changes:
+            threading.Timer(0.3, os.kill, (os.getpid(), signal.SIGINT)).start()
+            try:
+                next(changes)
+                raise AssertionError("there was nothing")
+            except KeyboardInterrupt:
+                pass
+            kv.put("k", "later")
+            assert next(changes).value == b"later"
+        """,
+    )
+    assert signal.getsignal(signal.SIGINT) is not None
+
+
+def test_a_child_cannot_go_on_in_the_parents_watch_but_behind_its_cursor(
+    background: Background,
+) -> None:
+    run(
+        background,
+        """
+        changes = kv.watch("k")
+        with changes:
+            kv.put("k", "1")
+
+            def child():
+                try:
+                    next(changes)
+                    raise AssertionError("the parent's watch was used")
+                except RuntimeError as problem:
+                    assert "behind its cursor" in str(problem)
+                with kv.watch(cursor=changes.cursor) as own:
+                    assert next(own).value == b"1"
+
+            in_child(child)
+            assert next(changes).value == b"1"
+            kv.put("k", "2")
+            assert next(changes).value == b"2"
+        """,
+    )
+
+
+def test_a_child_is_told_that_an_async_watch_is_its_parents(background: Background) -> None:
+    run(
+        background,
+        """
+        async def parent():
+            client = AsyncClient(sys.argv[1])
+            changes = client.watch("k")
+            await changes.__aenter__()
+            return client, changes
+
+        async def go_on():
+            try:
+                await anext(changes)
+                raise AssertionError("the parent's watch was used")
+            except RuntimeError as problem:
+                assert "behind its cursor" in str(problem)
+
+        def child():
+            asyncio.run(go_on())
+            os._exit(0)  # at another end, asyncio reports that the parent's loop is not closed
+
+        loop = asyncio.new_event_loop()
+        client, changes = loop.run_until_complete(parent())
+        in_child(child)
+        loop.run_until_complete(changes.aclose())
+        loop.run_until_complete(client.aclose())
+        loop.close()
+        """,
+    )

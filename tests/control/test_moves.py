@@ -1,0 +1,408 @@
+"""Partitions move from node to node: no write is lost, whoever leaves deletes its data, and a node
+that comes back begins with nothing, whatever ends in between."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from random import Random
+
+import pytest
+
+from kvstore.cluster.errors import ProposalRefused
+from kvstore.cluster.ids import (
+    META_GROUP,
+    GroupId,
+    MemberId,
+    PartitionId,
+    ReplicaId,
+    member_of,
+    replica_of,
+)
+from kvstore.cluster.partition.map import PartitionInfo
+from kvstore.cluster.partition.meta import CancelMove, EndMove, MetaCommand, Move, RaiseLevel
+from kvstore.cluster.raft.messages import AppendRequest, AppendResponse
+from kvstore.codec.host_messages import PointAnswer
+from kvstore.control.compactor import CompactionPolicy
+from kvstore.control.membership import Regrouping
+from kvstore.control.moves import Moves
+from kvstore.control.replica_gc import has_state
+from kvstore.proof.simulation.checkers import all_checkers
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
+from kvstore.replica.log.log_records import RecordKind, decode_stay
+from kvstore.replica.requests import Status
+from kvstore.storage.engine.keys import replica_prefix
+from kvstore.system.environment import GroupMessage
+from tests.replica.world import LONG_TICKS, Answers, Wire, World, value_of
+
+PARTITION = PartitionId(0)
+GROUP = GroupId(1)
+KEYS = [b"key %d" % number for number in range(20)]
+KEYS_OF_GROUP = replica_prefix(GROUP, 0), replica_prefix(GroupId(GROUP + 1), 0)
+
+
+class Moving(World):
+    """A world of level 1, in which groups follow the map."""
+
+    def __post_init__(self) -> None:
+        self.regroupings: dict[ReplicaId, Regrouping] = {}
+        self.moves: dict[ReplicaId, Moves] = {}
+        self.ended: list[EndMove] = []
+        self.propose_ends = True
+        super().__post_init__()
+        self.until(self.serves)
+        self.command(RaiseLevel(1))
+
+    def start(self, me: ReplicaId, files: MemoryFileSystem, engine: MemoryEngine) -> None:
+        super().start(me, files, engine)
+        host = self.members[me].host
+        moves = self.moves[me] = Moves(host, self.end)
+        self.regroupings[me] = Regrouping(host, moves.may_follow)
+
+    def end(self, command: EndMove) -> None:
+        self.ended.append(command)
+        if self.propose_ends:
+            self.propose(command)
+
+    def propose(self, command: MetaCommand) -> None:
+        leader = self.leader_of(META_GROUP)
+        if leader is not None:
+            with contextlib.suppress(ProposalRefused):
+                self.members[leader].host.propose_meta(command)
+
+    def command(self, command: MetaCommand) -> None:
+        """Until the map says so everywhere."""
+        before = max(member.host.meta.map.epoch for member in self.nodes if member.host.meta.map)
+        self.propose(command)
+        self.until(lambda: all(self.epoch_at(me) > before for me in self.members))
+
+    def epoch_at(self, me: ReplicaId) -> int:
+        cluster_map = self.members[me].host.meta.map
+        return 0 if cluster_map is None else cluster_map.epoch
+
+    def tick_without_running(self) -> None:
+        super().tick_without_running()
+        for me in self.members:
+            self.regroupings[me].tick()
+            self.moves[me].tick()
+
+    @property
+    def info(self) -> PartitionInfo:
+        """What the newest map says of PARTITION."""
+        newest = max(self.members, key=self.epoch_at)
+        cluster_map = self.members[newest].host.meta.map
+        assert cluster_map is not None
+        return cluster_map.partitions[PARTITION]
+
+    def spare(self) -> ReplicaId:
+        """A node that does not hold PARTITION."""
+        return next(me for me in self.members_ids if me not in self.info.replicas)
+
+    def move(self, old: ReplicaId, new: ReplicaId) -> None:
+        """Until the partition has moved, and whoever left has nothing of it."""
+        self.command(Move(PARTITION, self.member(old), new))
+        self.until_moved()
+
+    def until_moved(self) -> None:
+        self.until(lambda: not self.info.is_moving, 2 * LONG_TICKS)
+        self.until(self.is_tidy)
+
+    def member(self, me: ReplicaId) -> MemberId:
+        info = self.info
+        return next(each for each in (*info.members, *info.leaving) if replica_of(each) == me)
+
+    def is_tidy(self) -> bool:
+        """Whether exactly those that hold PARTITION have something of it."""
+        holders = {*map(replica_of, (*self.info.members, *self.info.leaving))}
+        return all(
+            (GROUP in member.host.replicas) == has_state(member.engine, GROUP) == (me in holders)
+            for me, member in self.members.items()
+        )
+
+    def ask_all(self, ask: Callable[[bytes], Answers]) -> dict[bytes, Answers]:
+        """The answers for all of KEYS. Where leadership has just changed, asks again."""
+        done: dict[bytes, Answers] = {}
+        for _ in range(10):
+            asked = {key: ask(key) for key in KEYS if key not in done}
+            self.until(lambda asked=asked: all(each.status for each in asked.values()))
+            done |= {key: each for key, each in asked.items() if each.status is Status.OK}
+            if len(done) == len(KEYS):
+                return done
+            self.tick()
+        raise AssertionError("nobody leads for long")
+
+    def put_all(self, value: bytes) -> None:
+        self.ask_all(lambda key: self.put(key, value + key))
+
+    def check_all(self, value: bytes) -> None:
+        found = self.ask_all(self.get)
+        assert {key: value_of(found[key]) for key in KEYS} == {key: value + key for key in KEYS}
+        assert self.problems() == []
+
+
+@pytest.fixture
+def world() -> Moving:
+    """Of four nodes, three of which hold the only partition."""
+    world = Moving(size=4, partitions=1, checkers=all_checkers(), compaction=POLICY)
+    world.put_all(b"first ")
+    return world
+
+
+POLICY = CompactionPolicy(kept_segments=0, lagging_segments=0, retry_ticks=20)
+
+
+def test_a_partition_moves_and_whoever_left_keeps_nothing_of_it(world: Moving) -> None:
+    old, new = world.info.replicas[1], world.spare()
+    world.move(old, new)
+    assert set(world.info.replicas) == {*world.members_ids} - {old}
+    assert world.info.leaving == ()
+    assert stay_of(world.member(new)) > 0
+    world.check_all(b"first ")
+    world.put_all(b"second ")
+    world.check_all(b"second ")
+
+
+def stay_of(member: MemberId) -> int:
+    return member >> 32
+
+
+def test_the_leader_can_be_the_one_that_leaves(world: Moving) -> None:
+    old = world.leader_of(GROUP)
+    assert old is not None
+    world.move(old, world.spare())
+    world.until(world.serves)
+    assert world.leader_of(GROUP) != old
+    world.check_all(b"first ")
+
+
+def test_a_node_that_comes_back_is_another_member_and_begins_with_nothing(world: Moving) -> None:
+    old, new = world.info.replicas[2], world.spare()
+    first = world.member(old)
+    world.move(old, new)
+    world.put_all(b"second ")
+    world.move(new, old)
+    assert world.member(old) == member_of(old, stay_of(world.member(old))) != first
+    assert world.members[old].host.replicas[GROUP].me == world.member(old)
+    world.check_all(b"second ")
+
+
+def test_what_an_earlier_stay_had_acknowledged_does_not_count(world: Moving) -> None:
+    """Its acknowledgements were true, and are no more: the data are deleted."""
+    old, new = world.info.replicas[2], world.spare()
+    wire = Wire(world)
+    world.put_all(b"second ")
+    late = [each for each in wire.heard_of(AppendResponse) if replica_of(each.sender) == old]
+    world.move(old, new)
+    wire.lose = lambda message: isinstance(message, AppendRequest) and replica_of(message.to) == old
+    world.command(Move(PARTITION, world.member(new), old))
+    leader = world.leader_of(GROUP)
+    assert leader is not None
+    replica = world.members[leader].host.replicas[GROUP]
+    world.until(lambda: world.member(old) in replica.members)
+    world.members[leader].host.receive(old, [(GROUP, each) for each in late])
+    matches = {peer.replica: peer.match for peer in replica.core.status().peers}
+    assert late
+    assert matches[world.member(old)] == 0
+    wire.lose = lambda _message: False
+    world.until_moved()
+    world.check_all(b"second ")
+
+
+def test_a_group_grows_and_shrinks() -> None:
+    world = Moving(size=3, partitions=1, checkers=all_checkers())
+    world.put_all(b"first ")
+    gone = world.info.replicas[2]
+    world.command(Move(PARTITION, world.member(gone), ReplicaId(0)))
+    world.until_moved()
+    assert len(world.info.members) == 2
+    world.put_all(b"second ")
+    world.command(Move(PARTITION, MemberId(0), gone))
+    world.until_moved()
+    assert set(world.info.replicas) == set(world.members_ids)
+    world.check_all(b"second ")
+
+
+def test_a_move_to_a_node_that_is_down_can_be_taken_back(world: Moving) -> None:
+    old, new = world.info.replicas[1], world.spare()
+    held = world.member(old)
+    crashed = world.crash(new)
+    world.command(Move(PARTITION, held, new))
+    world.tick(LONG_TICKS)
+    world.put_all(b"second ")
+    assert world.info.is_moving
+    world.command(CancelMove(PARTITION, world.info.coming))
+    world.until(lambda: not world.info.is_moving)
+    assert world.member(old) == held
+    world.start(new, crashed.files, crashed.engine)
+    world.until(world.is_tidy)
+    world.check_all(b"second ")
+
+
+def test_a_leader_changes_no_member_before_it_knows_that_its_map_is_new(world: Moving) -> None:
+    wire = Wire(world)
+    wire.lose = lambda message: isinstance(message, PointAnswer)
+    leader = world.leader_of(GROUP)
+    assert leader is not None
+    asks = next(me for me in world.info.replicas if me not in (leader, world.leader_of(META_GROUP)))
+    world.members[leader].host.transfer(GROUP, asks)
+    world.until(lambda: world.leader_of(GROUP) == asks)
+    world.stewards_rest = True
+    world.command(Move(PARTITION, world.member(leader), world.spare()))
+    before = world.members[asks].host.replicas[GROUP].members
+    world.tick(LONG_TICKS)
+    assert world.leader_of(GROUP) == asks
+    assert world.members[asks].host.replicas[GROUP].members == before
+    wire.lose = lambda _message: False
+    world.until_moved()
+
+
+@pytest.mark.parametrize("is_torn", [False, True])
+@pytest.mark.parametrize("steps", range(8))
+def test_power_lost_at_any_step_of_leaving_changes_nothing_of_the_outcome(
+    steps: int, is_torn: bool
+) -> None:
+    world = Moving(size=4, partitions=1, checkers=all_checkers(), compaction=POLICY)
+    world.put_all(b"first ")
+    old, new = world.info.replicas[1], world.spare()
+    world.until(world.is_tidy)
+    world.members[old].engine.flush()
+    world.command(Move(PARTITION, world.member(old), new))
+    while GROUP in world.members[old].host.replicas:
+        world.run()
+        world.tick_without_running()
+    for _ in range(min(steps, len(world.soon))):
+        world.soon.popleft()()
+    crashed = world.crash(old, Random(steps) if is_torn else None)
+    world.start(old, crashed.files, crashed.engine)
+    world.until_moved()
+    world.move(new, old)
+    world.check_all(b"first ")
+
+
+def test_the_log_lets_go_of_a_group_that_was_left_also_after_a_restart(world: Moving) -> None:
+    old, new = world.info.replicas[1], world.spare()
+    left = world.member(old)
+    world.move(old, new)
+    crashed = world.crash(old)
+    world.start(old, crashed.files, crashed.engine)
+    member = world.members[old]
+    world.until(world.is_tidy)
+    record = member.commit_log.latest(GROUP, RecordKind.STAY)
+    assert record is not None
+    assert decode_stay(record).member == left
+    assert decode_stay(record).has_left
+    assert member.commit_log.latest(GROUP, RecordKind.HARD_STATE) is None
+    assert member.holdings.first_unclaimed_segment is None
+
+
+def test_a_leader_that_hears_nobody_ends_no_move(world: Moving) -> None:
+    """Another may lead by now, and have taken the move back."""
+    world.stewards_rest = True
+    world.propose_ends = False
+    world.command(Move(PARTITION, world.info.members[2], world.spare()))
+    world.until(lambda: bool(world.ended))
+    leader = world.leader_of(GROUP)
+    assert leader is not None
+    world.isolate(leader)
+    world.ended.clear()
+    while world.members[leader].host.replicas[GROUP].is_leader:
+        world.tick()
+    assert world.ended == []
+    world.heal()
+    world.propose_ends = True
+    world.until_moved()
+
+
+def test_whoever_waits_for_a_replica_that_is_closed_is_answered(world: Moving) -> None:
+    leader = world.leader_of(GROUP)
+    assert leader is not None
+    world.isolate(leader)
+    waiting = [
+        world.put(b"key", b"value", at=leader),
+        world.get(b"key", at=leader),
+        world.session_get(b"key", leader, min_index=1 << 40),
+        world.stale_get(b"key", leader, 0.0),
+    ]
+    world.run()
+    assert {each.status for each in waiting} == {None}
+    host = world.members[leader].host
+    host.remove_replica(host.replicas[GROUP])
+    written, *reads = [each.status for each in waiting]
+    assert written is Status.UNKNOWN, "others may have it"
+    assert reads == [Status.NOT_LEADER, Status.BEHIND, Status.BEHIND]
+    host.tick()
+    world.run()
+    assert world.problems() == []
+
+
+@pytest.mark.parametrize("ticks", range(6))
+def test_power_lost_soon_after_a_return_brings_back_nothing_of_the_earlier_stay(ticks: int) -> None:
+    world = Moving(size=4, partitions=1, checkers=all_checkers())
+    world.put_all(b"first ")
+    old, new = world.info.replicas[1], world.spare()
+    world.until(world.is_tidy)
+    world.members[old].engine.flush()
+    world.move(old, new)
+    world.command(Move(PARTITION, world.member(new), old))
+    world.tick(ticks)
+    crashed = world.crash(old)
+    assert crashed.engine.scan(*KEYS_OF_GROUP, limit=1, bytes_max=1).keys == []
+    world.start(old, crashed.files, crashed.engine)
+    world.until_moved()
+    world.check_all(b"first ")
+
+
+class Echo:
+    """Old messages come again, at any time: also such that were meant for an earlier stay."""
+
+    def __init__(self, world: World, random: Random) -> None:
+        self._heard: list[tuple[ReplicaId, ReplicaId, tuple[GroupMessage, ...]]] = []
+        self._random = random
+        self._deliver = world.deliver
+        world.deliver = self.deliver  # type: ignore[method-assign]  # a tap on the wire
+
+    def deliver(self, sender: ReplicaId, to: ReplicaId, messages: tuple[GroupMessage, ...]) -> None:
+        if messages:
+            self._heard.append((sender, to, messages))
+        self._deliver(sender, to, messages)
+
+    def repeat(self) -> None:
+        for round_ in self._random.sample(self._heard, min(4, len(self._heard))):
+            self._deliver(*round_)
+
+
+@pytest.mark.parametrize("seed", range(16))
+def test_nothing_is_lost_whoever_crashes_while_old_messages_come_again(seed: int) -> None:
+    """All nodes come and go, so that most are members that others have known before."""
+    random = Random(seed)
+    world = Moving(
+        size=4,
+        partitions=1,
+        seed=seed,
+        checkers=all_checkers(),
+        compaction=POLICY,
+        segment_bytes=4096,
+    )
+    echo = Echo(world, random)
+    value = b""
+    for number in range(6):
+        value = b"%d of " % number
+        world.put_all(value)
+        world.propose(Move(PARTITION, random.choice(world.info.members), world.spare()))
+        for _ in range(random.randrange(30)):
+            world.tick()
+            echo.repeat()
+        for member in world.nodes:
+            if random.random() < 0.5:
+                member.engine.flush()
+        me = random.choice(world.members_ids)
+        crashed = world.crash(me, random)
+        for _ in range(random.randrange(30)):
+            world.tick()
+            echo.repeat()
+        world.start(me, crashed.files, crashed.engine)
+        world.until(lambda: world.leader_of(META_GROUP) is not None)
+        world.until_moved()
+        world.until(world.serves)
+    world.check_all(value)

@@ -1,0 +1,39 @@
+"""Only the node's user reads its data, whatever made the folder."""
+
+from __future__ import annotations
+
+import os
+import stat
+from pathlib import Path
+
+from kvstore.node.datadir.privacy import keep_private
+
+
+def modes(folder: Path) -> set[str]:
+    return {oct(stat.S_IMODE(path.stat().st_mode)) for path in (folder, *folder.rglob("*"))}
+
+
+def test_the_rights_of_others_are_taken_away(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    (data / "log").mkdir(parents=True, mode=0o777)
+    for name in ("IDENTITY", "log/0001"):
+        (data / name).write_text("secret")
+        (data / name).chmod(0o644)
+    data.chmod(0o755)
+    (data / "log").chmod(0o777)
+    assert keep_private(data) == 4
+    assert modes(data) == {"0o700", "0o600"}
+    assert keep_private(data) == 0
+
+
+def test_what_a_link_leads_to_elsewhere_is_left_alone(tmp_path: Path) -> None:
+    outside = tmp_path / "outside"
+    outside.write_text("somebody's")
+    outside.chmod(0o644)
+    data, name = tmp_path / "disk", tmp_path / "data"
+    data.mkdir(mode=0o755)
+    (data / "link").symlink_to(outside)
+    os.symlink(data, name)
+    keep_private(name)
+    assert oct(outside.stat().st_mode)[-3:] == "644"
+    assert oct(data.stat().st_mode)[-3:] == "700"

@@ -1,0 +1,159 @@
+"""Settings that would be passed over, or taken for something else, without a word."""
+
+from __future__ import annotations
+
+import codecs
+from pathlib import Path
+
+import pytest
+
+from kvstore.errors import ConfigurationError
+from kvstore.node.settings.settings import NodeSettings, parse_nodes
+from kvstore.node.settings.settings_sources import load_settings
+from kvstore.spelling.misspelt import unknown_variables
+from kvstore.spelling.values import split_list
+from kvstore.system.machine import with_home
+
+OWN: dict[str, object] = {"node_id": "n1", "listen": "h:1", "initial_nodes": "n1=h:1"}
+
+
+@pytest.fixture(autouse=True)
+def _home(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("HOME", "/home/ada")
+    monkeypatch.chdir(tmp_path)
+
+
+# Variables
+
+
+@pytest.mark.parametrize(
+    ("variable", "hint"),
+    [
+        ("KVSTORE_PARTITION", ": did you mean KVSTORE_PARTITIONS?"),
+        ("KVSTORE_NODE_NAME", ": did you mean KVSTORE_NODE_ID?"),
+        ("KVSTORE_ENDPOINT", ": did you mean KVSTORE_ENDPOINTS?"),
+        ("KVSTORE_XYZZY", ""),
+    ],
+)
+def test_a_variable_that_is_no_setting_is_named_with_the_nearest_one(
+    variable: str, hint: str
+) -> None:
+    (sentence,) = unknown_variables({variable: "100"}, NodeSettings.model_fields)
+    assert sentence == f"{variable} is no setting and does nothing{hint}"
+
+
+@pytest.mark.parametrize(
+    "variable",
+    [
+        "PATH=/bin",
+        "KVSTORE_PARTITIONS=4",
+        "KVSTORE_ENDPOINTS=h:1",
+        "KVSTORE_CONFIG=/etc/kvstore.toml",
+        "KVSTORE_NET=172.28.70",
+        "KVSTORE_FORM=compiled",
+        "KVSTORE_MORE=2",
+        "KVSTORE_CHAOS_ROUNDS=3",
+        "KVSTORE_SERVICE_HOST=10.0.0.1",
+        "KVSTORE_SERVICE_PORT=7001",
+        "KVSTORE_SERVICE_PORT_GRPC=7001",
+        "KVSTORE_PORT=tcp://10.0.0.1:7001",
+        "KVSTORE_PORT_7001_TCP=tcp://10.0.0.1:7001",
+        "KVSTORE_PORT_7001_TCP_ADDR=10.0.0.1",
+        "KVSTORE_N1_SERVICE_HOST=10.0.0.1",
+        "KVSTORE_N1_PORT_7001_TCP_PROTO=tcp",
+        "KVSTORE_NAME=/web/kvstore",
+    ],
+)
+def test_what_commands_tests_and_containers_set_passes(variable: str) -> None:
+    name, _, value = variable.partition("=")
+    assert not list(unknown_variables({name: value}, NodeSettings.model_fields))
+
+
+def test_line_ends_of_windows_are_no_part_of_a_variable(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As `docker run --env-file` hands them on."""
+    for name, value in {**OWN, "data_dir": "/data", "partitions": "3"}.items():
+        monkeypatch.setenv(f"KVSTORE_{name.upper()}", f"{value}\r")
+    settings = load_settings({})
+    assert (settings.node_id, settings.listen, settings.partitions) == ("n1", "h:1", 3)
+    assert (settings.data_dir, settings.initial_nodes) == (Path("/data"), {"n1": "h:1"})
+
+
+# Lists
+
+
+@pytest.mark.parametrize("text", ["a,b", "a, b", "a;b", "a b", " a ,b, ", "a\nb\n", "a,,b"])
+def test_lists_take_commas_semicolons_and_spaces_in_any_mix(text: str) -> None:
+    assert split_list(text) == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    "text", ["n1=h:1,n2=h:2", "n1=h:1; n2=h:2;", "n1=h:1 n2=h:2", "n1 = h:1,\nn2 = h:2,"]
+)
+def test_nodes_are_such_a_list(text: str) -> None:
+    assert parse_nodes(text) == {"n1": "h:1", "n2": "h:2"}
+
+
+# The home directory
+
+
+@pytest.mark.parametrize("path", ["~/data", "$HOME/data", "${HOME}/data"])
+def test_the_data_directory_may_begin_with_the_home_directory(path: str) -> None:
+    """Shells leave `--data-dir=~/data` as it stands, and nobody else looks into a file."""
+    assert load_settings({**OWN, "data_dir": path}).data_dir == Path("/home/ada/data")
+
+
+def test_a_folder_that_has_that_very_name_stays_the_data_directory() -> None:
+    Path("~/data").mkdir(parents=True)
+    assert load_settings({**OWN, "data_dir": "~/data"}).data_dir == Path("~/data")
+
+
+def test_a_user_that_is_not_there_is_named() -> None:
+    with pytest.raises(ConfigurationError, match="there is no user nobody-of-that-name"):
+        with_home(Path("~nobody-of-that-name/data"))
+
+
+# The file
+
+
+@pytest.mark.parametrize(
+    ("mark", "encoding"),
+    [
+        (b"", "utf-8"),
+        (codecs.BOM_UTF8, "utf-8"),
+        (codecs.BOM_UTF16_LE, "utf-16-le"),
+        (codecs.BOM_UTF16_BE, "utf-16-be"),
+        (b"", "utf-16-le"),
+    ],
+)
+def test_the_file_may_be_written_by_any_editor(mark: bytes, encoding: str) -> None:
+    file = Path("node.toml")
+    file.write_bytes(mark + '# n1\r\ndata_dir = "/données"\r\npartitions = 3\r\n'.encode(encoding))
+    settings = load_settings(OWN, file)
+    assert (settings.data_dir, settings.partitions) == (Path("/données"), 3)
+
+
+def test_another_encoding_is_told_what_to_do() -> None:
+    Path("node.toml").write_bytes('data_dir = "/données"'.encode("latin-1"))
+    with pytest.raises(ConfigurationError, match=r"node\.toml is not in UTF-8"):
+        load_settings(OWN, Path("node.toml"))
+
+
+def test_the_file_takes_names_as_flags_have_them_and_nodes_as_an_array() -> None:
+    text = 'data-dir = "/data"\ninitial-nodes = ["n1=h:1", "n2=h:2"]\n'
+    Path("node.toml").write_text(text)
+    settings = load_settings({"node_id": "n1", "listen": "h:1"}, Path("node.toml"))
+    assert (settings.data_dir, list(settings.initial_nodes)) == (Path("/data"), ["n1", "n2"])
+
+
+def test_a_name_is_not_given_twice_in_two_ways() -> None:
+    Path("node.toml").write_text('data-dir = "/a"\ndata_dir = "/b"\n')
+    with pytest.raises(ConfigurationError, match="has data_dir twice"):
+        load_settings(OWN, Path("node.toml"))
+
+
+def test_an_unknown_name_in_the_file_is_told_the_nearest_one() -> None:
+    Path("node.toml").write_text("partition = 3\n")
+    with pytest.raises(
+        ConfigurationError, match=r"partition is not a setting: did you mean partitions\?"
+    ):
+        load_settings({**OWN, "data_dir": "/data"}, Path("node.toml"))

@@ -1,0 +1,149 @@
+"""The payloads of the commit log's records: their bytes are forever."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term, member_of
+from kvstore.cluster.raft.messages import Entry, EntryKind
+from kvstore.cluster.raft.ready import HardState
+from kvstore.codec.byteslist import CodecError
+from kvstore.commitlog.commit_log import Position, Record
+from kvstore.replica.log.log_records import (
+    Bounds,
+    RecordKind,
+    Stay,
+    decode_bounds,
+    decode_entries,
+    decode_entry_heads,
+    decode_hard_state,
+    decode_stay,
+    encode_bounds,
+    encode_entries,
+    encode_hard_state,
+    stay_records,
+)
+from kvstore.replica.recovery import RecoveredLogs
+
+U64 = st.integers(0, (1 << 64) - 1)
+
+
+@st.composite
+def runs(draw: st.DrawFn) -> list[Entry]:
+    first = draw(st.integers(1, 1 << 60))
+    count = draw(st.integers(1, 6))
+    return [
+        Entry(
+            Index(first + i),
+            Term(draw(U64)),
+            draw(st.sampled_from(EntryKind)),
+            draw(st.binary(max_size=40)),
+        )
+        for i in range(count)
+    ]
+
+
+@given(runs())
+def test_entries_come_back_as_they_were(run: list[Entry]) -> None:
+    payload = encode_entries(run)
+    assert decode_entries(payload) == run
+    first, terms, kinds = decode_entry_heads(payload)
+    assert (first, list(terms)) == (run[0].index, [entry.term for entry in run])
+    assert list(kinds) == [entry.kind for entry in run]
+
+
+@given(U64, st.none() | st.integers(1, 1 << 60), U64)
+def test_hard_state_comes_back_as_it_was(term: int, vote: int | None, commit: int) -> None:
+    state = HardState(Term(term), None if vote is None else ReplicaId(vote), Index(commit))
+    assert decode_hard_state(encode_hard_state(state)) == state
+
+
+@given(U64, U64)
+def test_bounds_come_back_as_they_were(index: int, term: int) -> None:
+    bounds = Bounds(Index(index), Term(term))
+    assert decode_bounds(encode_bounds(bounds)) == bounds
+
+
+def test_the_bytes_are_those_of_the_format_page() -> None:
+    entry = Entry(Index(7), Term(3), EntryKind.NORMAL, b"abc")
+    assert encode_entries([entry]).hex() == (
+        "0700000000000000010000000300000000000000000100000003000000616263"
+    )
+    assert encode_hard_state(HardState(Term(3), ReplicaId(2), Index(6))).hex() == (
+        "030000000000000002000000000000000600000000000000"
+    )
+    assert encode_bounds(Bounds(Index(7), Term(3))).hex() == "07000000000000000300000000000000"
+
+
+@given(runs(), st.data())
+def test_a_payload_cut_short_is_refused(run: list[Entry], data: st.DataObject) -> None:
+    payload = encode_entries(run)
+    cut = data.draw(st.integers(0, len(payload) - 1))
+    with pytest.raises(CodecError):
+        decode_entries(payload[:cut])
+
+
+@pytest.mark.parametrize("length", [0, 23, 25])
+def test_a_hard_state_of_another_length_is_refused(length: int) -> None:
+    with pytest.raises(CodecError, match=f"not {length}"):
+        decode_hard_state(bytes(length))
+
+
+@pytest.mark.parametrize("length", [0, 15, 17])
+def test_bounds_of_another_length_are_refused(length: int) -> None:
+    with pytest.raises(CodecError, match=f"not {length}"):
+        decode_bounds(bytes(length))
+
+
+GROUP, ME = GroupId(3), ReplicaId(2)
+POSITION = Position(1, 0, 0)
+FIRST = Entry(Index(1), Term(1), EntryKind.NORMAL, b"")
+SINCE_EVER, LATER = member_of(ME, 0), member_of(ME, 9)
+
+
+def recovered(*records: Record) -> RecoveredLogs:
+    logs = RecoveredLogs()
+    for record in records:
+        logs.visit(record, POSITION)
+    return logs
+
+
+def written(term: int) -> list[Record]:
+    """By a replica that begins: its vote and an entry."""
+    state = HardState(Term(term), None, Index(0))
+    return [
+        Record(GROUP, RecordKind.HARD_STATE, encode_hard_state(state)),
+        Record(GROUP, RecordKind.ENTRIES, encode_entries([FIRST])),
+    ]
+
+
+def test_stays_come_back_as_they_were() -> None:
+    for stay in (Stay(SINCE_EVER), Stay(LATER, has_left=True)):
+        (*void, record) = stay_records(GROUP, stay)
+        assert decode_stay(record.payload) == stay
+        assert [each.payload for each in void] == [b"", b""]
+    assert stay_records(GROUP, Stay(LATER))[-1].payload.hex() == "020000000900000000"
+    with pytest.raises(CodecError, match="not 8"):
+        decode_stay(bytes(8))
+
+
+def test_a_log_without_a_stay_is_of_the_member_that_is_there_since_ever() -> None:
+    assert recovered(*written(1)).stay(GROUP, ME) == Stay(SINCE_EVER)
+    assert recovered().stay(GROUP, ME) is None
+
+
+def test_what_was_written_before_a_stay_is_void() -> None:
+    left = stay_records(GROUP, Stay(SINCE_EVER, has_left=True))
+    logs = recovered(*written(4), *left)
+    assert logs.stay(GROUP, ME) == Stay(SINCE_EVER, has_left=True)
+    assert logs.first_segment is None
+    log, state = logs.take(GROUP)
+    assert (log.last_index(), state) == (0, HardState())
+
+
+def test_a_stay_that_a_segment_repeats_voids_nothing() -> None:
+    came = stay_records(GROUP, Stay(LATER))
+    log, state = recovered(*came, *written(4), came[-1]).take(GROUP)
+    assert (log.last_index(), state.term) == (1, 4)

@@ -1,0 +1,119 @@
+"""What reads see of transactions over several partitions, and that they get their turn."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+
+from kvstore.cluster.ids import Index
+from kvstore.codec.read_level import split_bound
+from kvstore.codec.record import record_value
+from kvstore.codec.scan import Scan, ViewAction, decode_page
+from kvstore.replica.reads.write_pauses import PAUSE_S_MAX
+from kvstore.replica.requests import ReadRequest, SessionRead, StaleRead, Status
+from tests.replica.participant import Participant, prepare
+from tests.replica.world import RAFT, TICK_S, stale_value_of, value_of
+from tests.storage.apply.test_changes import put
+
+PAGE = Scan(b"", None, limit=100, bytes_max=1 << 20)
+VIEW = Scan(b"", None, limit=100, bytes_max=1 << 20, view=7, view_action=ViewAction.OPEN)
+
+
+@pytest.fixture
+def world():
+    world = Participant()
+    world.do(put(b"data", b"old"))
+    world.step(prepare(b"T", put(b"data", b"new")))
+    return world
+
+
+def scan(world, question=PAGE):
+    return world.read(lambda reply: ReadRequest(reply, 0, question))
+
+
+def rows(result):
+    page = decode_page(result)
+    return dict(zip(page.keys, map(record_value, page.records), strict=True))
+
+
+@pytest.mark.parametrize("question", [PAGE, VIEW], ids=["page", "view"])
+def test_a_scan_does_not_show_a_write_without_the_transaction_before_it(world, question):
+    scanned = scan(world, question)
+    world.do(put(b"flag", b"set"))  # T has committed after its home sent this answer:
+    world.home_answers(b"T", committed=False)
+    assert scanned.status is None
+    world.home_answers(b"T", committed=True)
+    assert rows(scanned.answer.result) == {b"data": b"new", b"flag": b"set"}
+
+
+def test_a_scan_of_a_quiet_partition_asks_once_and_pauses_nothing(world):
+    scanned = scan(world)
+    assert not world.replica.is_paused
+    world.step(prepare(b"U", put(b"later", b"new")))
+    world.home_answers(b"T", committed=False)
+    assert rows(scanned.answer.result) == {b"data": b"old"}
+
+
+def paused_by_a_scan(world):
+    scanned = scan(world)
+    world.do(put(b"flag", b"1"))
+    world.home_answers(b"T", committed=False)
+    return scanned, world.send(put(b"flag", b"2"))
+
+
+def test_writes_wait_while_a_scan_asks_again(world):
+    scanned, written = paused_by_a_scan(world)
+    assert written.status is None
+    world.home_answers(b"T", committed=False)
+    assert rows(scanned.answer.result) == {b"data": b"old", b"flag": b"1"}
+    assert written.status is Status.OK
+
+
+def test_a_pause_ends_in_time_and_then_writers_have_their_turn(world):
+    scanned, written = paused_by_a_scan(world)
+    world.tick(math.ceil(PAUSE_S_MAX / TICK_S) + 1)
+    assert written.status is Status.OK
+    world.home_answers(b"T", committed=False)
+    assert world.send(put(b"flag", b"3")).status is Status.OK
+    assert scanned.status is None
+
+
+def test_a_get_does_not_wait_for_transactions_that_came_after_it(world):
+    found = world.read(lambda reply: ReadRequest(reply, 0, [b"data", b"later"]))
+    world.do(put(b"flag", b"set"), prepare(b"U", put(b"later", b"new")))
+    world.home_answers(b"T", committed=False)
+    assert value_of(found) == b"old"
+
+
+def stale(world, at, question, within_s=5.0):
+    return world.read(lambda reply: StaleRead(reply, 0, question, within_s), at)
+
+
+def test_a_stale_scan_ignores_holds_that_are_younger_than_its_age():
+    world = Participant()
+    world.do(put(b"data", b"old"))
+    assert stale(world, world.follower, PAGE).status is Status.OK
+    world.step(prepare(b"T", put(b"data", b"new")))
+    world.tick(10)
+    age_ms, page = split_bound(stale(world, world.follower, PAGE).answer.result)
+    assert rows(page) == {b"data": b"old"}
+    assert age_ms >= 10 * TICK_S * 1000
+
+
+def test_a_follower_says_that_a_transaction_is_in_the_way(world):
+    found = stale(world, world.follower, [b"data"])
+    world.tick(RAFT.heartbeat_ticks + 2)
+    assert found.status is Status.BEHIND
+    assert "transaction" in found.answer.detail
+    assert "leader" not in found.answer.detail
+
+
+@pytest.mark.parametrize(("committed", "value"), [(True, b"new"), (False, b"old")])
+def test_the_leader_asks_the_home_for_stale_and_session_reads(world, committed, value):
+    index = Index(world.replica.state.applied_index)
+    of_session = world.read(lambda reply: SessionRead(reply, 0, [b"data"], index), world.leader)
+    fresh = stale(world, world.leader, [b"data"], 0.0)
+    world.home_answers(b"T", committed=committed)
+    assert value_of(of_session) == value
+    assert stale_value_of(fresh) == (0.0, value)

@@ -1,0 +1,95 @@
+"""Which peers a node asks whether it still leads."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvstore.cluster.ids import MemberId, ReplicaId
+from kvstore.cluster.membership import PeerContacts
+from kvstore.cluster.raft.configuration import Configuration
+from kvstore.replica.reads.prompt_peers import PromptPeers
+
+ME, ALL_EVERY = ReplicaId(2), 64
+
+
+class Asking:
+    """Node 2, which asks its peers in groups with these voters."""
+
+    def __init__(self, *voters: int, outgoing: tuple[int, ...] = (), learner: int = 0) -> None:
+        electors = frozenset(MemberId(each) for each in voters)
+        learners = frozenset({MemberId(learner)}) if learner else frozenset()
+        self.configuration = Configuration(
+            electors, frozenset(MemberId(each) for each in outgoing), learners
+        )
+        self.peers = [
+            MemberId(each) for each in (*voters, *outgoing, learner) if each not in {0, ME}
+        ]
+        self.contacts = PeerContacts(ME, map(ReplicaId, self.peers), suspect_after_ticks=3)
+        for peer in self.peers:
+            self.contacts.heard(ReplicaId(peer))
+        self.now_s = 0.0
+        self.prompt = PromptPeers(ME, self.contacts, lambda: self.now_s)
+
+    def ask(self, **takes_s: float) -> list[int]:
+        """Asks once; the peers that were asked answer after so long (n1=0.01), else in 1 ms."""
+        asked = list(self.prompt.of(self.configuration, self.peers))
+        self.prompt.on_asked([ReplicaId(each) for each in asked])
+        began_s = self.now_s
+        for each in asked:
+            took_s = takes_s.get(f"n{each}", 0.001)
+            if took_s < 1.0:
+                self.now_s = began_s + took_s
+                self.prompt.on_answer(ReplicaId(each))
+        self.now_s = began_s + 0.05
+        return asked
+
+
+def test_at_first_all_are_asked_and_then_as_few_as_make_a_majority() -> None:
+    three, five = Asking(1, 2, 3), Asking(1, 2, 3, 4, 5)
+    assert (three.ask(), three.ask()) == ([1, 3], [3])
+    assert (five.ask(), five.ask()) == ([1, 3, 4, 5], [3, 4])
+
+
+def test_those_are_asked_that_answer_soonest() -> None:
+    asking = Asking(1, 2, 3)
+    asking.ask(n3=0.01)
+    assert asking.ask(n3=0.01) == [1]
+
+
+def test_all_are_asked_now_and_then_so_that_another_one_can_turn_out_to_be_faster() -> None:
+    asking = Asking(1, 2, 3)
+    asking.ask(n3=0.01)
+    asked = [asking.ask() for _ in range(24 * ALL_EVERY + 1)]
+    assert asked.count([1, 3]) == 24
+    assert asked[0] == [1]
+    assert asked[-1] == [3]
+
+
+def test_all_are_asked_while_one_does_not_answer() -> None:
+    asking = Asking(1, 2, 3)
+    asking.ask()
+    assert [asking.ask(n3=9.0) for _ in range(4)] == [[3], [3], [1, 3], [1, 3]]
+    assert [asking.ask() for _ in range(3)] == [[1, 3], [1, 3], [1]], "it has kept others waiting"
+
+
+def test_those_that_are_silent_are_not_asked_while_there_are_others() -> None:
+    asking = Asking(1, 2, 3)
+    asking.ask()
+    for _ in range(10):
+        asking.contacts.heard(ReplicaId(1))
+        asking.contacts.tick()
+    assert asking.ask() == [1]
+
+
+@pytest.mark.parametrize(
+    ("asking", "expected"),
+    [
+        (Asking(1, 2, learner=3), [1]),
+        (Asking(1, 2, outgoing=(2, 3, 4)), [1, 3, 4]),
+    ],
+)
+def test_only_votes_count_and_in_a_change_of_voters_all_are_asked(
+    asking: Asking, expected: list[int]
+) -> None:
+    asking.ask()
+    assert asking.ask() == expected

@@ -1,0 +1,51 @@
+"""How fast a state is sent: clients notice little of it, and it always goes on."""
+
+from __future__ import annotations
+
+from kvstore.replica.snapshot.throttle import CHUNKS_MAX, PATIENCE_TICKS, PROMPT_S, Window
+
+QUICK_S = 0.001
+LATE_S = QUICK_S + 2 * PROMPT_S
+
+
+def window_after(*acks_s: float) -> Window:
+    window = Window()
+    for took_s in acks_s:
+        window.on_ack(took_s)
+    return window
+
+
+def test_a_stream_begins_with_one_chunk_and_has_two_under_way_on_an_idle_machine() -> None:
+    assert Window().chunks == 1
+    assert window_after(QUICK_S).chunks == CHUNKS_MAX == 2
+    assert window_after(*[QUICK_S] * 100).chunks == CHUNKS_MAX
+
+
+def test_a_stream_rests_after_a_late_acknowledgement_until_the_next_tick() -> None:
+    window = window_after(QUICK_S, LATE_S)
+    assert window.chunks == 0
+    window.tick()
+    assert window.chunks == 1
+    window.on_ack(QUICK_S)
+    assert window.chunks == CHUNKS_MAX
+
+
+def test_a_stream_never_stops_however_busy_the_nodes_are() -> None:
+    window = window_after(QUICK_S)
+    for _ in range(100):
+        window.on_ack(LATE_S)
+        window.tick()
+        assert window.chunks == 1
+
+
+def test_a_large_state_is_sent_faster_with_each_minute() -> None:
+    window = window_after(QUICK_S)
+    for _ in range(3 * PATIENCE_TICKS):
+        window.tick()
+    window.on_ack(LATE_S)
+    window.tick()
+    assert window.chunks == 4
+
+
+def test_a_distant_node_is_not_a_busy_one() -> None:
+    assert window_after(*[0.1, 0.1 + PROMPT_S / 2] * 50).chunks == CHUNKS_MAX

@@ -1,0 +1,273 @@
+"""Calls for events on real hosts: when they are answered, with what, and how far that is all."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvstore.codec.command import encode_command
+from kvstore.codec.events import decode_events
+from kvstore.codec.history import HistoryOrder
+from kvstore.control.compactor import CompactionPolicy
+from kvstore.replica.requests import Answer, WriteRequest
+from kvstore.replica.watch.events_call import EventsCall, EventsStatus
+from kvstore.replica.watch.key_ranges import KeyRanges
+from kvstore.storage.state.history import History, HistoryPage
+from tests.replica.watched import KEY, PUT, Ranges, Watched
+from tests.replica.world import LONG_TICKS, RAFT
+
+ALL = KeyRanges(())
+
+
+@pytest.fixture
+def world() -> Watched:
+    return Watched()
+
+
+# --- when there are events
+
+
+def test_a_call_gets_at_once_all_that_happened_after_its_revision(world: Watched) -> None:
+    world.put(b"before")
+    here = world.revision()
+    world.put(b"one")
+    world.put(b"two", b"three")
+    call = world.ask(here)
+    assert call.keys == [b"one", b"two", b"three"]
+    assert call.found.through == world.revision() == here + 3
+
+
+def test_without_events_a_call_waits_for_the_first(world: Watched) -> None:
+    call = world.ask()
+    assert not call.is_answered
+    world.put(b"one")
+    world.run()
+    assert call.keys == [b"one"]
+    assert call.found.through == world.revision()
+
+
+def test_a_writer_is_answered_before_those_who_watch(world: Watched) -> None:
+    order: list[str] = []
+
+    class Writer:
+        def settle(self, _slot: int, _answer: Answer) -> None:
+            world.soon.append(lambda: order.append("writer"))  # as a future does
+
+    host = world.members[world.leader].host
+    position = {world.group: world.revision()}
+    host.feeds.ask(EventsCall(position, ALL, lambda: order.append("watcher")), LONG_TICKS)
+    command = encode_command(bytes((PUT,)), [KEY], [b""])
+    host.write(world.group, WriteRequest(Writer(), 0, command), LONG_TICKS)
+    world.until(lambda: len(order) == 2)
+    assert order == ["writer", "watcher"]
+
+
+def test_many_who_wait_for_one_key_do_not_hold_up_the_node(
+    world: Watched, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvstore.replica.watch.feeds.ANSWERS_AT_ONCE", 2)
+    calls = [world.ask() for _ in range(9)]
+    here = world.revision()
+    for value in (b"one", b"two"):
+        world.write(world.group, encode_command(bytes((PUT,)), [KEY], [value]), world.leader)
+    answered = 0
+    while world.soon:
+        world.soon.popleft()()
+        before, answered = answered, sum(call.is_answered for call in calls)
+        assert answered <= before + 2
+    for call in calls:
+        assert len(call.keys) == call.found.through - here >= 1
+
+
+def test_calls_that_come_at_any_moment_keep_no_news_from_others(world: Watched) -> None:
+    parked = world.ask()
+    world.write(world.group, encode_command(bytes((PUT,)), [KEY], [b""]), world.leader)
+    while world.soon:
+        world.soon.popleft()()
+        world.ask()
+    assert parked.keys == [KEY]
+
+
+def test_a_call_gets_the_events_of_its_ranges_only(world: Watched) -> None:
+    here = world.revision()
+    ranges = (b"b", b"c"), (b"x", None)
+    parked = world.ask(here, *ranges)
+    world.put(b"a", b"b1", b"b2", b"c", b"x", b"y")
+    world.run()
+    assert parked.keys == world.ask(here, *ranges).keys == [b"b1", b"b2", b"x", b"y"]
+
+
+def test_a_call_for_keys_gets_no_values(world: Watched) -> None:
+    here = world.revision()
+    parked = world.ask(here, keys_only=True)
+    world.put(b"a", b"b")
+    world.run()
+    for call in (parked, world.ask(here, keys_only=True)):
+        assert call.keys == [b"a", b"b"]
+        assert decode_events(call.found.events[0]).arguments == [b"", b""]
+
+
+def test_what_is_applied_is_read_once_for_all_parked_calls(
+    world: Watched, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls = [world.ask(None, (key, key + b"\0")) for key in (b"a", b"b", b"c")]
+    reads: list[int] = []
+    read = History.read
+
+    def counted(self: History, after: int, bytes_max: int) -> HistoryPage:
+        reads.append(after)
+        return read(self, after, bytes_max)
+
+    monkeypatch.setattr(History, "read", counted)
+    world.put(b"a", b"b", b"c")
+    world.run()
+    assert [call.keys for call in calls] == [[b"a"], [b"b"], [b"c"]]
+    assert len(reads) == 1
+
+
+def test_a_follower_with_a_parked_call_applies_what_it_hears_at_once(world: Watched) -> None:
+    call = world.ask(at=world.follower)
+    world.put(b"one")
+    world.put(b"two")  # says that the first is committed
+    world.run()
+    assert call.keys[0] == b"one"
+
+
+# --- progress
+
+
+def test_a_call_whose_time_is_over_hears_how_far_it_has_seen_everything(world: Watched) -> None:
+    call = world.ask(None, (b"a", b"b"), wait_ticks=5)
+    world.put(b"x")
+    world.tick(2)
+    assert not call.is_answered
+    world.tick(3)
+    assert call.found.events == []
+    assert call.found.through == world.revision()
+    assert call.found.index == world.members[world.leader].host.replicas[world.group].core.applied
+
+
+@pytest.mark.parametrize("ranges", [(), ((b"a", b"z"),)])
+def test_a_caller_that_knows_more_than_a_replica_hears_nothing_twice(
+    world: Watched, ranges: Ranges
+) -> None:
+    world.isolate(behind := world.follower)
+    here = world.revision(behind)
+    world.put(b"a", b"b")
+    world.put(b"c")
+    ahead = world.revision()
+    call = world.ask(ahead, *ranges, at=behind, wait_ticks=RAFT.election_ticks_min - 1)
+    assert not call.is_answered
+    assert world.revision(behind) == here
+    world.heal()
+    world.until(lambda: call.is_answered)
+    assert call.found.events == []
+    assert call.found.through == ahead
+
+
+def test_a_long_history_comes_in_parts(world: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvstore.replica.watch.feeds.SIFTED_BYTES", 200)
+    position = world.revision()
+    keys = [b"key %d" % number for number in range(20)]
+    for key in keys:
+        world.put(key)
+    found: list[bytes] = []
+    answers = 0
+    while position < world.revision():
+        call = world.ask(position, (b"key 1", b"key 2"))
+        assert (call.found.index == 0) is (call.found.through < world.revision())
+        found += call.keys
+        position = call.found.through
+        answers += 1
+    assert found == [key for key in keys if b"key 1" <= key < b"key 2"]
+    assert answers > 3
+
+
+def test_what_does_not_fit_in_an_answer_is_left_for_the_next(
+    world: Watched, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvstore.replica.watch.events_call.ANSWER_BYTES_MAX", 200)
+    call = world.ask()
+    keys = [b"key %d" % number for number in range(10)]
+    command = [encode_command(bytes((PUT,)), [key], [b""]) for key in keys]
+    for each in command:
+        world.write(world.group, each, world.leader)
+    world.run()
+    assert 1 <= len(call.keys) < 10
+    assert call.found.index == 0
+    assert call.keys + world.ask(call.found.through).keys == keys
+
+
+# --- when it is no use to wait
+
+
+def test_a_call_is_answered_when_the_leader_changes(world: Watched) -> None:
+    calls = [world.ask(at=me) for me in world.members]
+    after = world.follower
+    world.members[world.leader].host.transfer(world.group, after)
+    world.until(lambda: world.leader == after)
+    world.run()
+    for call in calls:
+        assert call.found.status is EventsStatus.OK
+        assert call.found.leader in {None, after}
+
+
+def test_a_leader_that_has_lost_the_others_sends_its_callers_to_them(world: Watched) -> None:
+    call = world.ask()
+    world.isolate(world.leader)
+    world.until(lambda: call.is_answered)
+    assert call.found.leader is None
+
+
+def test_without_a_leader_nobody_waits(world: Watched) -> None:
+    lonely = world.follower
+    world.isolate(lonely)
+    host = world.members[lonely].host
+    world.until(lambda: host.replicas[world.group].leader is None)
+    assert world.ask(at=lonely).found.status is EventsStatus.ELSEWHERE
+
+
+def test_a_call_is_answered_when_the_partition_leaves(world: Watched) -> None:
+    me = world.follower
+    call = world.ask(at=me)
+    host = world.members[me].host
+    host.remove_replica(host.replicas[world.group])
+    assert call.found.status is EventsStatus.ELSEWHERE
+    assert world.ask(0, at=me).found.status is EventsStatus.ELSEWHERE
+
+
+def test_a_call_is_answered_when_the_node_stops(world: Watched) -> None:
+    me = world.leader
+    call = world.ask()
+    world.members[me].host.stop()
+    assert call.found.status is EventsStatus.ELSEWHERE
+    assert world.ask(0, at=me).found.status is EventsStatus.ELSEWHERE
+
+
+def test_what_was_trimmed_is_gone(world: Watched) -> None:
+    here = world.revision()
+    world.put(b"a")
+    world.order(HistoryOrder(keeps=True))
+    world.order(HistoryOrder(keeps=True, trim_through=world.revision()))
+    call = world.ask(here)
+    assert call.found.status is EventsStatus.GONE
+    assert call.found.since == world.revision() > here
+
+
+def test_a_parked_call_goes_on_in_a_state_that_came_from_elsewhere() -> None:
+    world = Watched(segment_bytes=1 << 10, compaction=CompactionPolicy(0, 1, 5))
+    behind = world.follower
+    world.isolate(behind)
+    for _ in range(50):
+        world.put(b"not wanted")
+    world.put(b"wanted")
+    world.tick(40)
+    world.heal()
+    replica = world.members[behind].host.replicas[world.group]
+    assert replica.state is not None
+    old = replica.state.generation
+    world.until(lambda: replica.leader is not None)
+    call = world.ask(0, (b"w", None), at=behind)
+    assert not call.is_answered
+    world.until(lambda: call.is_answered)
+    assert call.keys == [b"wanted"]
+    assert replica.state.generation > old, "it was sent the state, not the entries"

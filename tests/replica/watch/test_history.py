@@ -1,0 +1,243 @@
+"""What leaders order about the histories of their partitions, and when."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from kvstore.cluster import levels
+from kvstore.cluster.ids import META_GROUP, ReplicaId
+from kvstore.cluster.partition.meta import RaiseLevel
+from kvstore.codec.history import HistoryHead, HistoryOrder, HistoryPoint
+from kvstore.proof.simulation.fingerprint import fingerprint
+from kvstore.replica.watch.events_call import EventsStatus
+from kvstore.replica.watch.history import SHARES, HistoryLimits, next_order
+from kvstore.storage.state.partition_state import PartitionState
+from tests.replica.watched import Watched
+from tests.replica.world import TICK_MS, Member
+
+LIMITS = HistoryLimits(age_ms=1600, bytes_max=160)
+START = HistoryPoint(clock_ms=0, revision=5, bytes=0)
+HEAD = HistoryHead((START,))
+
+
+def order(
+    head: HistoryHead | None,
+    clock_ms: int = 0,
+    revision: int = 5,
+    size: int = 0,
+    *,
+    is_wanted: bool = True,
+    previous: bool = False,
+) -> HistoryOrder | None:
+    here = HistoryPoint(clock_ms, revision, size)
+    return next_order(head, here, LIMITS, is_wanted=is_wanted, previous=previous)
+
+
+def test_a_history_begins_when_somebody_wants_it() -> None:
+    assert order(None, is_wanted=False) is None
+    assert order(None) == HistoryOrder(keeps=True)
+    assert order(None, previous=True) == HistoryOrder(keeps=True, previous=True)
+
+
+def test_a_history_that_nobody_wants_ends_with_the_next_write() -> None:
+    assert order(HEAD, 9999, is_wanted=False) is None
+    assert order(HEAD, 9999, revision=6, size=1, is_wanted=False) == HistoryOrder(keeps=False)
+
+
+@pytest.mark.parametrize(
+    ("clock_ms", "size", "is_due"), [(99, 9, False), (100, 1, True), (1, 10, True)]
+)
+def test_an_order_comes_after_a_sixteenth_of_age_or_bytes(
+    clock_ms: int, size: int, *, is_due: bool
+) -> None:
+    found = order(HEAD, clock_ms, revision=6, size=size)
+    assert found == (HistoryOrder(keeps=True, trim_through=5) if is_due else None)
+
+
+def test_a_partition_without_writes_is_left_alone() -> None:
+    assert order(HEAD, 1_000_000) is None
+
+
+def test_replaced_records_are_ordered_at_once_and_dropped_with_the_next_write() -> None:
+    with_previous = replace(HEAD, previous=True)
+    assert order(HEAD, previous=True) == HistoryOrder(True, 5, previous=True)
+    assert order(with_previous, previous=False) is None
+    assert order(with_previous, revision=6, size=1) == HistoryOrder(True, 5, previous=False)
+
+
+@pytest.mark.parametrize(
+    ("clock_ms", "size", "begins_at"),
+    [
+        (1699, 100, 5),
+        (1700, 100, 6),  # the event before that point is 1600 ms old
+        (1899, 100, 7),
+        (200, 160, 5),
+        (200, 161, 6),
+        (200, 251, 8),  # even the events after the last point are too many
+    ],
+)
+def test_events_go_when_they_are_too_old_or_too_many(
+    clock_ms: int, size: int, begins_at: int
+) -> None:
+    points = (START, *(HistoryPoint(100 * n, 5 + n, 30 * n) for n in (1, 2, 3)))
+    found = order(HistoryHead(points), clock_ms, revision=20, size=size)
+    assert found == HistoryOrder(keeps=True, trim_through=begins_at)
+
+
+def test_partitions_share_the_bytes() -> None:
+    assert LIMITS.of_one(partitions=16) == replace(LIMITS, bytes_max=10)
+
+
+AGE_TICKS = 160
+WORLD_LIMITS = HistoryLimits(age_ms=AGE_TICKS * TICK_MS, bytes_max=4000)
+
+
+class Unordered(Watched):
+    """A world whose leaders decide by themselves."""
+
+    def __init__(self, history: HistoryLimits = WORLD_LIMITS, level: int = levels.ELASTIC) -> None:
+        self.level = level
+        super().__init__(history=history)
+
+    def order(self, order: HistoryOrder) -> None:
+        """Only lets them, from their level on."""
+        if not self.level:
+            return
+        leader = self.leader_of(META_GROUP)
+        assert leader is not None
+        self.members[leader].host.propose_meta(RaiseLevel(self.level))
+        self.until(lambda: all(map(self._may_keep, self.members.values())))
+
+    def _may_keep(self, member: Member) -> bool:
+        cluster_map = member.host.meta.map
+        return cluster_map is not None and cluster_map.level == self.level
+
+    def keeps_history(self, me: ReplicaId) -> bool:
+        return True
+
+    def state(self, me: ReplicaId | None = None) -> PartitionState:
+        state = self.members[me or self.leader].host.replicas[self.group].state
+        assert state is not None
+        return state
+
+    @property
+    def since(self) -> int | None:
+        return self.state().history.since
+
+    def replicas_agree(self) -> bool:
+        states = [self.state(me) for me in self.members]
+        return len({(each.applied_index, fingerprint(each)) for each in states}) == 1
+
+
+def test_the_first_call_begins_a_history_and_misses_nothing() -> None:
+    world = Unordered()
+    world.put(b"before")
+    assert world.since is None
+    call = world.ask()
+    world.run()
+    assert world.since == world.revision()
+    world.put(b"after")
+    world.run()
+    assert (call.found.status, call.keys) == (EventsStatus.OK, [b"after"])
+
+
+def test_a_follower_without_history_sends_callers_elsewhere() -> None:
+    world = Unordered()
+    assert world.ask(at=world.follower).found.status is EventsStatus.ELSEWHERE
+
+
+def test_a_cluster_that_is_to_keep_nothing_says_so() -> None:
+    world = Unordered(HistoryLimits(age_ms=0))
+    assert world.ask().found.status is EventsStatus.GONE
+    world.put(b"a")
+    assert world.since is None
+
+
+def test_nothing_is_ordered_while_nodes_of_the_first_release_may_be_there() -> None:
+    world = Unordered(level=0)
+    world.ask()
+    world.tick(20)
+    world.put(b"a")
+    assert world.since is None
+
+
+def test_history_goes_on_for_as_long_as_a_reader_may_come_back() -> None:
+    world = Unordered()
+    left_at = world.ask(wait_ticks=1).call.after[world.group]
+    world.run()
+    for _ in range(AGE_TICKS // 10 - 1):
+        world.tick(10)
+        world.put(b"a")
+    assert len(world.ask(left_at).keys) == AGE_TICKS // 10 - 1
+    world.tick(AGE_TICKS)
+    assert world.since is not None, "an idle partition is left alone"
+    world.put(b"a")
+    world.tick(10)
+    assert world.since is None
+
+
+def test_a_new_leader_keeps_what_readers_of_the_last_one_may_ask_for() -> None:
+    world = Unordered()
+    left_at = world.ask(wait_ticks=1).call.after[world.group]
+    for number in range(1, 7):
+        world.tick(AGE_TICKS // 8)
+        world.put(b"a")
+        if number > 3:
+            before, to = world.leader, world.follower
+            world.ahead_s[to] = world.ahead_s[before] + 1000  # clocks of nodes differ
+            world.members[before].host.transfer(world.group, to)
+            world.until(lambda to=to: world.leader == to)  # type: ignore[misc]
+    world.tick(AGE_TICKS // 8)
+    assert len(world.ask(left_at).keys) == 6
+
+
+def test_a_leader_judges_by_the_state_of_its_own_leadership() -> None:
+    world = Unordered()
+    world.ask(wait_ticks=1)
+    world.tick(AGE_TICKS + 10)
+    world.put(b"a")
+    world.tick(10)
+    assert world.since is None
+    first, second = world.leader, world.follower
+    world.members[first].host.transfer(world.group, second)
+    world.until(lambda: world.leader == second)
+    left_at = world.ask().call.after[world.group]
+    world.run()
+    world.members[second].host.transfer(world.group, first)
+    world.until(lambda: world.leader == first)
+    for _ in range(10):
+        world.put(b"a")
+        world.tick()
+    assert len(world.ask(left_at).keys) == 10
+
+
+def test_a_history_stays_within_its_bounds_on_all_replicas() -> None:
+    world = Unordered()
+    for number in range(200):
+        world.ask(wait_ticks=1)
+        world.put(b"key", b"%d" % number)
+        world.tick(2)
+        kept = [len(each) for each in world.state().history.read(world.since or 0, 1 << 20).records]
+        assert sum(kept) <= WORLD_LIMITS.bytes_max * 9 // 8 + max(kept)
+    assert (world.since or 0) > 200
+    world.until(world.replicas_agree)
+
+
+def test_orders_are_rare_and_cease_where_nothing_is_written() -> None:
+    world = Unordered()
+    world.ask()
+    world.tick(10)
+    before = world.state().applied_index
+    for _ in range(AGE_TICKS):
+        world.ask(wait_ticks=1)
+        world.tick()
+        world.put(b"a")
+    assert world.state().applied_index - before <= AGE_TICKS + 2 * SHARES
+    world.tick(AGE_TICKS // 8)
+    before = world.state().applied_index
+    for _ in range(20):
+        world.ask(wait_ticks=1)
+        world.tick(AGE_TICKS // 8)
+    assert world.state().applied_index == before

@@ -1,0 +1,48 @@
+"""A key finds everybody who wants it, and what ranges share is never more than their keys do."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvstore.replica.watch.key_ranges import KeyRanges, Wishes, shared
+
+keys = st.text("ab\x7f\xff", max_size=4).map(lambda text: text.encode("latin-1"))
+
+
+@st.composite
+def ranges(draw: st.DrawFn) -> KeyRanges:
+    ends = sorted(draw(st.sets(keys, max_size=6)))
+    pairs = list(zip(ends[::2], ends[1::2], strict=False))
+    last = [(ends[-1], None)] if len(ends) % 2 else []
+    return KeyRanges([*pairs, *last])
+
+
+@given(ranges(), keys)
+def test_a_key_is_in_the_ranges_that_begin_before_it_and_end_after_it(
+    wanted: KeyRanges, key: bytes
+) -> None:
+    pairs = list(zip(wanted._starts, wanted._ends, strict=True))
+    among = any(start <= key and (end is None or key < end) for start, end in pairs)
+    assert wanted.has(key) is (among or not pairs)
+
+
+@given(st.lists(ranges(), max_size=6), keys)
+def test_a_key_finds_all_who_want_it(callers: list[KeyRanges], key: bytes) -> None:
+    wishes: Wishes[int] = Wishes()
+    for who, wanted in enumerate(callers):
+        wishes.add(who, wanted.beginnings)
+    found = set(wishes.of(key))
+    assert found >= {who for who, wanted in enumerate(callers) if wanted.has(key)}
+    for who, wanted in enumerate(callers):
+        wishes.remove(who, wanted.beginnings)
+    assert wishes.of(key) == []
+
+
+def test_a_prefix_and_a_key_are_found_by_all_their_bytes() -> None:
+    assert shared(b"user/12/", b"user/120") == b"user/12/"
+    assert shared(b"user/12", b"user/12\0") == b"user/12"
+    assert shared(b"a\xff", b"b") == b"a"
+    assert shared(b"abc", b"abx") == b"ab"
+    assert shared(b"", None) == shared(b"a", b"c") == b""
+    assert shared(b"k" * 100, b"k" * 100 + b"\0") == b"k" * 64

@@ -1,0 +1,98 @@
+"""Whom the leader of the meta group takes into the cluster, and whom it does not."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import pytest
+
+from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.levels import LEVEL
+from kvstore.cluster.partition.map import ClusterMap, NodeInfo
+from kvstore.cluster.partition.meta import AddNode
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.wire.peer import Introduction
+from kvstore.service.admin.joining import JoinService
+from tests.partition.maps import levelled, map_of
+from tests.service.meta_leader import MetaLeader, asked
+
+ASKS = {
+    "node_id": "n4",
+    "life": 44,
+    "address": "d:1",
+    "zone": "cellar",
+    "weight": 2,
+    "level": LEVEL,
+}
+
+
+class Leader(MetaLeader):
+    def __init__(self, cluster_map: ClusterMap | None = None, **levels: int) -> None:
+        super().__init__(cluster_map or levelled(map_of(3, 2)))
+        announced = {ReplicaId(int(name[1:])): level for name, level in levels.items()}
+        self.met = {node.replica: Introduction("c", 1, 1, node.address) for node in self.map.nodes}
+        self.service = JoinService(self.view, self.calls, lambda: announced, self.met)
+
+    async def asked(self, **other: Any) -> Any:
+        """The new replica id, or how the call ended."""
+        found = await asked(self.service.join, pb.JoinRequest(**(ASKS | other)))
+        return found if isinstance(found, str) else found.replica_id
+
+
+async def test_a_newcomer_is_taken_in_once_however_often_it_asks() -> None:
+    leader = Leader()
+    assert [await leader.asked(), await leader.asked()] == [4, 4]
+    (command,) = leader.proposed
+    assert isinstance(command, AddNode)
+    assert leader.map.nodes[-1] == NodeInfo(ReplicaId(4), "n4", "d:1", 44, "cellar", 2)
+    assert leader.map.voters == (1, 2, 3)
+    assert leader.map.partitions_of(ReplicaId(4)) == ()
+
+
+async def test_a_name_is_given_once() -> None:
+    leader = Leader()
+    said = await leader.asked(node_id="n2")
+    assert said == (
+        "FAILED_PRECONDITION: another node is called n2, and it runs: give this one another name"
+    )
+    leader.silent.add(2)
+    assert "n2, which is silent. If its data are lost, start this one with --rejoin" in (
+        await leader.asked(node_id="n2")
+    )
+    assert leader.proposed == []
+
+
+async def test_two_nodes_that_run_do_not_share_an_address() -> None:
+    leader = Leader()
+    address = leader.map.nodes[1].address
+    assert f"node n2 is reached at {address}" in await leader.asked(address=address)
+    leader.silent.add(2)
+    assert await leader.asked(address=address) == 4
+
+
+@pytest.mark.parametrize("announced", ["", "elsewhere:1"])
+async def test_a_newcomer_waits_for_the_address_of_a_node_that_has_moved(announced: str) -> None:
+    leader = Leader()
+    leader.met[ReplicaId(2)] = Introduction("c", 1, 1, announced)
+    said = await leader.asked(address=leader.map.nodes[1].address)
+    assert said == "UNAVAILABLE: node n2 has yet to say where it is now"
+
+
+async def test_an_older_release_does_not_join_a_newer_cluster() -> None:
+    assert "knows only 0: start a newer release" in await Leader().asked(level=0)
+
+
+@pytest.mark.parametrize(
+    ("levels", "said"),
+    [
+        ({"n1": 1, "n2": 0, "n3": 1}, "FAILED_PRECONDITION: .* Upgrade first: n2$"),
+        ({"n1": 1, "n2": 1}, "UNAVAILABLE: .*; not heard of yet: n3$"),
+        ({"n1": 1, "n2": 1, "n3": 1}, "UNAVAILABLE: .* the new release$"),
+    ],
+)
+async def test_until_all_nodes_are_upgraded_none_joins(levels: dict[str, int], said: str) -> None:
+    """Those that are silent may come back with the old release."""
+    leader = Leader(map_of(3, 2), **levels)
+    assert re.match(said, await leader.asked())
+    assert leader.proposed == []

@@ -1,0 +1,86 @@
+"""What the planner hears of nodes and groups: all are asked, and who is silent holds up nobody."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any, cast
+
+from kvstore.client.transport.channel import Channel
+from kvstore.cluster.ids import GroupId, ReplicaId, member_of
+from kvstore.cluster.partition.outlook import GroupReport, NodeReport
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.status import CallFailed, Code
+from kvstore.service.admin.reports import StatusReports
+from kvstore.service.node_view import NodeView
+from tests.partition.maps import map_of
+
+CAME = member_of(ReplicaId(2), 7)
+
+
+def status(replica: int, *, leads: int) -> pb.StatusResponse:
+    """Of a node that leads a group and follows two."""
+    led = pb.ReplicaStatus(
+        group_id=leads, role="leader", term=3, voter_member_ids=[1, CAME], ready_member_ids=[1]
+    )
+    followed = [pb.ReplicaStatus(group_id=9, role="follower") for _ in range(2)]
+    return pb.StatusResponse(
+        replica_id=replica, replicas=[led, *followed], free_bytes=1000 * replica, data_bytes=600
+    )
+
+
+class Cluster:
+    """Node 1, which asks, node 2, and node 3, which does not answer."""
+
+    def __init__(self) -> None:
+        self.asked: list[str] = []
+        cluster_map = map_of(3, 2)
+        self.addresses = [node.address for node in cluster_map.nodes]
+        host = SimpleNamespace(
+            meta=SimpleNamespace(map=cluster_map),
+            admission=SimpleNamespace(silence_ticks=lambda replica: 40 * (replica == 3)),
+        )
+        view = SimpleNamespace(host=host, me=ReplicaId(1), tick_ms=50)
+        self.reports = StatusReports(
+            cast("NodeView", view),
+            lambda: status(1, leads=1),
+            lambda to: cast("Channel", Way(self, to)),
+        )
+
+
+class Way:
+    def __init__(self, cluster: Cluster, address: str) -> None:
+        self._cluster = cluster
+        self._address = address
+
+    async def call(self, *_asked: Any) -> pb.StatusResponse:
+        self._cluster.asked.append(self._address)
+        await asyncio.sleep(0)
+        if self._address == self._cluster.addresses[2]:
+            raise CallFailed(Code.UNAVAILABLE, "")
+        return status(2, leads=2)
+
+    async def close(self) -> None:
+        pass
+
+
+async def test_all_other_nodes_are_asked_once_at_a_time() -> None:
+    cluster = Cluster()
+    reports = cluster.reports
+    assert [reports.ask(), reports.ask()] == [True, False]
+    assert reports.count == 0
+    await reports.refresh()
+    assert reports.count == 2, "what was under way began too early"
+    assert cluster.asked == cluster.addresses[1:] * 2
+    assert reports.nodes() == {
+        1: NodeReport(0, 1000),
+        2: NodeReport(0, 2000),
+        3: NodeReport(2, None),
+    }
+    voters, ready = frozenset({1, CAME}), frozenset({1})
+    assert reports.groups() == {
+        GroupId(1): GroupReport(ReplicaId(1), voters, ready, 300),
+        GroupId(2): GroupReport(ReplicaId(2), voters, ready, 300),
+    }
+    reports.ask()
+    await reports.close()

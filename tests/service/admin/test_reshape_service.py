@@ -1,0 +1,219 @@
+"""What an operator may ask of the cluster's shape, and what is refused with a reason."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from kvstore.cluster.ids import MemberId, ReplicaId
+from kvstore.cluster.partition.meta import MetaCommand, PauseBalance, RemoveNode, SetDraining
+from kvstore.cluster.partition.planner import Plan
+from kvstore.cluster.raft.configuration import Configuration
+from kvstore.control.rebalancer import Planning
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.service.admin import reshaping
+from kvstore.service.admin.reports import StatusReports
+from kvstore.service.admin.reshaping import ReshapeService
+from tests.partition.elastic import SETTINGS, ElasticCluster, elastic, settled
+from tests.partition.maps import map_of
+from tests.service.meta_leader import MetaLeader, asked
+
+DRAIN, UNDRAIN, REMOVE = pb.CHANGE_DRAIN, pb.CHANGE_UNDRAIN, pb.CHANGE_REMOVE
+REMOVE_DEAD, PAUSE, RESUME = pb.CHANGE_REMOVE_DEAD, pb.CHANGE_PAUSE, pb.CHANGE_RESUME
+
+
+class Leader(MetaLeader):
+    """Knows all of `cluster`, whose groups follow when it is told to."""
+
+    def __init__(self, cluster: ElasticCluster) -> None:
+        super().__init__(cluster.map)
+        self.cluster = cluster
+        self.refreshed = 0
+        reports = SimpleNamespace(
+            refresh=self._refresh,
+            nodes=cluster.node_reports,
+            groups=cluster.group_reports,
+            silent_s=lambda replica: cluster.silent_s[replica],
+        )
+        self.planning = SimpleNamespace(settings=SETTINGS, last=Plan((), {}), is_settled=True)
+        self.service = ReshapeService(
+            self.view,
+            self.calls,
+            cast("Planning", self.planning),
+            cast("StatusReports", reports),
+            dict,
+        )
+
+    async def _refresh(self) -> None:
+        self.refreshed += 1
+
+    async def asked(self, change: pb.Change, node: str = "", **more: Any) -> bool | str:
+        """Whether it is done, or how the call ended."""
+        request = pb.ReshapeRequest(change=change, node_id=node, **more)
+        found = await asked(self.service.reshape, request)
+        self.cluster.map = self.map
+        return found if isinstance(found, str) else bool(found.is_done)
+
+    def rest(self) -> None:
+        """All partitions move that have to."""
+        self.cluster.rest()
+        self.map = self.cluster.map
+
+
+async def test_a_node_is_drained_and_then_removed() -> None:
+    leader = Leader(settled(elastic(4)))
+    assert await leader.asked(DRAIN, "n4", is_dry_run=True) is True
+    assert leader.proposed == []
+    assert [await leader.asked(DRAIN, "n4"), await leader.asked(DRAIN, "n4")] == [True, True]
+    assert leader.proposed == [SetDraining("n4", True)]
+    said = str(await leader.asked(REMOVE, "n4"))
+    assert said.startswith(
+        "INVALID_ARGUMENT: node n4 still holds 12 partitions: kvstore node drain"
+    )
+    leader.rest()
+    assert await leader.asked(REMOVE, "n4", replica_id=4) is True
+    assert leader.map.replica(ReplicaId(4)) is None
+    assert await leader.asked(REMOVE, "n4", replica_id=4) is True, "the first answer was lost"
+
+
+async def test_a_new_node_of_the_same_name_is_not_removed_in_place_of_the_old_one() -> None:
+    """The first answer was lost, and the machine was set up anew before the client asked again."""
+    leader = Leader(settled(elastic(4)))
+    await leader.asked(DRAIN, "n4")
+    leader.rest()
+    assert await leader.asked(REMOVE, "n4", replica_id=4) is True
+    newcomer = leader.cluster.join("n4")
+    leader.map = leader.cluster.map
+    assert "node n4 has begun anew" in str(await leader.asked(REMOVE, "n4", replica_id=4))
+    assert leader.map.replica(newcomer) is not None
+
+
+async def test_a_node_is_not_removed_while_the_meta_group_counts_its_vote() -> None:
+    """The map gives it none any more, and the group has yet to follow."""
+    leader = Leader(settled(elastic(4)))
+    leader.configuration = Configuration(frozenset(map(MemberId, (1, 2, 4))))
+    await leader.asked(DRAIN, "n4")
+    leader.rest()
+    assert await leader.asked(REMOVE, "n4") is False
+    leader.configuration = Configuration(frozenset(map(MemberId, (1, 2, 3))))
+    leader.is_changing_members = True
+    assert await leader.asked(REMOVE, "n4") is False
+    leader.is_changing_members = False
+    assert await leader.asked(REMOVE, "n4") is True
+
+
+async def test_a_late_request_does_not_undo_a_later_one() -> None:
+    leader = Leader(settled(elastic(4)))
+    seen_epoch = leader.map.epoch
+    assert await leader.asked(PAUSE, seen_epoch=seen_epoch) is True
+    assert await leader.asked(RESUME, seen_epoch=leader.map.epoch) is True
+    assert await leader.asked(PAUSE, seen_epoch=seen_epoch) is False
+    assert leader.proposed == [PauseBalance(True), PauseBalance(False)]
+
+
+async def test_an_undrained_node_stays() -> None:
+    leader = Leader(settled(elastic(4)))
+    for change in (UNDRAIN, DRAIN, UNDRAIN):
+        assert await leader.asked(change, "n4") is True
+    assert leader.proposed == [SetDraining("n4", True), SetDraining("n4", False)]
+
+
+async def test_what_cannot_end_is_refused_by_what_is_known_now() -> None:
+    leader = Leader(settled(elastic(3)))
+    said = "INVALID_ARGUMENT: node n3 cannot be drained: 3 replicas of each partition need 3 nodes"
+    for change in (DRAIN, UNDRAIN):
+        leader.refreshed = 0
+        found = await leader.asked(change, "n3")
+        assert str(found).startswith(said) == (change == DRAIN)
+        assert leader.refreshed == (change == DRAIN)
+    assert leader.proposed == []
+
+
+async def test_a_drain_waits_for_an_election() -> None:
+    leader = Leader(settled(elastic(5)))
+    leader.cluster.fail(3, 4, silent_s=2)
+    drained = asyncio.create_task(leader.asked(DRAIN, "n5"))
+    while leader.refreshed < 2:
+        await asyncio.sleep(0)
+    assert leader.proposed == []
+    leader.cluster.heal()
+    assert await drained is True
+
+
+async def test_a_drain_does_not_wait_for_a_majority_that_is_gone(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(reshaping, "ELECTION_S", 0.0)
+    leader = Leader(settled(elastic(5)))
+    leader.cluster.fail(3, 4, silent_s=2)
+    said = str(await leader.asked(DRAIN, "n5"))
+    assert said.startswith("INVALID_ARGUMENT: partition ")
+    assert "has no leader: too few of its replicas answer" in said
+
+
+async def test_a_wrong_name_is_answered_by_the_right_ones() -> None:
+    said = "INVALID_ARGUMENT: there is no node n33 in this cluster; it has n1, n2, n3"
+    assert await Leader(settled(elastic(3))).asked(DRAIN, "n33") == said
+
+
+async def test_a_leader_that_was_replaced_answers_by_no_old_map() -> None:
+    """It was paused. Meanwhile n4 has joined the cluster, as another node has decided."""
+    leader = Leader(settled(elastic(3)))
+    leader.was_deposed = True
+    said = "UNAVAILABLE: this node does not lead the group"
+    assert str(await leader.asked(DRAIN, "n4")).startswith(said)
+
+
+async def test_a_dead_node_is_removed_when_others_have_what_it_held() -> None:
+    leader = Leader(settled(elastic(4)))
+    assert "node n2 is not dead: it answers" in str(await leader.asked(REMOVE_DEAD, "n2"))
+    leader.cluster.fail(2)
+    leader.silent.add(2)
+    assert await leader.asked(REMOVE_DEAD, "n2") is False
+    leader.rest()
+    assert await leader.asked(REMOVE_DEAD, "n2") is True
+    assert leader.proposed == [SetDraining("n2", True), RemoveNode("n2", ReplicaId(2))]
+
+
+@pytest.mark.parametrize(
+    ("changes", "proposed"),
+    [
+        ((PAUSE, PAUSE, RESUME), [PauseBalance(True), PauseBalance(False)]),
+        ((RESUME,), []),
+    ],
+)
+async def test_balance_is_paused_once(
+    changes: tuple[pb.Change, ...], proposed: list[MetaCommand]
+) -> None:
+    leader = Leader(settled(elastic(3)))
+    for change in changes:
+        assert await leader.asked(change) is True
+    assert leader.proposed == proposed
+
+
+async def test_before_an_upgrade_is_complete_nothing_is_changed() -> None:
+    cluster = elastic(3)
+    cluster.map = map_of(3)
+    said = "UNAVAILABLE: the nodes of a cluster can only change when all have said"
+    assert str(await Leader(cluster).asked(PAUSE)).startswith(said)
+
+
+def test_the_shape_says_who_holds_what_and_what_waits() -> None:
+    leader = Leader(settled(elastic(4)))
+    leader.planning.last = Plan((), {ReplicaId(0): "why all wait", ReplicaId(2): "why n2 waits"})
+    leader.cluster.fail(2, silent_s=31)
+    shape = leader.service.shape()
+    assert shape is not None
+    assert (shape.waiting, shape.moves, shape.is_settled) == ("why all wait", 0, True)
+    assert [(node.partitions, node.votes) for node in shape.nodes] == [
+        (12, True),
+        (12, True),
+        (12, True),
+        (12, False),
+    ]
+    assert (shape.nodes[1].waiting, shape.nodes[1].silent_s) == ("why n2 waits", 31)
+    leader.is_leader = False
+    assert leader.service.shape() is None

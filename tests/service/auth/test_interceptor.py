@@ -1,0 +1,319 @@
+"""Who is let in at the door of a call."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any, cast
+
+import pytest
+from google.protobuf.empty_pb2 import Empty
+
+from kvstore.errors import InvariantViolation, PermissionDenied
+from kvstore.net.http2.served_call import Handler
+from kvstore.net.status import CallFailed, Code
+from kvstore.security.access import Access, Role, TokenHash, User, hash_of
+from kvstore.security.caller import Caller
+from kvstore.security.login import Headers, new_token, passed_on_for, with_token
+from kvstore.service.auth import interceptor as doorkeeper
+from kvstore.service.auth.caller_context import VISIT, Visit, require_ranges
+from kvstore.service.auth.interceptor import Doorkeeper
+from kvstore.service.rpc.handlers import Context, as_status
+from kvstore.storage.apply.meta_machine import MetaMachine
+from tests.partition.maps import map_of
+
+TOKEN = new_token()
+ROLES = [
+    Role("app", read=(b"app/",), write=(b"app/",)),
+    Role("all", read=(b"",), write=(b"",)),
+    Role("admin", is_admin=True),
+]
+GET, STATUS, EVENTS = "/kvstore.v1.KV/Get", "/kvstore.v1.Admin/Status", "/kvstore.v1.KV/Events"
+RESHAPE, BACKUP, JOIN = (f"/kvstore.v1.Admin/{name}" for name in ("Reshape", "Backup", "Join"))
+
+
+class Call:
+    """A call, as far as the door looks at it."""
+
+    def __init__(self, caller: Caller, headers: Headers = ()) -> None:
+        self.caller = caller
+        self.headers: Mapping[str, str] = dict(headers)
+        self.visits: dict[Any, Any] = {}
+        self.ending: CallFailed | None = None
+
+    def time_remaining(self) -> float | None:
+        return None
+
+    def end(self, problem: CallFailed) -> None:
+        self.ending = problem
+
+
+class Meta:
+    """Users and nodes."""
+
+    def __init__(self) -> None:
+        self.map = map_of(3)
+        self.access = Access(1, ROLES)
+        self.give("alice", "app")
+
+    def give(self, user: str, *roles: str) -> None:
+        """The only user has these roles from now on."""
+        tokens = (cast("TokenHash", hash_of(TOKEN)),)
+        self.access = Access(self.access.epoch + 1, ROLES, [User(user, roles, tokens)])
+
+
+class Door:
+    """Every call is answered with who made it."""
+
+    def __init__(self, *, is_on: bool = True, news_s: float = 10.0) -> None:
+        self.meta = Meta()
+        self.now_s = 10.0
+        self.news_s = news_s
+        """All changes of users up to then are known here."""
+        self.keeper = Doorkeeper(
+            cast("MetaMachine", self.meta),
+            lambda: self.now_s,
+            lambda since_s: self.news_s >= since_s,
+            is_on=is_on,
+        )
+        self.keeper.tick()
+
+    async def __call__(self, path: str, call: Call) -> Visit | None:
+        async def answer(_request: object, _context: object) -> Visit | None:
+            return VISIT.get()
+
+        return cast("Visit | None", await self.run(path, call, answer))
+
+    async def run(self, path: str, call: Call, answer: Any) -> object:
+        handler = Handler(answer, bytes, bytes, writes_many=path == BACKUP)
+        guarded = self.keeper.guarded({path: handler})[path]
+        return await guarded.answer(Empty(), cast("Context", call))
+
+    async def refused(self, path: str, call: Call) -> Code:
+        with pytest.raises(CallFailed) as caught:
+            await self(path, call)
+        assert caught.value.trailers["kvstore-outcome"] == "definite"
+        return caught.value.code
+
+
+@pytest.fixture
+def door(monkeypatch: pytest.MonkeyPatch) -> Door:
+    monkeypatch.setattr(doorkeeper, "delay_s", lambda _count: 0.0)
+    return Door()
+
+
+def with_her_token() -> Call:
+    return Call(Caller("[::1]:1"), with_token(TOKEN).headers)
+
+
+async def test_a_method_that_is_missing_in_the_table_stops_the_start(door: Door) -> None:
+    with pytest.raises(InvariantViolation, match="nobody says who may call"):
+        await door("/kvstore.v1.KV/New", with_her_token())
+
+
+async def test_whom_a_token_names_is_known_by_its_rights(door: Door) -> None:
+    visit = await door(GET, with_her_token())
+    assert visit is not None
+    assert visit.caller.user == "alice"
+    assert visit.limits is not None
+    assert visit.limits.reads.has(b"app/1")
+    door.meta.give("alice", "all")
+    visit = await door(GET, with_her_token())
+    assert visit is not None
+    assert visit.limits is None  # no key has to be looked at
+
+
+async def test_who_shows_nothing_or_a_wrong_token_is_a_stranger(door: Door) -> None:
+    assert await door.refused(GET, Call(Caller("a"))) is Code.UNAUTHENTICATED
+    wrong = Call(Caller("a"), with_token(new_token()).headers)
+    assert await door.refused(GET, wrong) is Code.UNAUTHENTICATED
+    # A certificate does not help whose token was revoked.
+    wrong.caller = Caller("a", user="alice")
+    assert await door.refused(GET, wrong) is Code.UNAUTHENTICATED
+    wrong.caller = Caller("a", node="n1")
+    assert await door.refused(JOIN, wrong) is Code.UNAUTHENTICATED
+
+
+async def test_one_connection_may_bring_calls_of_several(door: Door) -> None:
+    call = with_her_token()
+    assert await door(GET, call)
+    shown, call.headers = call.headers, {}
+    assert await door.refused(GET, call) is Code.UNAUTHENTICATED
+    call.headers = shown
+    assert await door(GET, call)
+
+
+async def test_a_revoked_token_is_refused_on_connections_that_have_shown_it(door: Door) -> None:
+    call = with_her_token()
+    assert await door(GET, call)
+    door.meta.access = Access(9, ROLES, [User("alice", ("app",))])
+    assert await door.refused(GET, call) is Code.UNAUTHENTICATED
+
+
+async def test_calls_that_manage_the_cluster_are_for_admins_and_nodes(door: Door) -> None:
+    assert await door.refused(RESHAPE, with_her_token()) is Code.PERMISSION_DENIED
+    door.meta.give("alice", "all")
+    assert await door.refused(RESHAPE, with_her_token()) is Code.PERMISSION_DENIED
+    door.meta.give("alice", "admin")
+    assert await door(RESHAPE, with_her_token())
+    assert await door(RESHAPE, Call(Caller("a", node="n1")))
+    assert await door.refused(JOIN, with_her_token()) is Code.PERMISSION_DENIED
+    await door(JOIN, Call(Caller("a", node="n9")))  # it is about to become one
+
+
+async def test_a_node_that_passes_a_call_on_may_only_do_what_the_user_may(door: Door) -> None:
+    node = Caller("a", node="n1")
+    visit = await door(GET, Call(node, passed_on_for("alice").headers))
+    assert visit is not None
+    assert visit.caller == Caller("a", user="alice")
+    call = Call(node, passed_on_for("alice").headers)
+    assert await door.refused(RESHAPE, call) is Code.PERMISSION_DENIED
+    assert await door.refused(JOIN, call) is Code.PERMISSION_DENIED
+    for caller, user in (
+        (node, ""),  # for somebody who has not said who he is
+        (node, "carol"),
+        (Caller("a"), "alice"),
+        (Caller("a", user="alice"), "alice"),
+        (Caller("a", node="n9"), "alice"),  # has left, or never was there
+    ):
+        call = Call(caller, passed_on_for(user).headers)
+        assert await door.refused(GET, call) is Code.UNAUTHENTICATED
+
+
+async def test_a_node_that_was_removed_manages_nothing_any_more(door: Door) -> None:
+    call = Call(Caller("a", node="n3"))
+    assert await door(RESHAPE, call)
+    door.meta.map = map_of(2)
+    assert await door.refused(RESHAPE, call) is Code.PERMISSION_DENIED
+
+
+async def test_nodes_may_end_the_transactions_of_others_and_read_nothing(door: Door) -> None:
+    call = Call(Caller("a", node="n3"))
+    visit = await door(GET, call)
+    assert visit is not None
+    assert visit.limits is not None
+    assert visit.limits.may_end
+    assert not visit.limits.reads.has(b"app/1")
+    door.meta.map = map_of(2)
+    visit = await door(GET, call)
+    assert visit is not None
+    assert visit.limits is not None
+    assert not visit.limits.may_end
+
+
+async def test_a_long_call_ends_when_its_keys_may_not_be_read_any_more(door: Door) -> None:
+    under_way = asyncio.Event()
+
+    async def wait(_request: object, _context: object) -> None:
+        require_ranges([(b"app/", b"app0")])
+        under_way.set()
+        await asyncio.Event().wait()
+
+    call = with_her_token()
+    task = asyncio.create_task(door.run(EVENTS, call, wait))
+    await under_way.wait()
+    door.meta.give("alice", "app", "admin")
+    door.keeper.tick()
+    assert call.ending is None
+    door.meta.give("alice", "admin")
+    door.keeper.tick()
+    assert call.ending is not None
+    assert call.ending.code is Code.PERMISSION_DENIED
+    task.cancel()
+
+
+async def test_a_backup_ends_when_not_all_keys_may_be_read_any_more(door: Door) -> None:
+    assert await door.refused(BACKUP, with_her_token()) is Code.PERMISSION_DENIED
+    door.meta.give("alice", "all")
+    call = with_her_token()
+    under_way = asyncio.Event()
+
+    async def send(_request: object, _context: object) -> None:
+        under_way.set()
+        await asyncio.Event().wait()
+
+    task = asyncio.create_task(door.run(BACKUP, call, send))
+    await under_way.wait()
+    door.meta.give("alice", "app")
+    door.keeper.tick()
+    assert call.ending is not None
+    task.cancel()
+
+
+async def test_where_permissions_are_off_everybody_may_do_everything() -> None:
+    """And a node still says for whom it passes a call on: others may ask."""
+    door = Door(is_on=False)
+    for call in (Call(Caller("a")), with_her_token()):
+        visit = await door(GET, call)
+        assert visit is not None
+        assert visit.limits is None
+        assert visit.caller.user == ("alice" if call.headers else None)
+        assert await door(RESHAPE, call)
+
+
+async def test_a_token_that_this_node_learns_of_only_now_counts(
+    door: Door, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    known = door.meta.access
+    door.meta.access = Access(1, ROLES)
+
+    def learn(_count: int) -> float:
+        door.meta.access = known
+        return 0.0
+
+    monkeypatch.setattr(doorkeeper, "delay_s", learn)
+    assert await door(GET, with_her_token())
+
+
+async def test_a_node_that_does_not_know_the_cluster_yet_sends_callers_to_others(
+    door: Door,
+) -> None:
+    door.meta.map = cast("Any", None)
+    door.meta.access = Access()
+    assert await door.refused(GET, with_her_token()) is Code.UNAVAILABLE
+
+
+async def test_a_node_that_has_lost_the_others_sends_those_whom_it_would_refuse_to_them(
+    door: Door,
+) -> None:
+    """They may have a token or a role of which this one has not heard."""
+    door.now_s = door.news_s + 60.0
+    assert await door(GET, with_her_token())
+    wrong = Call(Caller("a"), with_token(new_token()).headers)
+    for path, call in ((GET, wrong), (GET, Call(Caller("a"))), (RESHAPE, with_her_token())):
+        assert await door.refused(path, call) is Code.UNAVAILABLE
+
+    async def read(_request: object, _context: object) -> None:
+        raise as_status(PermissionDenied("web/"))
+
+    with pytest.raises(CallFailed, match="ask another one"):
+        await door.run(EVENTS, with_her_token(), read)
+    door.news_s = door.now_s
+    assert await door.refused(GET, wrong) is Code.UNAUTHENTICATED
+
+
+async def test_a_node_that_was_away_serves_no_keys_before_it_has_caught_up() -> None:
+    door = Door(news_s=9.0)
+    door.meta.give("alice", "all")
+    assert await door.refused(GET, with_her_token()) is Code.UNAVAILABLE
+    assert await door.refused(BACKUP, with_her_token()) is Code.UNAVAILABLE
+    assert await door(STATUS, with_her_token())
+    door.news_s = 10.0
+    door.keeper.tick()
+    assert await door(GET, with_her_token())
+
+
+async def test_a_node_that_finds_no_others_goes_on_with_the_users_that_it_knows() -> None:
+    door = Door(news_s=9.0)
+    door.now_s += 4.0
+    door.keeper.tick()
+    assert await door.refused(GET, with_her_token()) is Code.UNAVAILABLE
+    door.now_s += 2.0
+    door.keeper.tick()
+    assert await door(GET, with_her_token())
+
+
+async def test_the_scheme_of_a_token_may_be_in_lower_case(door: Door) -> None:
+    visit = await door(GET, Call(Caller("host:1"), (("authorization", f"bearer {TOKEN}"),)))
+    assert visit is not None
+    assert visit.caller.user == "alice"

@@ -1,0 +1,115 @@
+"""What a user may do with keys: the operations of a command, and reads."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvstore.codec.byteslist import decode_places
+from kvstore.codec.change import Action, Change, Fence, encode_change, increment_operand
+from kvstore.codec.command import CLIENT_KINDS, Command, OperationKind
+from kvstore.codec.scan import Scan, ViewAction
+from kvstore.codec.transaction import (
+    Comparison,
+    Operations,
+    Relation,
+    Subject,
+    Transaction,
+    encode_transaction,
+)
+from kvstore.security.access import Rights
+from kvstore.security.spans import Spans
+from kvstore.service.auth import key_checks
+from kvstore.service.auth.key_checks import Denied, require_reads, require_writes
+
+BOTH, READ, WRITE, NONE = b"both/", b"read/", b"write/", b"none/"
+RIGHTS = Rights(reads=Spans([BOTH, READ]), writes=Spans([BOTH, WRITE]))
+PUT, DELETE, CHANGE = OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE
+
+
+def denied_places(*operations: tuple[int, bytes, bytes]) -> tuple[int, ...]:
+    kinds, keys, arguments = zip(*operations, strict=True)
+    try:
+        require_writes(Command(bytes(kinds), list(keys), list(arguments)), RIGHTS)
+    except Denied as denial:
+        return decode_places(denial.encoded_places)
+    return ()
+
+
+def allows(kind: int, key: bytes, argument: bytes = b"") -> bool:
+    return not denied_places((kind, key, argument))
+
+
+def test_each_operation_is_judged_for_itself() -> None:
+    simple = [(PUT, each, b"x") for each in (BOTH, READ, WRITE, NONE, WRITE)]
+    assert denied_places(*simple) == (1, 3)
+    touch = encode_change(Change(Action.TOUCH))
+    assert denied_places(*simple, (CHANGE, BOTH, touch), (CHANGE, READ, touch)) == (1, 3, 6)
+    assert denied_places((DELETE, WRITE, b""), (DELETE, READ, b"")) == (1,)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        Change(Action.PUT, b"x", returns_previous=True),
+        Change(Action.PUT, b"x", if_value=b"y"),
+        Change(Action.INCREMENT, increment_operand(1, 0)),
+    ],
+    ids=["previous", "condition", "sum"],
+)
+def test_a_write_that_tells_of_the_value_needs_to_read(change: Change) -> None:
+    argument = encode_change(change)
+    assert [allows(CHANGE, key, argument) for key in (BOTH, READ, WRITE)] == [True, False, False]
+
+
+def test_a_write_may_depend_on_whether_there_is_such_a_key() -> None:
+    for change in (Change(Action.PUT, b"x", if_absent=True), Change(Action.DELETE, if_revision=3)):
+        assert allows(CHANGE, WRITE, encode_change(change))
+
+
+def test_a_token_of_a_lock_is_shown_only_by_those_who_may_write_the_lock() -> None:
+    """It shuts out all earlier holders."""
+    for lock, is_allowed in ((BOTH, True), (WRITE, True), (READ, False), (NONE, False)):
+        change = Change(Action.PUT, b"x", fence=Fence(lock, 1))
+        assert allows(CHANGE, BOTH, encode_change(change)) is is_allowed
+
+
+@pytest.mark.parametrize(
+    ("compared", "kind", "key", "is_allowed"),
+    [
+        (READ, PUT, WRITE, True),
+        (WRITE, PUT, WRITE, False),
+        (READ, PUT, READ, False),
+        (READ, OperationKind.GET, READ, True),
+        (READ, OperationKind.GET, WRITE, False),
+        (NONE, OperationKind.GET, READ, False),
+    ],
+)
+def test_all_of_a_transaction_has_to_be_allowed(
+    compared: bytes, kind: OperationKind, key: bytes, is_allowed: bool
+) -> None:
+    """In both branches: which one is done tells of a value, too."""
+    comparison = Comparison(compared, Subject.VALUE, Relation.EQUAL, b"x")
+    branch = Operations(bytes((kind,)), [key], [b""])
+    for branches in ((branch, Operations()), (Operations(), branch)):
+        argument = encode_transaction(Transaction([comparison], *branches))
+        assert allows(OperationKind.TRANSACTION, BOTH, argument) is is_allowed
+
+
+def test_every_operation_of_clients_has_its_rule() -> None:
+    assert set(CLIENT_KINDS) <= key_checks._MAY.keys()
+
+
+def test_reads_are_of_keys_that_may_be_read() -> None:
+    require_reads([BOTH, READ], RIGHTS)
+    with pytest.raises(Denied) as caught:
+        require_reads([BOTH, WRITE, READ, NONE], RIGHTS)
+    assert decode_places(caught.value.encoded_places) == (1, 3)
+
+
+def test_scans_are_of_ranges_that_may_be_read_as_a_whole() -> None:
+    require_reads(Scan(b"read/", b"read0", 0, 1), RIGHTS)
+    for start, end in ((b"read/", b"read1"), (b"", None), (b"write/", b"write0")):
+        with pytest.raises(Denied, match="may not read all keys from"):
+            require_reads(Scan(start, end, 0, 1), RIGHTS)
+        # This one reads nothing, and names no range of its own.
+        require_reads(Scan(start, end, 0, 1, view_action=ViewAction.CLOSE), RIGHTS)

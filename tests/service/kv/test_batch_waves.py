@@ -1,0 +1,133 @@
+"""A large call reaches the host in waves, and no round serves reads for long."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import cast
+
+import pytest
+
+from kvstore.cluster.ids import PartitionId
+from kvstore.codec.byteslist import decode_places, encode_list
+from kvstore.codec.change import Action, Change, encode_change
+from kvstore.codec.command import OperationKind, encode_command
+from kvstore.codec.limits import SECTION_OPERATIONS_MAX
+from kvstore.codec.scan import Scan, encode_scan
+from kvstore.codec.transaction import Operations, Transaction, encode_transaction
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.replica import rounds
+from kvstore.replica.requests import Answer, Request, Status
+from kvstore.security.access import Access, Rights, Role, User
+from kvstore.service.kv.batch import BatchReply, enter
+from kvstore.service.kv.batch_waves import Waves
+from tests.replica.world import LONG_TICKS, World
+from tests.service.kv.test_batch_room import keys_of
+from tests.service.kv.test_batches import ME, view_of
+
+WRITE, READ, SCAN = pb.SECTION_KIND_WRITE, pb.SECTION_KIND_READ, pb.SECTION_KIND_SCAN
+PAGE = encode_scan(Scan(b"", None, 0, 1000))
+
+
+@pytest.fixture
+def world() -> World:
+    world = World(size=1)
+    world.until(world.serves)
+    return world
+
+
+def call_of(kind: int, bodies: list[bytes]) -> tuple[pb.BatchRequest, BatchReply]:
+    count = len(bodies)
+    call = pb.BatchRequest(partition_ids=[0] * count, kinds=[kind] * count, bodies=bodies)
+    return call, BatchReply(asyncio.get_running_loop().create_future(), count)
+
+
+async def answered(
+    world: World,
+    kind: int,
+    bodies: list[bytes],
+    rights: Rights | None = None,
+    ticks_left: Callable[[], int] = lambda: LONG_TICKS,
+) -> tuple[list[Answer], list[int]]:
+    """Returns the answers to sections for partition 0, and how many were entered in each turn."""
+    call, reply = call_of(kind, bodies)
+    entered: list[Request] = []
+    waves = Waves(view_of(world), reply, ticks_left, rights)
+    entering = asyncio.create_task(waves.enter(call, entered.extend))
+    turns = []
+    while not (entering.done() and (entering.exception() or reply.done.done())):
+        await asyncio.sleep(0)
+        turns.append(len(entered) - sum(turns))
+        world.run()
+    await entering
+    return cast("list[Answer]", reply.answers), turns
+
+
+def command(kind: int, keys: list[bytes], argument: bytes) -> bytes:
+    return encode_command(bytes([kind]) * len(keys), keys, [argument] * len(keys))
+
+
+async def test_commands_for_one_partition_enter_one_by_one_in_order(world: World) -> None:
+    put = command(OperationKind.PUT, keys_of(world, 0, 1), b"v")
+    answers, turns = await answered(world, WRITE, [put] * 5)
+    assert max(turns) == 1
+    assert [answer.revision for answer in answers] == [1, 2, 3, 4, 5]
+
+
+async def test_scans_enter_a_few_at_a_time(world: World) -> None:
+    answers, turns = await answered(world, SCAN, [PAGE] * 200)
+    assert {answer.status for answer in answers} == {Status.OK}
+    assert max(turns) <= 20
+
+
+async def test_later_waves_are_not_entered_when_the_time_is_up(world: World) -> None:
+    answers, turns = await answered(world, SCAN, [PAGE] * 200, ticks_left=lambda: 0)
+    assert sum(turns) <= 20
+    assert {answer.status for answer in answers[sum(turns) :]} == {Status.UNAVAILABLE}
+
+
+async def test_a_denial_names_its_places_in_the_whole_command(world: World) -> None:
+    allowed, other = keys_of(world, 0, 2)
+    access = Access(1, [Role("one", write=(allowed,))], [User("ada", ("one",))])
+    keys = [other if place in (3, 2900) else allowed for place in range(3000)]
+    body = command(OperationKind.CHANGE, keys, encode_change(Change(Action.PUT, b"v")))
+    world.members[ME].host.follower_reads.has_map_of(world.now_s())
+    world.tick(2)
+    (answer,), turns = await answered(world, WRITE, [body], access.rights_of("ada"))
+    assert (answer.status, decode_places(answer.result)) == (Status.DENIED, (3, 2900))
+    assert len(turns) > 5, "other tasks ran between the slices"
+
+
+async def test_the_parts_of_transactions_count_as_operations(world: World) -> None:
+    keys = keys_of(world, 0, 1)
+    then = Operations(bytes([OperationKind.DELETE]) * 1024, keys * 1024, [b""] * 1024)
+    argument = encode_transaction(Transaction([], then, Operations()))
+    body = command(OperationKind.TRANSACTION, keys * (SECTION_OPERATIONS_MAX // 1024), argument)
+    (answer,), _turns = await answered(world, WRITE, [body])
+    assert answer.status is Status.INVALID
+    assert f"more than {SECTION_OPERATIONS_MAX} operations" in answer.detail
+
+
+async def test_large_reads_of_one_partition_take_several_rounds(world: World) -> None:
+    (key,) = keys_of(world, 0, 1)
+    world.put(key, bytes(200_000))
+    world.run()
+    call, reply = call_of(READ, [encode_list([key] * 40)] * 6)
+    host = world.members[ME].host
+    before = host.rounds
+    enter(view_of(world), call, reply, LONG_TICKS)
+    world.run()
+    assert [answer and answer.status for answer in reply.answers] == [Status.OK] * 6
+    assert host.rounds - before >= 3
+
+
+def test_a_round_that_is_out_of_time_leaves_reads_to_the_next(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rounds, "_SERVING_S_MAX", 1e-9)  # each look at the clock takes longer
+    host = world.members[ME].host
+    before = host.rounds
+    gets = [world.get(keys_of(world, PartitionId(each), 1)[0]) for each in range(2)]
+    world.run()
+    assert [each.status for each in gets] == [Status.OK] * 2
+    assert host.rounds - before == 2

@@ -1,0 +1,210 @@
+"""`Events` calls on a real host: what is refused and why, and what an answer tells."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, cast
+
+import pytest
+
+from kvstore.client import AsyncClient
+from kvstore.cluster.ids import group_of
+from kvstore.codec.command import OperationKind, encode_command
+from kvstore.codec.events import decode_events
+from kvstore.codec.history import HistoryOrder, encode_order
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.net.status import CallFailed, Code
+from kvstore.replica.watch.history import HistoryLimits
+from kvstore.security.access import Access, Rights
+from kvstore.security.caller import Caller
+from kvstore.security.spans import Spans
+from kvstore.service.auth.caller_context import VISIT, Visit
+from kvstore.service.kv import events
+from kvstore.service.kv.kv_service import KVService
+from kvstore.service.rpc.handlers import Context
+from tests.replica.world import World
+from tests.service.kv.test_batches import KEY, ME, Call, view_of
+
+OK = pb.PartitionEvents.STATUS_OK
+
+
+class Node:
+    """A node alone, with one partition that keeps its history."""
+
+    def __init__(self, level: int = 1, **settings: Any) -> None:
+        self.world = World(size=1, partitions=1, stays={ME: 1} if level else {}, **settings)
+        self.world.until(self.world.serves)
+        self.write(OperationKind.HISTORY, b"", encode_order(HistoryOrder(keeps=True)))
+        view = view_of(self.world)
+        self.view = view
+        self.service = KVService(view, cast("AsyncClient", None), view.tick_ms)
+        self.answer = self.service.handler()["/kvstore.v1.KV/Events"].answer
+
+    def write(self, kind: OperationKind, key: bytes, argument: bytes) -> None:
+        group = group_of(self.world.partition_of(KEY))
+        command = encode_command(bytes((kind,)), [key], [argument])
+        answers = self.world.write(group, command, ME)
+        self.world.until(lambda: answers.answer is not None)
+
+    def put(self, key: bytes) -> None:
+        self.write(OperationKind.PUT, key, b"value")
+        self.world.run()
+
+    @property
+    def parked(self) -> int:
+        return len(self.world.members[ME].host.feeds)
+
+    async def ask(self, *, caller: str = "[::1]:1", **fields: Any) -> pb.EventsResponse:
+        request = pb.EventsRequest(**{"partition_ids": [0], **fields})
+        response = await self.answer(request, cast("Context", Call(caller)))
+        assert isinstance(response, pb.EventsResponse)
+        return response
+
+    async def refusal(self, **fields: Any) -> tuple[Code, str]:
+        with pytest.raises(CallFailed) as caught:
+            await self.ask(**fields)
+        return caught.value.code, caught.value.details
+
+
+@pytest.fixture
+def node() -> Node:
+    return Node()
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    async with asyncio.timeout(30):
+        while not condition():
+            await asyncio.sleep(0)
+
+
+async def test_a_call_waits_for_the_first_event(node: Node) -> None:
+    (here,) = (await node.ask()).partitions
+    assert (here.status, list(here.events)) == (OK, [])
+    call = asyncio.create_task(node.ask(after_revisions=[here.through_revision], wait_ms=20_000))
+    await until(lambda: node.parked == 1)
+    node.put(KEY)
+    (found,) = (await call).partitions
+    (data,) = found.events
+    assert decode_events(data).keys == [KEY]
+    assert found.through_revision == here.through_revision + 1
+    assert found.through_index > here.through_index
+    assert (found.since_revision, found.leader) == (0, ME)
+
+
+async def test_the_answer_has_the_map_if_the_caller_knows_an_older_one(node: Node) -> None:
+    epoch = node.view.epoch
+    assert (await node.ask(map_epoch=epoch - 1)).map.epoch == epoch
+    assert not (await node.ask(map_epoch=epoch)).HasField("map")
+
+
+async def test_a_caller_that_goes_away_leaves_nothing_behind(node: Node) -> None:
+    call = asyncio.create_task(node.ask(wait_ms=20_000))
+    await until(lambda: node.parked == 1)
+    call.cancel()
+    await asyncio.gather(call, return_exceptions=True)
+    assert node.parked == 0
+    assert not node.world.members[ME].host.feeds.parked
+
+
+async def test_a_connection_leaves_room_for_the_calls_of_others(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(events, "CALLS_MAX", 4)
+    node = Node()
+    calls = [asyncio.create_task(node.ask(wait_ms=20_000)) for _ in range(2)]
+    await until(lambda: node.parked == 2)
+    code, why = await node.refusal(wait_ms=20_000)
+    assert code is Code.RESOURCE_EXHAUSTED
+    assert "2 calls wait for changes on this node; the limit is 4" in why
+    calls.append(asyncio.create_task(node.ask(wait_ms=20_000, caller="[::1]:2")))
+    await until(lambda: node.parked == 3)
+    node.put(KEY)
+    assert len(await asyncio.gather(*calls)) == 3
+
+
+async def test_a_user_leaves_room_for_other_users_however_many_connections_it_has(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(events, "CALLS_MAX", 4)
+    node = Node()
+
+    async def ask(user: str, port: int) -> pb.EventsResponse:
+        peer = f"[::1]:{port}"
+        VISIT.set(Visit(Caller(peer, user=user), Access(), None, Rights(Spans([b""]), Spans([]))))
+        return await node.ask(wait_ms=20_000, caller=peer)
+
+    calls = [asyncio.create_task(ask("ada", port)) for port in (1, 2)]
+    await until(lambda: node.parked == 2)
+    with pytest.raises(CallFailed, match="no user may have more than it leaves to others"):
+        await asyncio.create_task(ask("ada", 3))
+    calls.append(asyncio.create_task(ask("bob", 4)))
+    await until(lambda: node.parked == 3)
+    node.put(KEY)
+    await asyncio.gather(*calls)
+
+
+async def test_a_large_request_counts_as_several_and_is_not_kept(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(events, "CALLS_MAX", 4)
+    node = Node()
+    keys = [bytes([number]) * 4096 for number in range(10)]
+    ranges = [pb.KeyRange(start=key, end=key + b"\0") for key in keys]
+    events._cached_ranges.cache_clear()
+    await node.ask(ranges=ranges[:4])
+    assert events._cached_ranges.cache_info().currsize == 0
+    code, _ = await node.refusal(ranges=ranges)
+    assert code is Code.RESOURCE_EXHAUSTED
+
+
+async def test_a_position_ahead_of_the_partition_is_gone_at_once(node: Node) -> None:
+    node.put(KEY)
+    call = asyncio.create_task(node.ask(after_revisions=[50], wait_ms=20_000))
+    while not call.done():
+        await asyncio.sleep(0)
+        node.world.run()
+        assert node.parked == 0
+    (found,) = call.result().partitions
+    assert (found.status, found.through_revision) == (pb.PartitionEvents.STATUS_GONE, 1)
+
+
+@pytest.mark.parametrize(
+    ("fields", "why"),
+    [
+        ({"partition_ids": []}, "partition_ids is empty"),
+        ({"partition_ids": [1]}, "partition is 1; there are 1"),
+        ({"partition_ids": [0, 0]}, "names a partition twice"),
+        ({"partition_ids": range(10_000)}, "or more than 1"),
+        ({"cluster_id": "c" * 257}, "cluster_id has over 256 characters"),
+        ({"ranges": [pb.KeyRange(start=bytes(4098))]}, "4098 bytes; the limit is 4097"),
+        ({"ranges": [pb.KeyRange(end=bytes(4098))]}, "4098 bytes; the limit is 4097"),
+        ({"after_revisions": [1, 2]}, "must be parallel"),
+        ({"ranges": [pb.KeyRange()] * 1025}, "1025"),
+        ({"ranges": [pb.KeyRange(start=b"b", end=b"a")]}, "not empty"),
+        ({"ranges": [pb.KeyRange(start=b"a"), pb.KeyRange(start=b"b")]}, "disjoint"),
+        ({"ranges": [pb.KeyRange(start=b"b", end=b"c"), pb.KeyRange(start=b"a")]}, "in order"),
+    ],
+)
+async def test_what_makes_no_sense_is_refused(node: Node, fields: Any, why: str) -> None:
+    code, said = await node.refusal(**fields)
+    assert code is Code.INVALID_ARGUMENT
+    assert why in said
+
+
+async def test_a_node_of_another_cluster_refuses(node: Node) -> None:
+    code, why = await node.refusal(cluster_id="another")
+    assert code is Code.FAILED_PRECONDITION
+    assert f"belongs to cluster {node.view.cluster_id}, not another" in why
+
+
+async def test_a_cluster_with_older_nodes_says_that_it_has_to_be_upgraded() -> None:
+    code, why = await Node(level=0).refusal()
+    assert code is Code.FAILED_PRECONDITION
+    assert "older release" in why
+
+
+async def test_nodes_that_keep_no_changes_name_the_setting() -> None:
+    code, why = await Node(history=HistoryLimits(age_ms=0)).refusal()
+    assert code is Code.FAILED_PRECONDITION
+    assert "another history-s than 0" in why

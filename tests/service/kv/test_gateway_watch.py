@@ -1,0 +1,184 @@
+"""`Watch` as other languages call it: gRPC's own client at a node's port."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from random import Random
+from typing import Any
+
+import grpc
+import grpc.aio
+import pytest
+
+from kvstore.client import AsyncClient
+from kvstore.codec.tokens import WatchCursor, encode_watch_cursor
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.service.kv import gateway_watch as plain_watch
+from kvstore.service.kv.gateway_watch import WatchCalls
+from kvstore.service.rpc.handlers import KV, service
+from tests.client.fake_cluster import CLUSTER_ID, running
+from tests.http2.support import until
+from tests.service.door import Door
+
+PUT, DELETE = pb.KeyChange.KIND_PUT, pb.KeyChange.KIND_DELETE
+
+
+class Node:
+    """A node's port, with the call alone."""
+
+    def __init__(self, kv: AsyncClient, calls: WatchCalls, channel: grpc.aio.Channel) -> None:
+        self.kv = kv
+        self.calls = calls
+        self._watch = channel.unary_stream(
+            "/kvstore.v1.KV/Watch",
+            request_serializer=pb.WatchRequest.SerializeToString,
+            response_deserializer=pb.WatchResponse.FromString,
+        )
+
+    async def watch(self, **fields: Any) -> Stream:
+        """A stream that has begun."""
+        stream = Stream(self._watch(pb.WatchRequest(**fields)))
+        await stream.read()
+        return stream
+
+
+class Stream:
+    """A call, read one message at a time."""
+
+    def __init__(self, call: Any) -> None:
+        self.call = call
+        self.cursor = ""
+
+    async def read(self) -> list[pb.KeyChange]:
+        message = await self.call.read()
+        assert isinstance(message, pb.WatchResponse)
+        self.cursor = message.cursor
+        return list(message.changes)
+
+    async def changes(self, count: int) -> list[pb.KeyChange]:
+        """The next so many."""
+        found: list[pb.KeyChange] = []
+        while len(found) < count:
+            found += await self.read()
+        return found
+
+    async def end(self) -> tuple[grpc.StatusCode, str]:
+        with pytest.raises(grpc.aio.AioRpcError) as caught:
+            await self.changes(1 << 60)
+        return caught.value.code(), caught.value.details() or ""
+
+
+@pytest.fixture
+async def node() -> AsyncIterator[Node]:
+    async with running() as cluster, AsyncClient(cluster.endpoints, random=Random(1)) as kv:
+        calls = WatchCalls(kv)
+        async with Door(more=[service(KV, calls)]) as door, door.channel() as channel:
+            yield Node(kv, calls, channel)
+
+
+async def test_a_stream_gives_every_change_after_its_first_answer(node: Node) -> None:
+    await node.kv.put("user/1", "before")
+    stream = await node.watch(prefix=b"user/", previous=True)
+    revision = await node.kv.put("user/1", "Ada")
+    await node.kv.put("other", "is not watched")
+    await node.kv.delete("user/1")
+    put, delete = await stream.changes(2)
+    assert (put.kind, put.key, put.value, put.revision) == (PUT, b"user/1", b"Ada", revision)
+    assert put.previous.value == b"before"
+    assert (delete.kind, delete.key, delete.value) == (DELETE, b"user/1", b"")
+
+
+async def test_a_cursor_goes_on_behind_what_came_with_it(node: Node) -> None:
+    first = await node.watch()
+    await node.kv.put("a", "1")
+    await first.changes(1)
+    first.call.cancel()
+    await node.kv.put("b", "2")
+    second = await node.watch(cursor=first.cursor)
+    (change,) = await second.changes(1)
+    assert change.key == b"b"
+
+
+async def test_a_snapshot_comes_before_the_changes(node: Node) -> None:
+    for key in ("a", "b"):
+        await node.kv.put(key, "old")
+    stream = await node.watch(snapshot=True, keys_only=True)
+    there = await stream.changes(2)
+    assert [(each.key, each.is_snapshot) for each in there] == [(b"a", True), (b"b", True)]
+    await node.kv.put("c", "new")
+    (change,) = await stream.changes(1)
+    assert (change.key, change.value, change.is_snapshot) == (b"c", b"", False)
+
+
+async def test_quiet_keys_have_progress_too(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(plain_watch, "PROGRESS_S", 0.01)
+    monkeypatch.setattr("kvstore.client.watch.feed.WAIT_MS", 10)
+    stream = await node.watch(key=b"{q}/quiet")
+    before = stream.cursor
+    await node.kv.put("{q}/another", "x")
+    while stream.cursor == before:
+        assert await stream.read() == []
+
+
+async def test_a_stream_is_not_silent_while_nothing_changes(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(plain_watch, "PROGRESS_S", 0.01)
+    stream = await node.watch()
+    before = stream.cursor
+    for _ in range(3):
+        assert await asyncio.wait_for(stream.read(), 10) == []
+    assert stream.cursor == before
+
+
+async def test_a_cursor_that_is_ahead_of_the_cluster_is_out_of_range(node: Node) -> None:
+    ahead = encode_watch_cursor(WatchCursor(CLUSTER_ID, b"", None, None, {0: 50}))
+    code, said = await Stream(node._watch(pb.WatchRequest(cursor=ahead))).end()
+    assert code is grpc.StatusCode.OUT_OF_RANGE
+    assert "rolled back" in said
+
+
+async def test_one_that_does_not_read_holds_nothing_and_misses_nothing(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(plain_watch, "PATIENCE_S", 0.01)
+    stream = await node.watch()
+    keys = [b"%03d" % number for number in range(100)]
+    for key in keys:
+        await node.kv.put(key, bytes(100_000))
+    await until(lambda: not node.calls._open)
+    found = await stream.changes(len(keys))
+    assert sorted(change.key for change in found) == keys
+
+
+async def test_when_the_node_stops_callers_go_elsewhere(node: Node) -> None:
+    stream = await node.watch()
+    await node.calls.stop()
+    for each in (stream, Stream(node._watch(pb.WatchRequest()))):
+        code, why = await each.end()
+        assert code is grpc.StatusCode.UNAVAILABLE
+        assert "go on at another one" in why
+
+
+@pytest.mark.parametrize(
+    ("fields", "why"),
+    [
+        ({"cursor": "nonsense"}, "cursor"),
+        ({"key": b"a", "prefix": b"b"}, "prefix"),
+        ({"key": bytes(4097)}, "key has 4097 bytes; the limit is 1 to 4096"),
+        ({"prefix": bytes(1 << 20)}, "prefix has 1048576 bytes; the limit is 4096"),
+        ({"start": bytes(4098)}, "start has 4098 bytes; the limit is 4097"),
+        ({"end": bytes(4098)}, "end has 4098 bytes; the limit is 4097"),
+        ({"cursor": "A" * 70_000}, "the limit is 65536"),
+        (
+            {"cursor": encode_watch_cursor(WatchCursor("c", bytes(5000), None, None, {0: 1}))},
+            "a key in the cursor has 5000 bytes",
+        ),
+        ({"start": b"b", "end": b"a"}, "no key can be watched"),
+    ],
+)
+async def test_what_makes_no_sense_is_refused(node: Node, fields: Any, why: str) -> None:
+    code, said = await Stream(node._watch(pb.WatchRequest(**fields))).end()
+    assert code is grpc.StatusCode.INVALID_ARGUMENT
+    assert why in said

@@ -1,0 +1,222 @@
+"""Answers that callers have not read are bounded: what finds no room waits for it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from typing import Any, cast
+
+import pytest
+
+from kvstore.errors import ResourceExhausted
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.net.http2 import frames
+from kvstore.net.http2.served_call import Handler
+from kvstore.replica.requests import Answer, Status
+from kvstore.security.access import Access, Rights
+from kvstore.security.caller import Caller
+from kvstore.security.spans import Spans
+from kvstore.service.auth.caller_context import VISIT, Visit
+from kvstore.service.kv.batch import BatchReply
+from kvstore.service.kv.quotas import AnswerRoom
+from kvstore.service.rpc.handlers import Context, with_status
+from tests.http2.support import Service, call_frames, frames_of, served, until
+from tests.service.door import Door, link_of
+
+MIB = 1 << 20
+
+
+class Call:
+    """The part of a call's context that is asked here."""
+
+    def __init__(self, caller: str = "one", timeout_s: float = 60) -> None:
+        self.caller = caller
+        self.timeout_s = timeout_s
+        self.callbacks: list[Callable[[Any], None]] = []
+
+    def peer(self) -> str:
+        return self.caller
+
+    def time_remaining(self) -> float:
+        return self.timeout_s
+
+    def add_done_callback(self, callback: Callable[[Any], None]) -> None:
+        self.callbacks.append(callback)
+
+    def leave(self) -> None:
+        for callback in self.callbacks:
+            callback(self)
+
+    @property
+    def context(self) -> Context:
+        return cast("Context", self)
+
+
+class Reads:
+    """A method that answers with values, and counts how often it is asked."""
+
+    def __init__(self, room: AnswerRoom) -> None:
+        self.room = room
+        self.count = 0
+        self.most = 0
+
+    async def answer(self, size: int, _timeout_s: float) -> pb.GetResponse:
+        self.count += 1
+        await asyncio.sleep(0)
+        return pb.GetResponse(record=pb.Record(value=bytes(size)))
+
+    def handler(self) -> dict[str, Handler]:
+        encode = pb.GetResponse.SerializeToString
+        return {"/test.Reads/Get": Handler(with_status(self.get), int, encode)}
+
+    async def get(self, size: int, context: Context) -> pb.GetResponse:
+        found = await self.room.repeatable(self.answer, size, context)
+        self.most = max(self.most, self.room.bytes)
+        return found
+
+
+async def test_a_read_waits_while_its_caller_has_left_enough_unread() -> None:
+    reads = Reads(AnswerRoom(10 * MIB))
+    first, second, other = Call(), Call(), Call("other")
+    await reads.room.repeatable(reads.answer, 6 * MIB, first.context)
+    waiting = asyncio.create_task(reads.room.repeatable(reads.answer, 6 * MIB, second.context))
+    await reads.room.repeatable(reads.answer, 2 * MIB, other.context)
+    assert not waiting.done()
+    assert reads.count == 2
+    first.leave()
+    assert len((await waiting).record.value) == 6 * MIB
+    for call in (second, other):
+        call.leave()
+    assert reads.room.bytes == 0
+
+
+async def test_an_answer_larger_than_expected_is_let_go_of_until_there_is_room() -> None:
+    reads = Reads(AnswerRoom(10 * MIB))
+    calls = [Call() for _ in range(3)]
+    reading = [
+        asyncio.create_task(reads.room.repeatable(reads.answer, 4 * MIB, call.context))
+        for call in calls
+    ]
+    _done, waiting = await asyncio.wait(reading, return_when=asyncio.FIRST_COMPLETED)
+    assert reads.room.bytes <= 10 * MIB
+    while waiting:
+        for call, task in zip(calls, reading, strict=True):
+            if task.done():
+                call.leave()
+        _done, waiting = await asyncio.wait(reading, timeout=0.01)
+    assert reads.count > 3, "what found no room was read again"
+    for call in calls:
+        call.leave()
+    assert reads.room.bytes == 0
+
+
+async def test_a_read_of_many_keys_does_not_wait_until_nobody_else_reads() -> None:
+    reads = Reads(AnswerRoom(10 * MIB))
+    await reads.room.repeatable(reads.answer, MIB, Call().context)
+    asked = reads.room.repeatable(reads.answer, 2 * MIB, Call().context, keys=10_000)
+    assert len((await asked).record.value) == 2 * MIB
+
+
+async def test_who_waits_for_too_long_is_told_why() -> None:
+    reads = Reads(AnswerRoom(10 * MIB))
+    await reads.room.repeatable(reads.answer, 9 * MIB, Call().context)
+    with pytest.raises(ResourceExhausted, match="wait for their callers to read them"):
+        await reads.room.repeatable(reads.answer, 9 * MIB, Call(timeout_s=0.1).context)
+
+
+async def test_a_caller_that_gives_up_takes_no_room_with_it() -> None:
+    reads = Reads(AnswerRoom(10 * MIB))
+    first, last = Call(), Call()
+    await reads.room.repeatable(reads.answer, 9 * MIB, first.context)
+    waiting = [
+        asyncio.create_task(reads.room.repeatable(reads.answer, 9 * MIB, each.context))
+        for each in (Call(), last)
+    ]
+    await asyncio.sleep(0)
+    waiting[0].cancel()
+    first.leave()
+    await waiting[1]
+    last.leave()
+    assert reads.room.bytes == 0
+
+
+@pytest.fixture
+async def door() -> AsyncIterator[tuple[Door, Reads]]:
+    reads = Reads(AnswerRoom(10 * MIB))
+    async with Door(more=[reads.handler()]) as opened:
+        yield opened, reads
+
+
+@pytest.mark.parametrize("is_direct", [True, False], ids=["direct", "foreign"])
+async def test_a_burst_of_large_reads_is_answered_in_bounded_memory(
+    door: tuple[Door, Reads], is_direct: bool
+) -> None:
+    opened, reads = door
+    size = b"%d" % MIB
+    async with opened.channel() as channel:
+        dialer = opened.dialer()
+        if is_direct:
+            link = await link_of(dialer)
+            calls: list[Any] = [link.unary("/test.Reads/Get", size, 60, len) for _ in range(60)]
+        else:
+            get = channel.unary_unary("/test.Reads/Get", response_deserializer=len)
+            calls = [get(size, timeout=60) for _ in range(60)]
+        assert all(each > MIB for each in await asyncio.gather(*calls))
+        assert reads.most <= 10 * MIB
+        await until(lambda: reads.room.bytes == 0)
+        await dialer.close()
+
+
+async def test_an_answer_counts_until_the_caller_has_read_it() -> None:
+    service = Service()
+    ended: list[str] = []
+
+    async def size(request: bytes, context: Any) -> bytes:
+        context.add_done_callback(lambda _context: ended.append(request.decode()))
+        return bytes(int(request))
+
+    service.size = cast("Any", size)  # type: ignore[method-assign]
+    link, pipe = served(service)
+    link.data_received(frames.settings(()) + call_frames(1, "Size", b"70000"))
+    await until(lambda: len(frames_of(bytes(pipe.written))) > 4)
+    assert not ended, "the windows of the caller are full"
+    link.data_received(frames.window_update(0, MIB) + frames.window_update(1, MIB))
+    await until(lambda: ended == ["70000"])
+    link.pause_writing()
+    link.data_received(call_frames(3, "Size", b"10"))
+    await until(lambda: not link.streams)
+    await asyncio.sleep(0.01)
+    assert ended == ["70000"], "the socket is full"
+    link.resume_writing()
+    await until(lambda: ended == ["70000", "10"])
+    link.pause_writing()
+    link.data_received(call_frames(5, "Size", b"11"))
+    await until(lambda: not link.streams)
+    link.lose("tested")  # nobody will read it
+    await until(lambda: ended == ["70000", "10", "11"])
+
+
+async def test_sections_without_room_are_to_be_asked_for_again() -> None:
+    room = AnswerRoom(10 * MIB)
+    other, call = Call("other"), Call()
+    assert room.take(other.context, 6 * MIB)
+    done = asyncio.get_running_loop().create_future()
+    reply = BatchReply(done, 3, lambda size: room.take(call.context, size))
+    for slot, size in enumerate((3 * MIB, 3 * MIB, 100)):
+        reply.settle(slot, Answer(Status.OK, bytes(size)))
+    await done
+    statuses = [each.status for each in reply.answers if each]
+    assert statuses == [Status.OK, Status.NO_ROOM, Status.OK]
+
+
+async def test_all_connections_of_a_user_have_one_share() -> None:
+    room = AnswerRoom(10 * MIB)
+
+    def take(user: str, peer: str) -> bool:
+        VISIT.set(Visit(Caller(peer, user=user), Access(), None, Rights(Spans([b""]), Spans([]))))
+        return room.take(Call(peer).context, MIB)
+
+    assert sum(take("ada", f"host:{port}") for port in range(10)) == 5
+    later = room.taker(Call("host:10").context)
+    assert take("bob", "host:11")
+    assert not later(MIB), "a callback counts for the user of its call"

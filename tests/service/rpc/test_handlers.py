@@ -1,0 +1,140 @@
+"""What all RPCs of a node share: they are all answered, in time, and keep nothing when refused."""
+
+from __future__ import annotations
+
+import gc
+import weakref
+from typing import Any, cast
+
+import grpc
+import grpc.aio
+import pytest
+from google.protobuf.descriptor import ServiceDescriptor
+
+from kvstore.errors import InvalidArgument
+from kvstore.metrics.calls import MetricsCalls
+from kvstore.net.http2.served_call import Handler
+from kvstore.net.methods import python_name
+from kvstore.net.status import CallFailed
+from kvstore.service.admin.access_service import AccessService
+from kvstore.service.admin.admin_service import AdminService
+from kvstore.service.admin.backup_service import BackupService
+from kvstore.service.admin.joining import JoinService
+from kvstore.service.admin.move_ends import MoveEnds
+from kvstore.service.admin.rejoin import RejoinService
+from kvstore.service.admin.reshaping import ReshapeService
+from kvstore.service.kv.events import EventCalls
+from kvstore.service.kv.gateway import PlainCalls
+from kvstore.service.kv.gateway_watch import WatchCalls
+from kvstore.service.kv.kv_service import KVService
+from kvstore.service.peer.peer_service import PeerService
+from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, time_left_s, with_status
+from tests.http2.support import until
+from tests.service.door import Door, link_of
+
+
+@pytest.mark.parametrize(
+    ("service", "rooms"),
+    [
+        (KV, (KVService, EventCalls, PlainCalls, WatchCalls)),
+        (
+            ADMIN,
+            (
+                AdminService,
+                RejoinService,
+                JoinService,
+                ReshapeService,
+                MoveEnds,
+                BackupService,
+                AccessService,
+                MetricsCalls,
+            ),
+        ),
+        (PEER, (PeerService,)),
+    ],
+    ids=lambda each: getattr(each, "name", ""),
+)
+def test_each_method_of_proto_is_answered(
+    service: ServiceDescriptor, rooms: tuple[type[object], ...]
+) -> None:
+    names = [python_name(method.name) for method in service.methods]
+    assert [name for name in names if not any(hasattr(room, name) for room in rooms)] == []
+
+
+class Asked:
+    """A call whose caller waits for `left_s` more."""
+
+    def __init__(self, left_s: float | None) -> None:
+        self._left_s = left_s
+
+    def time_remaining(self) -> float | None:
+        return self._left_s
+
+
+def time_for(left_s: float | None) -> float:
+    return time_left_s(cast("Context", cast("Any", Asked(left_s))))
+
+
+@pytest.mark.parametrize("left_s", [0.002, 0.02, 0.05, 0.06, 1.0, 50.0])
+def test_the_answer_is_due_before_the_caller_gives_up_however_short_the_deadline(
+    left_s: float,
+) -> None:
+    assert left_s / 2 <= time_for(left_s) < left_s
+
+
+def test_a_call_whose_time_is_up_is_tried_for_a_moment() -> None:
+    assert 0 < time_for(0.0) < 0.01
+
+
+def test_a_call_without_a_deadline_has_ten_seconds_and_none_has_more_than_a_minute() -> None:
+    assert time_for(None) == 10
+    assert time_for(7200.0) < 60
+
+
+class Request:
+    """What a weak reference can be made to."""
+
+
+class Refusing:
+    """A method that refuses all there is, and remembers what is still held of it."""
+
+    def __init__(self) -> None:
+        self.held: weakref.WeakSet[Request] = weakref.WeakSet()
+        self.calls = 0
+
+    def handler(self) -> dict[str, Handler]:
+        return {"/test.Refusing/Refuse": Handler(with_status(self.refuse), self.decode, bytes)}
+
+    def decode(self, _data: bytes) -> Request:
+        request = Request()
+        self.held.add(request)
+        self.calls += 1
+        return request
+
+    async def refuse(self, request: Request, _context: Any) -> None:
+        await self.look_at(request)
+
+    async def look_at(self, request: Request) -> None:
+        raise InvalidArgument(f"no {type(request)} is taken")
+
+
+@pytest.mark.parametrize("is_direct", [True, False], ids=["direct", "foreign"])
+async def test_a_refused_request_is_let_go_of_without_the_garbage_collector(
+    is_direct: bool,
+) -> None:
+    refusing = Refusing()
+    async with Door(more=[refusing.handler()]) as door, door.channel() as channel:
+        dialer = door.dialer()
+        link, method = await link_of(dialer), "/test.Refusing/Refuse"
+        gc.disable()
+        try:
+            for _ in range(3):
+                direct, foreign = link.unary, channel.unary_unary(method)
+                call = direct(method, b"", 60, bytes) if is_direct else foreign(b"", timeout=60)
+                with pytest.raises((CallFailed, grpc.aio.AioRpcError)):
+                    await call
+            assert refusing.calls == 3
+            await until(lambda: not refusing.held, 5)
+        finally:
+            gc.enable()
+            await dialer.close()

@@ -1,0 +1,157 @@
+"""The state machine against a model, with all commands and steps on the same few keys.
+
+Apply never raises, a prepared part is applied as it was promised, and equal logs give equal bytes
+however rounds are cut. KVSTORE_MODEL_EXAMPLES=N draws more logs.
+"""
+
+from __future__ import annotations
+
+import os
+from random import Random
+
+from hypothesis import Phase, given, settings
+from hypothesis import strategies as st
+
+from kvstore.codec.change import ChangeStatus
+from kvstore.codec.command import (
+    RULES,
+    OperationKind,
+    Stamp,
+    encode_command,
+    with_clock,
+    with_rules,
+)
+from kvstore.codec.history import HistoryOrder, encode_order
+from kvstore.codec.record import decode_record
+from kvstore.codec.results import CommandOutcome, decode_results
+from kvstore.codec.steps import StepStatus, decode_step_answer
+from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
+from kvstore.storage.state.partition_state import PartitionState
+from tests.storage import model
+from tests.storage.apply.test_changes import operations
+from tests.storage.apply.test_determinism import (
+    GROUP,
+    SESSIONS_MAX,
+    Refusing,
+    everything,
+    interrupted,
+)
+from tests.storage.commands import apply_commands
+from tests.storage.model_logs import FEATURES, KEYS, LOCKS, Draws, encoded
+
+ENTRIES = 40
+EXAMPLES = int(os.environ.get("KVSTORE_MODEL_EXAMPLES", "250"))
+
+
+class Twins:
+    """A replica and the model, which get the same log."""
+
+    def __init__(self, random, features):
+        self.random, self.model = random, model.Partition()
+        self.draws = Draws(random, features, self.model)
+        self.engine = MemoryEngine()
+        self.state = PartitionState(self.engine, GROUP, SESSIONS_MAX)
+        self.log, self.results = [], []
+        self.applied = []
+        """The operations, bytes and result of each command of the session."""
+
+    def append(self, data):
+        self.model.index += 1
+        self.log.append(data)
+        [[result]] = apply_commands(self.engine, [(self.state, [(self.model.index, data)])])
+        self.results.append(result)
+        return result
+
+    def order_history(self):
+        order = encode_order(HistoryOrder(keeps=True, previous=self.random.random() < 0.5))
+        self.append(encode_command(bytes([OperationKind.HISTORY]), [b""], [order]))
+
+    def command(self, drawn, *, in_session=True, knows_holds=True):
+        self.model.clock_ms += self.random.choice([0, 1, 5])
+        parts = operations(*map(encoded, drawn))
+        stamp = Stamp(b"C" * 16, len(self.applied) + 1, 1, 0) if in_session else None
+        data = encode_command(
+            parts.kinds, parts.keys, parts.arguments, stamp, timed=True, knows_holds=knows_holds
+        )
+        data = with_clock(data, self.model.clock_ms)
+        data = with_rules(data) if self.model.rules else data
+        result = self.append(data)
+        found = decode_results(result)
+        if not knows_holds and any(map(self.model.is_in_the_way, drawn)):
+            assert found.outcome is CommandOutcome.WINDOW_FULL
+            return
+        for place, operation in enumerate(drawn):
+            extra = found.extras and found.extras[place]
+            self._compare(operation, found.revisions[place], extra)
+        if in_session:
+            self.applied.append((drawn, data, result))
+
+    def _compare(self, operation, revision, extra):
+        before = self.model.revision
+        status = self.model.apply(operation)
+        assert revision == (0 if self.model.revision == before else self.model.revision), operation
+        if extra is None:
+            assert status in (ChangeStatus.DONE, ChangeStatus.ABSENT), operation
+        else:
+            assert extra[0] == status, operation
+        if isinstance(operation, model.Prepare) and status is StepStatus.DONE:
+            hold, answer = self.model.holds[operation.name], decode_step_answer(extra)
+            writes = sum(key is not None for key, *_ in hold.promised)
+            assert (answer.number, answer.writes) == (hold.number, writes)
+
+    def next_entry(self):
+        random, chance = self.random, self.random.random()
+        if chance < 0.05 and self.applied:
+            _drawn, data, result = random.choice(self.applied)
+            assert self.append(data) == result
+        elif chance < 0.2 and self.applied:
+            drawn = random.choice(self.applied[-4:])[0]
+            self.command(drawn, in_session=False)
+        elif chance < 0.23:
+            self.order_history()
+        elif chance < 0.3:
+            self.command([self.draws.of_any_client()], knows_holds=False)
+        else:
+            self.command([self.draws.operation() for _ in range(random.choice([1, 1, 2, 3]))])
+        if random.random() < 0.1:
+            self.state = PartitionState(self.engine, GROUP, SESSIONS_MAX)
+        self._compare_states()
+
+    def _compare_states(self):
+        state, expected = self.state, self.model
+        stored = zip(KEYS, state.get_many(KEYS), strict=True)
+        assert {key: decode_record(each) for key, each in stored if each} == expected.records
+        assert state.fence_tokens(LOCKS) == [expected.fences.get(lock) for lock in LOCKS]
+        assert {name for name, _ in state.holds.items()} == expected.holds.keys()
+        assert {name for name, _ in state.fates.transactions()} == expected.fates.keys()
+        assert (state.revision, state.fates.floor) == (expected.revision, expected.floor)
+        expiring = {(key, each.expiry_ms) for key, each in expected.records.items()}
+        assert set(state.expiries.due(1 << 40, 100)) == {each for each in expiring if each[1]}
+
+
+def played(seed, features, marked_from):
+    """Twins after a log whose entries have the new rules from the place `marked_from` on."""
+    twins = Twins(Random(seed), features)
+    for place in range(ENTRIES):
+        twins.model.rules = RULES if place >= marked_from else 0
+        twins.next_entry()
+    for name, hold in list(twins.model.holds.items()):
+        twins.command([model.Resolve(name, hold.number, 1)])
+    return twins
+
+
+@settings(max_examples=EXAMPLES, phases=(Phase.reuse, Phase.generate))  # a seed does not shrink
+@given(
+    seed=st.integers(0, 1 << 32),
+    features=st.sets(st.sampled_from(FEATURES)),
+    marked_from=st.sampled_from([0, ENTRIES // 2, ENTRIES]),
+)
+def test_a_replica_does_what_the_model_does(seed, features, marked_from):
+    twins = played(seed, features, marked_from)
+    if not marked_from:
+        for lock in set(LOCKS):
+            tokens = [fence.token for *_, fence in twins.model.made if fence and fence.lock == lock]
+            assert tokens == sorted(tokens), "a former holder wrote after a later one"
+    engine = Refusing()
+    assert interrupted(engine, twins.log, Random(seed)) == twins.results
+    assert everything(engine) == everything(twins.engine)

@@ -1,0 +1,362 @@
+"""What the steps of transactions over several partitions do to one of them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from kvstore.codec.change import Action, ChangeStatus, Fence, decode_answer
+from kvstore.codec.command import OperationKind, Stamp, encode_command
+from kvstore.codec.events import decode_events
+from kvstore.codec.history import HistoryOrder, encode_order
+from kvstore.codec.record import decode_record
+from kvstore.codec.results import CommandOutcome, Refusal, decode_results
+from kvstore.codec.steps import (
+    Commit,
+    Fate,
+    FateKind,
+    Prepare,
+    Resolve,
+    StepAnswer,
+    StepStatus,
+    decode_fate,
+    decode_step_answer,
+    encode_abort,
+    encode_commit,
+    encode_forget,
+    encode_prepare,
+    encode_resolve,
+    shown_name,
+)
+from kvstore.codec.transaction import (
+    Comparison,
+    Operations,
+    Relation,
+    Subject,
+    Transaction,
+    number_operand,
+)
+from kvstore.storage.apply import two_phase as steps
+from kvstore.storage.state.partition_state import PartitionState
+from tests.storage.apply.test_changes import (
+    K,
+    Partition,
+    Step,
+    change,
+    delete,
+    expire,
+    get,
+    increment,
+    operations,
+    put,
+)
+from tests.storage.commands import apply_commands
+
+STATUS = StepStatus
+T, U = b"T" * 16, b"U" * 16
+HOME = b"home"
+
+
+def read(key: bytes, revision: int) -> Comparison:
+    """`key` is as a transaction has read it."""
+    return Comparison(key, Subject.MOD_REVISION, Relation.EQUAL, number_operand(revision))
+
+
+class Participant(Partition):
+    """A partition that takes part in transactions over several."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.do(put(K, b"old"))
+
+    def step(self, kind: OperationKind, argument: bytes, clock_ms: int | None = None) -> StepAnswer:
+        results = self.do((kind, K, argument), clock_ms=clock_ms)
+        assert results.extras is not None
+        assert results.extras[0] is not None
+        return decode_step_answer(results.extras[0])
+
+    def prepare(
+        self,
+        *steps: Step,
+        name: bytes = T,
+        reads: tuple[Comparison, ...] = (),
+        clock_ms: int = 1000,
+    ) -> StepAnswer:
+        transaction = Transaction(reads, operations(*steps), Operations())
+        step = Prepare(name, 1000, HOME, transaction)
+        return self.step(OperationKind.PREPARE, encode_prepare(step), clock_ms)
+
+    def commit(
+        self,
+        *steps: Step,
+        name: bytes = T,
+        ticket: int = 1 << 40,
+        reads: tuple[Comparison, ...] = (),
+        writes: int = 1,
+    ) -> StepAnswer:
+        transaction = Transaction(reads, operations(*steps), Operations())
+        step = Commit(name, ticket, writes, [7], [b"elsewhere"], transaction)
+        return self.step(OperationKind.COMMIT, encode_commit(step), 1000)
+
+    def resolve(self, hold: int, writes: int, name: bytes = T) -> StepAnswer:
+        return self.step(OperationKind.RESOLVE, encode_resolve(Resolve(name, hold, writes)))
+
+    def abort(self, name: bytes = T) -> StepAnswer:
+        return self.step(OperationKind.ABORT, encode_abort(name))
+
+    def status(self, *steps: Step) -> list[ChangeStatus | None]:
+        """How each of `steps` ended; None: a put or delete that was done."""
+        extras = self.do(*steps).extras or [None] * len(steps)
+        return [None if extra is None else decode_answer(extra).status for extra in extras]
+
+
+@pytest.fixture
+def partition() -> Participant:
+    return Participant()
+
+
+def test_what_is_prepared_is_seen_when_the_transaction_has_committed(
+    partition: Participant,
+) -> None:
+    answer = partition.prepare(put(K, b"new"), increment(b"n", 5), reads=(read(K, 1),))
+    assert (answer.status, answer.writes) == (STATUS.DONE, 2)
+    assert partition.value() == b"old"
+    assert partition.resolve(answer.number, 2).status is STATUS.DONE
+    assert (partition.value(), partition.value(b"n")) == (b"new", b"5")
+    assert len(partition.state.holds) == 0
+
+
+def test_what_is_prepared_is_forgotten_when_it_has_not(partition: Participant) -> None:
+    partition.prepare(put(K, b"new"))
+    partition.resolve(0, 0)
+    assert partition.value() == b"old"
+    assert partition.status(put(K, b"other")) == [None]
+
+
+def test_a_step_that_comes_again_changes_nothing(partition: Participant) -> None:
+    first = partition.prepare(put(K, b"new"))
+    assert partition.prepare(put(K, b"new")) == first
+    partition.resolve(first.number, 1)
+    revision = partition.state.revision
+    partition.resolve(first.number, 1)
+    assert (partition.value(), partition.state.revision) == (b"new", revision)
+
+
+def test_a_late_prepare_does_not_commit_with_an_earlier_decision(partition: Participant) -> None:
+    first = partition.prepare(put(K, b"new"))
+    partition.resolve(first.number, 1)
+    partition.do(put(K, b"later"))
+    late = partition.prepare(put(K, b"new"))
+    assert late.number > first.number
+    partition.resolve(first.number, 1)  # whoever asks the home about the late one comes to this
+    assert partition.value() == b"later"
+    assert len(partition.state.holds) == 0
+
+
+@pytest.mark.parametrize(
+    ("step", "status"),
+    [
+        (put(K, b"x"), ChangeStatus.HELD),
+        (delete(K), ChangeStatus.HELD),
+        (increment(K, 1), ChangeStatus.HELD),
+        (change(K, Action.TOUCH), ChangeStatus.HELD),
+        (put(b"free", b"x"), None),
+    ],
+)
+@pytest.mark.parametrize("is_written", [True, False])
+def test_nobody_writes_a_key_that_a_transaction_holds(
+    partition: Participant, step: Step, status: ChangeStatus | None, is_written: bool
+) -> None:
+    partition.prepare(*([put(K, b"new")] if is_written else []), reads=(read(K, 1),))
+    assert partition.status(step) == [status]
+    assert partition.value() == b"old"
+
+
+def test_keys_that_are_only_read_are_shared(partition: Participant) -> None:
+    assert partition.prepare(reads=(read(K, 1),)).status is STATUS.DONE
+    assert partition.prepare(reads=(read(K, 1),), name=U).status is STATUS.DONE
+    partition.resolve(0, 0)
+    assert partition.status(put(K, b"x")) == [ChangeStatus.HELD]
+    partition.resolve(0, 0, name=U)
+    assert partition.status(put(K, b"x")) == [None]
+
+
+@pytest.mark.parametrize(
+    ("steps", "reads"), [([put(K, b"x")], ()), ([get(K)], ()), ([], (read(K, 1),))]
+)
+def test_two_transactions_do_not_hold_what_one_writes(
+    partition: Participant, steps: list[Step], reads: tuple[Comparison, ...]
+) -> None:
+    partition.prepare(put(K, b"new"))
+    answer = partition.prepare(*steps, reads=reads, name=U)
+    assert (answer.status, answer.rest) == (STATUS.HELD, K)
+    assert partition.commit(*steps, reads=reads, name=U).status is STATUS.HELD
+
+
+def test_a_client_that_does_not_know_holds_is_to_send_its_command_again(
+    partition: Participant,
+) -> None:
+    hold = partition.prepare(put(K, b"new")).number
+
+    def send(key: bytes, *, knows_holds: bool, sequence: int) -> Any:
+        stamp = Stamp(b"C" * 16, sequence, 1, partition.state.applied_index)
+        kinds = bytes([OperationKind.PUT] * 2)
+        command = encode_command(
+            kinds, [b"free", key], [b"x", b"x"], stamp, knows_holds=knows_holds
+        )
+        index = partition.state.applied_index + 1
+        [[result]] = apply_commands(partition.engine, [(partition.state, [(index, command)])])
+        return decode_results(result)
+
+    refused = send(K, knows_holds=False, sequence=1)
+    assert isinstance(refused, Refusal)
+    assert refused.outcome is CommandOutcome.WINDOW_FULL
+    assert partition.value(b"free") is None
+    assert send(K, knows_holds=True, sequence=2).revisions[0] > 0
+    assert send(b"other", knows_holds=False, sequence=3).revisions[1] > 0
+    partition.resolve(hold, 1)
+    assert send(K, knows_holds=False, sequence=1).revisions[1] > 0
+    assert partition.value() == b"x"
+
+
+def test_a_lifetime_does_not_end_while_a_transaction_holds_the_key(
+    partition: Participant,
+) -> None:
+    partition.do(change(K, Action.PUT, b"short", lifetime_ms=500), clock_ms=1000)
+    partition.prepare(reads=(read(K, 2),), clock_ms=1400)
+    partition.do(expire(K, 1500), clock_ms=2000)
+    assert partition.state.living_many([K]) != [None]
+    partition.resolve(0, 0)
+    assert partition.state.living_many([K]) == [None]
+    partition.do(expire(K, 1500), clock_ms=2000)
+    assert partition.record() is None
+
+
+def test_a_lifetime_begins_when_the_transaction_is_prepared(partition: Participant) -> None:
+    hold = partition.prepare(change(K, Action.PUT, b"v", lifetime_ms=500), clock_ms=1000).number
+    partition.do(change(b"other", Action.PUT, b"v", lifetime_ms=500), clock_ms=9000)
+    partition.resolve(hold, 1)
+    record = partition.record()
+    assert record is not None
+    assert record.expiry_ms == 1500
+
+
+def test_a_later_holder_of_a_lock_waits_for_the_writes_of_an_earlier_one(
+    partition: Participant,
+) -> None:
+    def fenced(token: int) -> Step:
+        return change(b"a%d" % token, Action.PUT, b"v", fence=Fence(b"lock", token))
+
+    hold = partition.prepare(fenced(5)).number
+    assert partition.status(fenced(6)) == [ChangeStatus.HELD]
+    assert partition.status(fenced(5)) == [ChangeStatus.HELD]  # the key
+    assert partition.status(fenced(4)) == [ChangeStatus.DONE]
+    partition.resolve(hold, 1)
+    assert partition.status(fenced(6), fenced(4)) == [ChangeStatus.DONE, ChangeStatus.FENCED]
+
+
+def test_the_home_decides_once(partition: Participant) -> None:
+    done = partition.commit(put(K, b"new"), reads=(read(K, 1),))
+    assert (done.status, done.writes) == (STATUS.DONE, 2)
+    assert partition.value() == b"new"
+    late = partition.abort()
+    assert late.status is STATUS.COMMITTED
+    assert decode_fate(late.rest) == Fate(FateKind.COMMITTED, done.number, 2, (7,), [b"elsewhere"])
+    assert partition.commit(put(K, b"again")).status is STATUS.COMMITTED
+    assert partition.value() == b"new"
+
+
+def test_an_aborted_transaction_never_commits(partition: Participant) -> None:
+    ticket = partition.state.applied_index
+    index = partition.abort().number
+    assert partition.commit(put(K, b"new"), ticket=ticket).status is STATUS.ABORTED
+    partition.step(OperationKind.FORGET, encode_forget(T, index))
+    assert partition.commit(put(K, b"new"), ticket=ticket).status is STATUS.STALE
+    assert partition.value() == b"old"
+    assert partition.commit(put(K, b"new"), ticket=index, name=U).status is STATUS.DONE
+
+
+@pytest.mark.parametrize(
+    ("steps", "reads", "status"),
+    [
+        ([put(K, b"new")], (read(K, 9),), STATUS.CHANGED),
+        ([put(K, b"new"), increment(K, 1)], (), STATUS.FAILED),
+        ([change(K, Action.PUT, b"new", if_absent=True)], (), STATUS.FAILED),
+    ],
+)
+def test_what_cannot_be_done_holds_nothing(
+    partition: Participant, steps: list[Step], reads: tuple[Comparison, ...], status: StepStatus
+) -> None:
+    assert partition.prepare(*steps, reads=reads).status is status
+    assert partition.commit(*steps, reads=reads).status is status
+    assert len(partition.state.holds) == 0
+    assert partition.value() == b"old"
+
+
+def test_holds_and_fates_survive_a_restart(partition: Participant) -> None:
+    hold = partition.prepare(put(K, b"new")).number
+    partition.commit(put(b"home's", b"x"), name=U)
+    again = Participant.__new__(Participant)
+    again.engine, again.state = (
+        partition.engine,
+        PartitionState(partition.engine, partition.state.group),
+    )
+    assert again.status(put(K, b"x")) == [ChangeStatus.HELD]
+    assert again.abort(U).status is STATUS.COMMITTED
+    again.resolve(hold, 1)
+    (stored,) = again.state.get_many([K])
+    assert stored is not None
+    assert decode_record(stored).value == b"new"
+
+
+def test_those_who_watch_are_told_of_transactions_when_they_take_effect(
+    partition: Participant,
+) -> None:
+    order = encode_order(HistoryOrder(keeps=True))
+    partition.do((OperationKind.HISTORY, b"", order), clock_ms=1000)
+    hold = partition.prepare(put(K, b"new")).number
+    partition.do(put(K, b"held"), put(b"free", b"x"))
+    partition.resolve(hold, 5)
+    page = partition.state.history.read(1, 1 << 20)
+    free, new = [decode_events(each) for each in page.records]
+    assert (free.keys, list(free.revisions)) == ([b"free"], [2])
+    assert (new.keys, new.arguments) == ([K], [b"new"])
+    (transaction,) = new.transactions
+    assert (transaction.id, transaction.writes) == (shown_name(T), 5)
+
+
+def test_the_oldest_aborts_make_way_where_too_much_is_remembered(
+    partition: Participant, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(steps, "FATES_MAX", 3)
+    ticket = partition.state.applied_index
+    assert partition.commit(put(K, b"new"), name=b"C" * 16).status is STATUS.DONE
+    for number in range(4):
+        assert partition.abort(bytes([number]) * 16).status is STATUS.ABORTED
+    assert partition.commit(put(K, b"x"), name=bytes(16), ticket=ticket).status is STATUS.STALE
+    assert partition.abort(b"C" * 16).status is STATUS.COMMITTED
+
+
+def test_a_round_that_the_engine_refuses_leaves_the_holds_as_they_were(
+    partition: Participant,
+) -> None:
+    partition.prepare(put(K, b"new"))
+    holds = partition.state.holds
+    (before,) = [hold for _name, hold in holds.items()]
+    holds.set(T, None)
+    holds.set(U, before)
+    holds.rollback()
+    assert holds.holder(K) is before
+    assert holds.get(U) is None
+    holds.set(T, None)
+    assert holds.holder(K) is None
+
+
+def test_replicas_answer_alike_whoever_of_several_they_know_first(partition: Participant) -> None:
+    for number in (3, 1, 2):
+        partition.prepare(reads=(read(K, 1),), name=bytes([number]) * 16)
+    again = Participant.__new__(Participant)
+    again.engine = partition.engine
+    again.state = PartitionState(partition.engine, partition.state.group)
+    assert partition.prepare(put(K, b"x")) == again.prepare(put(K, b"x"))

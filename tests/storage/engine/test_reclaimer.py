@@ -1,0 +1,214 @@
+"""The space of deleted keys comes back, at a bounded cost. Time is virtual."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from kvstore.cluster.ids import GroupId
+from kvstore.errors import ResourceExhausted
+from kvstore.storage.engine.garbage import TOMBSTONES_MIN, TableFile
+from kvstore.storage.engine.keys import Section, section_prefix
+from kvstore.storage.engine.reclaimer import PAUSE_S_MAX, Compactable, Reclaimer
+from kvstore.storage.engine.rocks_engine import RocksEngine
+
+MIB = 1 << 20
+RESERVE_BYTES = 128 * MIB
+ENTRIES = 1000
+"""Of each fake file."""
+
+
+def key(number: int, section: Section = Section.DATA) -> bytes:
+    return section_prefix(GroupId(1), 0, section) + b"%08d" % number
+
+
+class Clockwork:
+    """Drives a reclaimer as its thread would."""
+
+    def __init__(self, engine: Compactable) -> None:
+        self.now_s = 0.0
+        self.free_bytes = 1 << 40
+        self.reclaimer = Reclaimer(
+            engine, lambda: self.free_bytes, RESERVE_BYTES, lambda: self.now_s
+        )
+
+    def run(self, seconds: float) -> None:
+        until_s = self.now_s + seconds
+        while self.now_s < until_s:
+            self.now_s += 1
+            self.reclaimer.work()
+
+
+class FakeEngine:
+    """A hundred full files. Each compaction takes a second."""
+
+    def __init__(self) -> None:
+        self.compacted: list[tuple[bytes, bytes]] = []
+        self.is_full = False
+        self.is_asked_to_reopen = False
+        self.clock = Clockwork(self)
+
+    def table_files(self) -> list[TableFile]:
+        return [
+            TableFile(6, key(first), key(first + ENTRIES - 1), 32 * MIB, ENTRIES, 0)
+            for first in range(0, 100 * ENTRIES, ENTRIES)
+        ]
+
+    def compact(self, start: bytes, end: bytes) -> None:
+        self.clock.now_s += 1
+        self.compacted.append((start, end))
+        if self.is_full:
+            raise ResourceExhausted("the disk is full")
+
+    def ask_to_reopen(self) -> None:
+        self.is_asked_to_reopen = True
+
+    def delete(self, numbers: range | list[int], section: Section = Section.DATA) -> None:
+        self.clock.reclaimer.note([key(number, section) for number in numbers], [])
+
+    def files_of_steps(self) -> list[list[int]]:
+        return [
+            [at for at, f in enumerate(self.table_files()) if f.first < end and start <= f.last]
+            for start, end in self.compacted
+        ]
+
+
+@pytest.fixture
+def fake() -> FakeEngine:
+    return FakeEngine()
+
+
+def test_only_files_with_many_deletes_are_compacted_at_once(fake: FakeEngine) -> None:
+    fake.delete([*range(5 * ENTRIES, 7 * ENTRIES), 50 * ENTRIES])
+    fake.clock.run(30)
+    assert fake.files_of_steps() == [[5, 6]]
+
+
+def test_a_deleted_range_is_compacted_in_bounded_steps(fake: FakeEngine) -> None:
+    fake.clock.reclaimer.note([], [(key(0), key(100 * ENTRIES))])
+    fake.clock.run(60)
+    steps = fake.files_of_steps()
+    assert [file for step in steps for file in step] == list(range(100))
+    assert max(map(len, steps)) <= 16
+
+
+def test_scattered_deletes_take_a_hundredth_of_the_time_until_all_are_done(
+    fake: FakeEngine,
+) -> None:
+    fake.delete(range(0, 10 * ENTRIES, ENTRIES))
+    fake.clock.run(500)
+    assert 1 <= len(fake.compacted) <= 5
+    fake.clock.run(1000)
+    assert sorted(fake.files_of_steps()) == [[file] for file in range(10)]
+
+
+def test_the_tombstones_of_a_few_puts_cause_no_compaction(fake: FakeEngine) -> None:
+    fake.delete(range(TOMBSTONES_MIN - 1), Section.SESSIONS)
+    fake.clock.run(500)
+    assert fake.compacted == []
+
+
+def test_a_disk_that_is_short_of_space_gets_every_deleted_value_back(fake: FakeEngine) -> None:
+    fake.clock.free_bytes = RESERVE_BYTES * 3 // 4
+    fake.delete(range(0, 10 * ENTRIES, ENTRIES))
+    fake.clock.run(60)
+    assert fake.files_of_steps() == [[file] for file in range(10)]
+
+
+def test_a_full_disk_postpones_the_work(fake: FakeEngine) -> None:
+    fake.clock.free_bytes = RESERVE_BYTES // 4
+    fake.delete(range(ENTRIES))
+    fake.clock.run(60)
+    assert fake.compacted == []
+    fake.clock.free_bytes = RESERVE_BYTES
+    fake.clock.run(10)
+    assert fake.files_of_steps() == [[0]]
+
+
+def test_a_compaction_that_failed_is_repeated_after_a_pause(fake: FakeEngine) -> None:
+    fake.is_full = True
+    fake.delete(range(ENTRIES))
+    fake.clock.run(PAUSE_S_MAX)
+    fake.is_full = False
+    assert fake.files_of_steps() == [[0]]
+    fake.clock.run(10 * PAUSE_S_MAX)
+    assert fake.files_of_steps() == [[0], [0]]
+
+
+@pytest.mark.parametrize(
+    ("free_bytes", "deleted", "is_reopened"),
+    [
+        (RESERVE_BYTES, 3 * ENTRIES, True),
+        (RESERVE_BYTES, ENTRIES, False),
+        (10 * RESERVE_BYTES, 3 * ENTRIES, False),
+    ],
+)
+def test_an_engine_that_refuses_to_compact_is_opened_anew_if_that_can_end_a_shortage(
+    fake: FakeEngine, free_bytes: int, deleted: int, is_reopened: bool
+) -> None:
+    fake.is_full, fake.clock.free_bytes = True, free_bytes
+    fake.delete(range(deleted))
+    fake.clock.run(60)
+    assert fake.compacted
+    assert fake.is_asked_to_reopen is is_reopened
+
+
+@pytest.fixture
+def engine(tmp_path: Path) -> Iterator[RocksEngine]:
+    with closing(RocksEngine(str(tmp_path))) as opened:
+        yield opened
+
+
+def fill(engine: RocksEngine, count: int) -> int:
+    """Writes 4 MiB to the disk in `count` values; returns the size of the files."""
+    batch = engine.new_batch()
+    for number in range(count):
+        batch.put(key(number), os.urandom(4 * MIB // count))
+    batch.put(key(0, Section.FENCES), b"stays")
+    engine.write(batch)
+    engine.flush()
+    return engine.number("total-sst-files-size")
+
+
+@pytest.mark.parametrize("count", [4, 10_000])
+@pytest.mark.parametrize("way", ["keys", "range", "before the start"])
+def test_nine_tenths_are_back_a_minute_after_all_keys_were_deleted(
+    engine: RocksEngine, way: str, count: int
+) -> None:
+    before = fill(engine, count)
+    clock = Clockwork(engine)
+    engine._reclaimer = clock.reclaimer
+    batch = engine.new_batch()
+    if way == "range":
+        batch.delete_range(key(0), key(count))
+    else:
+        for number in range(count):
+            batch.delete(key(number))
+    engine.write(batch)
+    engine._reclaimer = None
+    if way == "before the start":
+        engine.flush()
+        clock = Clockwork(engine)
+    clock.run(60)
+    assert engine.number("total-sst-files-size") < before // 10
+    assert engine.get_many([key(0), key(0, Section.FENCES)]) == [None, b"stays"]
+
+
+def test_a_compaction_removes_tombstones_that_hide_nothing(engine: RocksEngine) -> None:
+    batch = engine.new_batch()
+    batch.put(key(0), b"value")
+    batch.delete(key(1))
+    engine.write(batch)
+    engine.compact(key(0), key(2))
+    assert [(file.entries, file.tombstones) for file in engine.table_files()] == [(1, 0)]
+
+
+def test_an_engine_with_a_reclaimer_closes_and_opens_again(tmp_path: Path) -> None:
+    with closing(RocksEngine(str(tmp_path), reserve_bytes=0)) as engine:
+        fill(engine, 4)
+    with closing(RocksEngine(str(tmp_path), reserve_bytes=0)) as engine:
+        assert engine.get_many([key(0, Section.FENCES)]) == [b"stays"]

@@ -1,0 +1,212 @@
+"""What a partition keeps of its changes, and what readers find of them."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvstore.cluster.ids import GroupId
+from kvstore.codec.change import Action, Change, encode_change
+from kvstore.codec.command import OperationKind, Stamp, encode_command
+from kvstore.codec.events import Events, decode_events
+from kvstore.codec.history import HistoryOrder, encode_order
+from kvstore.codec.record import record_value
+from kvstore.codec.transaction import Operations, Transaction, encode_transaction
+from kvstore.errors import HistoryGone, ResourceExhausted
+from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
+from kvstore.storage.engine.engine import Engine, WriteBatch
+from kvstore.storage.state.partition_state import PartitionState
+from tests.storage.commands import DELETE, PUT, Operation, apply_commands, command, delete, put
+
+GROUP = GroupId(3)
+KEEP, STOP = HistoryOrder(keeps=True), HistoryOrder(keeps=False)
+ALL = 1 << 30
+
+
+class Partition:
+    """A partition, and the log that it applies."""
+
+    def __init__(self, engine: Engine) -> None:
+        self.engine = engine
+        self.state = PartitionState(engine, GROUP)
+
+    def apply(self, *commands: bytes) -> None:
+        first = self.state.applied_index + 1
+        apply_commands(self.engine, [(self.state, list(enumerate(commands, first)))])
+
+    def events(self, after: int) -> list[Events]:
+        return [decode_events(each) for each in self.state.history.read(after, ALL).records]
+
+
+@pytest.fixture
+def partition(engine: Engine) -> Partition:
+    return Partition(engine)
+
+
+def ordered(order: HistoryOrder) -> bytes:
+    """The command of a leader."""
+    return encode_command(bytes([OperationKind.HISTORY]), [b""], [encode_order(order)], timed=True)
+
+
+def changed(key: bytes, change: Change) -> bytes:
+    return encode_command(bytes([OperationKind.CHANGE]), [key], [encode_change(change)])
+
+
+def transaction(
+    kinds: bytes, keys: list[bytes], arguments: list[bytes], *others: Operation
+) -> bytes:
+    """A command with a transaction, which has no conditions, and then other operations."""
+    then = Operations(kinds, keys, arguments)
+    body = encode_transaction(Transaction([], then, Operations(b"", [], [])))
+    return command([(OperationKind.TRANSACTION, keys[0], body), *others])
+
+
+def test_nothing_is_kept_before_a_leader_asks_for_it(partition: Partition) -> None:
+    partition.apply(command([put(b"a")]))
+    assert partition.state.history.since is None
+    with pytest.raises(HistoryGone, match=r"no changes.*begin anew with a snapshot"):
+        partition.state.history.read(1, ALL)
+
+
+def test_each_entry_that_changed_something_is_one_record(partition: Partition) -> None:
+    partition.apply(
+        command([put(b"before")]),
+        ordered(KEEP),
+        command([put(b"a", b"1"), delete(b"no such key"), delete(b"a")]),
+        command([delete(b"no such key")]),
+        b"",
+        command([put(b"b", b"2")]),
+    )
+    assert partition.state.history.since == 1
+    first, second = partition.events(after=1)
+    assert (first.revisions, first.kinds) == ((2, 0, 3), bytes([PUT, DELETE, DELETE]))
+    assert (first.keys, first.arguments[0]) == ([b"a", b"no such key", b"a"], b"1")
+    assert (second.revisions, second.keys, second.arguments) == ((4,), [b"b"], [b"2"])
+
+
+def test_a_reader_goes_on_after_what_it_has_page_by_page(partition: Partition) -> None:
+    partition.apply(ordered(KEEP), *(command([put(b"%d" % n), put(b"x")]) for n in range(5)))
+    seen: list[int] = []
+    after, more = 0, True
+    while more:
+        page = partition.state.history.read(after, bytes_max=1)
+        assert len(page.records) == 1
+        seen += decode_events(page.records[0]).revisions
+        after, more = page.through, page.more
+    assert (seen, after) == (list(range(1, 11)), 10)
+    assert partition.state.history.read(10, ALL).through == 10
+    assert partition.events(after=9)[0].revisions == (9, 10)
+
+
+def test_what_was_just_applied_is_read_without_the_engine(partition: Partition) -> None:
+    partition.apply(ordered(KEEP), command([put(b"a")]))
+    partition.apply(command([put(b"b")]), command([put(b"c")]))
+    partition.engine.close()
+    history = partition.state.history
+    assert [len(history.read(after, ALL).records) for after in (1, 2, 3)] == [2, 1, 0]
+
+
+def test_a_command_that_is_sent_again_makes_no_events(partition: Partition) -> None:
+    again = encode_command(bytes([PUT]), [b"a"], [b"1"], Stamp(b"c" * 16, 1, 1, 0))
+    partition.apply(ordered(KEEP), again, again)
+    partition.apply(again)
+    assert len(partition.events(after=0)) == 1
+
+
+def test_changes_are_kept_as_what_came_of_them(partition: Partition) -> None:
+    partition.apply(
+        ordered(KEEP),
+        changed(b"a", Change(Action.PUT, b"1", lifetime_ms=5)),
+        changed(b"a", Change(Action.PUT, b"2", if_absent=True)),
+        changed(b"a", Change(Action.DELETE)),
+    )
+    made, gone = partition.events(after=0)
+    assert (made.revisions, made.kinds, made.arguments) == ((1,), bytes([PUT]), [b"1"])
+    assert (gone.revisions, gone.kinds) == ((2,), bytes([DELETE]))
+
+
+def test_a_transaction_says_which_events_are_its_own(partition: Partition) -> None:
+    both = transaction(bytes([PUT, DELETE, PUT]), [b"a", b"none", b"b"], [b"1", b"", b"2"])
+    partition.apply(ordered(KEEP), both, both, transaction(bytes([DELETE]), [b"none"], [b""]))
+    first, second = partition.events(after=0)
+    assert first.keys == [b"a", b"b"]
+    (of_first,), (of_second,) = first.transactions, second.transactions
+    assert (of_first.first, of_first.events, of_first.writes) == (0, 2, 2)
+    assert of_first.id != of_second.id
+
+
+def test_a_transaction_that_fails_makes_no_events(partition: Partition) -> None:
+    refused = encode_change(Change(Action.PUT, b"x", if_revision=77))
+    kinds = bytes([PUT, OperationKind.CHANGE])
+    partition.apply(
+        ordered(KEEP),
+        transaction(kinds, [b"a", b"b"], [b"1", refused]),
+        transaction(kinds, [b"a", b"b"], [b"1", refused], put(b"c")),
+    )
+    (only,) = partition.events(after=0)
+    assert (only.keys, only.transactions) == ([b"c"], [])
+
+
+def test_replaced_records_are_kept_while_somebody_asks(partition: Partition) -> None:
+    partition.apply(
+        command([put(b"a", b"old")]),
+        ordered(HistoryOrder(keeps=True, previous=True)),
+        command([put(b"a", b"new"), put(b"b")]),
+    )
+    partition.apply(command([delete(b"a")]), ordered(KEEP), command([delete(b"b")]))
+    replaced, deleted, later = partition.events(after=1)
+    assert replaced.previous is not None
+    assert deleted.previous is not None
+    assert [each and record_value(each) for each in replaced.previous] == [b"old", None]
+    assert [each and record_value(each) for each in deleted.previous] == [b"new"]
+    assert later.previous is None
+
+
+def test_history_begins_where_it_was_trimmed(partition: Partition) -> None:
+    partition.apply(ordered(KEEP), command([put(b"a")]), command([put(b"b"), delete(b"a")]))
+    partition.apply(ordered(KEEP), command([delete(b"b")]))
+    partition.apply(ordered(HistoryOrder(keeps=True, trim_through=3)))
+    history = partition.state.history
+    assert history.since == 3
+    assert [each.keys for each in partition.events(after=3)] == [[b"b"]]
+    with pytest.raises(
+        HistoryGone, match="revision 2 was asked for, and only the changes after revision 3"
+    ):
+        history.read(2, ALL)
+
+
+def test_history_is_trimmed_only_to_a_place_that_was_noted(partition: Partition) -> None:
+    partition.apply(ordered(KEEP), command([put(b"a")]), command([put(b"b")]), ordered(KEEP))
+    for nowhere in (0, 1, 3):
+        partition.apply(ordered(HistoryOrder(keeps=True, trim_through=nowhere)))
+    assert partition.state.history.since == 0
+    assert len(partition.events(after=0)) == 2
+
+
+def test_a_history_that_stopped_begins_anew(partition: Partition) -> None:
+    partition.apply(ordered(KEEP), command([put(b"a")]), ordered(STOP), command([put(b"b")]))
+    assert partition.state.history.since is None
+    partition.apply(ordered(KEEP), command([put(b"c")]))
+    assert partition.state.history.since == 2
+    assert [each.keys for each in partition.events(after=2)] == [[b"c"]]
+
+
+@pytest.mark.parametrize("trim_through", [0, 2])
+def test_a_replica_that_starts_anew_counts_on(partition: Partition, trim_through: int) -> None:
+    trim = ordered(HistoryOrder(keeps=True, trim_through=trim_through))
+    partition.apply(ordered(KEEP), command([put(b"a"), put(b"b")]), ordered(KEEP), trim)
+    before = partition.state.history
+    again = PartitionState(partition.engine, GROUP).history
+    assert (again.head, again.bytes) == (before.head, before.bytes)
+    assert again.bytes > 0
+
+
+def test_a_round_that_fails_leaves_no_trace() -> None:
+    class Full(MemoryEngine):
+        def write(self, batch: WriteBatch) -> None:
+            raise ResourceExhausted("no room")
+
+    partition = Partition(Full())
+    with pytest.raises(ResourceExhausted):
+        partition.apply(ordered(KEEP), command([put(b"a")]))
+    assert partition.state.history.since is None
+    assert partition.state.history.bytes == 0
