@@ -34,7 +34,7 @@ class DiskState(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class DiskPatience:
+class DiskTimeout:
     """Times in ticks. Raises ValueError where they do not rise."""
 
     stuck_ticks: int
@@ -49,7 +49,7 @@ class DiskPatience:
             raise ValueError(f"{self} does not rise")
 
     @classmethod
-    def of_elections(cls, election_ticks_max: int) -> DiskPatience:
+    def of_elections(cls, election_ticks_max: int) -> DiskTimeout:
         """In longest election timeouts: 2, 4 and 8."""
         return cls(2 * election_ticks_max, 4 * election_ticks_max, 8 * election_ticks_max)
 
@@ -57,10 +57,10 @@ class DiskPatience:
 class DiskWatch:
     """See the module."""
 
-    __slots__ = ("_patience", "_wary_ticks", "_write", "_writing_ticks")
+    __slots__ = ("_timeout", "_wary_ticks", "_write", "_writing_ticks")
 
-    def __init__(self, patience: DiskPatience) -> None:
-        self._patience = patience
+    def __init__(self, timeout: DiskTimeout) -> None:
+        self._timeout = timeout
         self._write: int | None = None
         self._writing_ticks = 0
         self._wary_ticks = 0
@@ -68,7 +68,7 @@ class DiskWatch:
     @property
     def state(self) -> DiskState:
         """As of the last tick."""
-        if self._writing_ticks >= self._patience.stuck_ticks:
+        if self._writing_ticks >= self._timeout.stuck_ticks:
             return DiskState.STUCK
         return DiskState.SLOW if self._wary_ticks else DiskState.QUICK
 
@@ -83,8 +83,8 @@ class DiskWatch:
             self._writing_ticks += 1
         else:
             self._write, self._writing_ticks = write, 0
-        if self._writing_ticks >= self._patience.stuck_ticks:
-            self._wary_ticks = self._patience.recovery_ticks
+        if self._writing_ticks >= self._timeout.stuck_ticks:
+            self._wary_ticks = self._timeout.recovery_ticks
         elif self._wary_ticks:
             self._wary_ticks -= 1
 
@@ -102,7 +102,7 @@ class StepDown:
 
 
 def way_out(
-    patience: DiskPatience,
+    timeout: DiskTimeout,
     *,
     writing_ticks: int,
     heirs: Sequence[ReplicaId],
@@ -118,9 +118,9 @@ def way_out(
     takes no vote either, nobody else could lead. To give the lead up would only end the reads,
     which need no disk.
     """
-    if writing_ticks >= patience.stuck_ticks and not others_can_elect:
+    if writing_ticks >= timeout.stuck_ticks and not others_can_elect:
         return None
-    if writing_ticks >= patience.step_down_ticks:
+    if writing_ticks >= timeout.step_down_ticks:
         return StepDown()
     if heirs:
         return HandOver(heirs[attempt % len(heirs)])

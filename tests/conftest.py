@@ -142,8 +142,8 @@ def at_cluster(command: Command, cluster: LocalCluster, monkeypatch: pytest.Monk
 @pytest.fixture
 def patient_short_commands(monkeypatch: pytest.MonkeyPatch) -> None:
     """Short commands wait for a slow node, instead of leaving the call to the full client."""
-    monkeypatch.setattr(short_call, "PATIENCE_S", 30.0)
-    monkeypatch.setattr(short_call, "_MAP_PATIENCE_S", 30.0)
+    monkeypatch.setattr(short_call, "TIMEOUT_S", 30.0)
+    monkeypatch.setattr(short_call, "_MAP_TIMEOUT_S", 30.0)
 
 
 def status_when(command: Command, holds: Callable[[Any], bool]) -> Any:

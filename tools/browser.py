@@ -29,7 +29,7 @@ _FLAGS: Final = (
     "--disable-sync",
     "--hide-scrollbars",
 )
-_PATIENCE_S: Final = 20.0
+_TIMEOUT_S: Final = 20.0
 
 
 def find_chromium() -> str | None:
@@ -93,7 +93,7 @@ class Browser:
         if session is not None:
             message["sessionId"] = session
         os.write(self._out, json.dumps(message).encode() + b"\0")
-        deadline_s = time.monotonic() + _PATIENCE_S
+        deadline_s = time.monotonic() + _TIMEOUT_S
         while True:
             answer = self._next(deadline_s)
             if answer.get("id") == self._number:

@@ -6,7 +6,7 @@ which `routing` says: `outbox` queues them by partition, `operations` and `reads
 travel together, `lane` carries them, and `answers` decides what each answer means.
 
 Changes take another way. `watch` is their face, `watch_run` and `snapshot` do the work behind it,
-and `feed` asks the nodes for all of a client's watches. `followers` says which change is whose.
+and `feed` asks the nodes for all of a client's watches. `subscribers` says which change is whose.
 """
 
 from __future__ import annotations

@@ -495,7 +495,7 @@ class AsyncClient(AsyncReader[V]):
             self._sharing(None, value_of),
             name,
             ttl,
-            core.patience_s(timeout_s),
+            core.checked_timeout_s(timeout_s),
             core.random,
             core.boot_time,
             self._prefix,
@@ -550,7 +550,7 @@ class AsyncClient(AsyncReader[V]):
             cluster_map,
             _groups(partitions, len(cluster_map.partitions)),
             newest_map=partial(self.cluster_map, timeout_s=timeout_s),
-            timeout_s=self._core.patience_s(timeout_s),
+            timeout_s=self._core.checked_timeout_s(timeout_s),
             progress=progress,
         )
         return await run.run()

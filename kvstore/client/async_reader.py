@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, Self
 from kvstore.client.consistency import Answer, Consistency, Level, Receipt, checked_receipts
 from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, Core
 from kvstore.client.dispatch.many import get_each
-from kvstore.client.dispatch.read_sections import Bound, LifetimeReads, kind_of_reads
+from kvstore.client.dispatch.read_sections import Bound, TtlReads, kind_of_reads
 from kvstore.client.dispatch.sections import Section
 from kvstore.client.dispatch.tokens import merge_token, token_of
 from kvstore.client.scan.range_ops import CountProgress, count_keys
@@ -208,7 +208,7 @@ class AsyncReader(Generic[V]):
         asked = dispatcher.ask(kind, dispatcher.partition_of(key), key, deadline_s, bound)
         found: tuple[bytes | None, Receipt]
         # What is asked of lifetimes has no values.
-        near = None if kind is LifetimeReads else core.near_cache
+        near = None if kind is TtlReads else core.near_cache
         found = await (asked if near is None else near.read(dispatcher, key, asked))
         return found
 
@@ -241,9 +241,9 @@ class AsyncReader(Generic[V]):
         """
         full = self._full(key)
         try:
-            found, _ = await self._read_at(full, LifetimeReads, 0, timeout_s)
+            found, _ = await self._read_at(full, TtlReads, 0, timeout_s)
         except InvalidArgument as problem:
-            if f"section kind {LifetimeReads.wire} is not known" in str(problem):
+            if f"section kind {TtlReads.wire} is not known" in str(problem):
                 raise Unavailable(
                     f"key {key!r} is led by a node of an earlier release, which does not say what "
                     "is left of a lifetime: upgrade the nodes"

@@ -35,7 +35,7 @@ from kvstore.codec.byteslist import CodecError
 
 INTEGER_MIN: Final = -(1 << 63)
 INTEGER_MAX: Final = (1 << 63) - 1
-LIFETIME_MS_MAX: Final = 100 * 366 * 24 * 3600 * 1000
+TTL_MS_MAX: Final = 100 * 366 * 24 * 3600 * 1000
 """A hundred years: sums of a clock and a lifetime stay far from 64 bits."""
 
 _INTEGER_BYTES_MAX: Final = 20
@@ -65,7 +65,7 @@ class _Option(IntEnum):
     IF_ABSENT = 1
     IF_REVISION = 2
     IF_VALUE = 4
-    LIFETIME = 8
+    TTL = 8
     RETURN_PREVIOUS = 16
     FENCE = 32
 
@@ -117,7 +117,7 @@ class Change:
     if_revision: int | None = None
     """The revision that the key must have; 0: it must be absent."""
     if_value: bytes | None = None
-    lifetime_ms: int | None = None
+    ttl_ms: int | None = None
     returns_previous: bool = False
     fence: Fence | None = None
 
@@ -128,7 +128,7 @@ class Change:
         if_absent: bool = False,
         if_revision: int | None = None,
         if_value: bytes | None = None,
-        lifetime_ms: int | None = None,
+        ttl_ms: int | None = None,
         returns_previous: bool = False,
         fence: Fence | None = None,
     ) -> None:
@@ -137,7 +137,7 @@ class Change:
         self.if_absent = if_absent
         self.if_revision = if_revision
         self.if_value = if_value
-        self.lifetime_ms = lifetime_ms
+        self.ttl_ms = ttl_ms
         self.returns_previous = returns_previous
         self.fence = fence
 
@@ -178,9 +178,9 @@ def encode_change(change: Change) -> bytes:
     if change.if_value is not None:
         options |= _Option.IF_VALUE
         parts += (_U32.pack(len(change.if_value)), change.if_value)
-    if change.lifetime_ms is not None:
-        options |= _Option.LIFETIME
-        parts.append(_U64.pack(change.lifetime_ms))
+    if change.ttl_ms is not None:
+        options |= _Option.TTL
+        parts.append(_U64.pack(change.ttl_ms))
     if change.returns_previous:
         options |= _Option.RETURN_PREVIOUS
     if change.fence is not None:
@@ -192,7 +192,7 @@ def encode_change(change: Change) -> bytes:
 
 def needs_clock(argument: bytes) -> bool:
     """Whether the change in `argument`, which decodes, begins a lifetime."""
-    return bool(argument[1] & _Option.LIFETIME)
+    return bool(argument[1] & _Option.TTL)
 
 
 def decode_change(data: bytes) -> Change:
@@ -209,7 +209,7 @@ def _decode(data: bytes) -> Change:
     at = _HEAD.size
     if options & ~_OPTIONS:
         raise ValueError(f"options {options} are not known here")
-    revision = value = lifetime_ms = fence = None
+    revision = value = ttl_ms = fence = None
     if options & _Option.IF_REVISION:
         (revision,) = _U64.unpack_from(data, at)
         at += _U64.size
@@ -218,11 +218,11 @@ def _decode(data: bytes) -> Change:
         at += _U32.size
         value = _take(data, at, length)
         at += length
-    if options & _Option.LIFETIME:
-        (lifetime_ms,) = _U64.unpack_from(data, at)
+    if options & _Option.TTL:
+        (ttl_ms,) = _U64.unpack_from(data, at)
         at += _U64.size
-        if not 1 <= lifetime_ms <= LIFETIME_MS_MAX:
-            raise ValueError(f"a lifetime of {lifetime_ms} ms; the limit is {LIFETIME_MS_MAX}")
+        if not 1 <= ttl_ms <= TTL_MS_MAX:
+            raise ValueError(f"a lifetime of {ttl_ms} ms; the limit is {TTL_MS_MAX}")
         if action is Action.DELETE:
             raise ValueError("a delete begins no lifetime")
     if options & _Option.FENCE:
@@ -240,7 +240,7 @@ def _decode(data: bytes) -> Change:
         bool(options & _Option.IF_ABSENT),
         revision,
         value,
-        lifetime_ms,
+        ttl_ms,
         bool(options & _Option.RETURN_PREVIOUS),
         fence,
     )

@@ -35,7 +35,7 @@ RULES: Final = 1
 """The newest rules of apply. 0 are those of release 0.2.0; docs/format-command.md lists both."""
 CLIENT_ID_BYTES: Final = 16
 _TIMED: Final = 1
-_KNOWS_HOLDS: Final = 2
+_KNOWS_INTENTS: Final = 2
 _HEADER: Final = Struct("<BBHI16sQQQQ")
 _RULES: Final = Struct("<H")
 _RULES_AT: Final = 2
@@ -112,7 +112,7 @@ ORDER: Final = bytes((OperationKind.HISTORY,))
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
-class Stamp:
+class RequestId:
     """Identifies a command, so that it applies once though it is sent again (exactly-once.md)."""
 
     client: bytes
@@ -138,11 +138,11 @@ class Command:
     kinds: bytes
     keys: list[bytes]
     arguments: list[bytes]
-    stamp: Stamp | None = None
+    stamp: RequestId | None = None
     is_timed: bool = False
     clock_ms: int = 0
     """The partition's clock when its leader proposed the command; 0: not timed."""
-    knows_holds: bool = False
+    knows_intents: bool = False
     """The client sends an operation again whose key was held."""
     rules: int = 0
     """The version of the rules by which replicas apply the command."""
@@ -152,10 +152,10 @@ class Command:
         kinds: bytes,
         keys: list[bytes],
         arguments: list[bytes],
-        stamp: Stamp | None = None,
+        stamp: RequestId | None = None,
         is_timed: bool = False,
         clock_ms: int = 0,
-        knows_holds: bool = False,
+        knows_intents: bool = False,
         rules: int = 0,
     ) -> None:
         self.kinds = kinds
@@ -164,7 +164,7 @@ class Command:
         self.stamp = stamp
         self.is_timed = is_timed
         self.clock_ms = clock_ms
-        self.knows_holds = knows_holds
+        self.knows_intents = knows_intents
         self.rules = rules
 
 
@@ -172,14 +172,14 @@ def encode_command(
     kinds: bytes,
     keys: Sequence[bytes],
     arguments: Sequence[bytes],
-    stamp: Stamp | None = None,
+    stamp: RequestId | None = None,
     *,
     timed: bool = False,
-    knows_holds: bool = False,
+    knows_intents: bool = False,
 ) -> bytes:
     """A command as bytes; the three are parallel. `timed`: one of the operations needs to know the
-    time. Nodes of feature level 0 cannot read a command that `knows_holds`."""
-    flags = _TIMED * timed | _KNOWS_HOLDS * knows_holds
+    time. Nodes of feature level 0 cannot read a command that `knows_intents`."""
+    flags = _TIMED * timed | _KNOWS_INTENTS * knows_intents
     if stamp is None:
         header = _HEADER.pack(COMMAND_FORMAT, flags, 0, len(kinds), _NO_CLIENT, 0, 0, 0, 0)
     else:
@@ -234,14 +234,14 @@ def decode_command(data: bytes, operations_max: int = ABSENT) -> Command:
     command_format, flags, rules, count, client, sequence, lowest, opened_after, clock_ms = (
         _HEADER.unpack_from(data)
     )
-    if command_format != COMMAND_FORMAT or flags & ~(_TIMED | _KNOWS_HOLDS) or rules > RULES:
+    if command_format != COMMAND_FORMAT or flags & ~(_TIMED | _KNOWS_INTENTS) or rules > RULES:
         raise CodecError(
             f"command format {command_format}, flags {flags}, rules {rules} are not known here"
         )
     if client != _NO_CLIENT:
         if not 1 <= lowest <= sequence:
             raise CodecError(f"sequence {sequence} does not go with lowest {lowest}")
-        stamp = Stamp(client, sequence, lowest, opened_after)
+        stamp = RequestId(client, sequence, lowest, opened_after)
     elif sequence or lowest or opened_after:
         raise CodecError("a command without a client has a sequence")
     else:
@@ -254,5 +254,5 @@ def decode_command(data: bytes, operations_max: int = ABSENT) -> Command:
         raise CodecError("a command's lists differ in length or are followed by more bytes")
     if kinds.translate(None, _KINDS) and kinds != ORDER:
         raise CodecError("a command has an operation that is not known here")
-    timed, knows_holds = bool(flags & _TIMED), bool(flags & _KNOWS_HOLDS)
-    return Command(kinds, keys, arguments, stamp, timed, clock_ms, knows_holds, rules)
+    timed, knows_intents = bool(flags & _TIMED), bool(flags & _KNOWS_INTENTS)
+    return Command(kinds, keys, arguments, stamp, timed, clock_ms, knows_intents, rules)

@@ -41,7 +41,7 @@ committed and known to be persisted at the receiver."""
 
 
 @dataclass(slots=True)
-class LeadershipQuestion:
+class LeadershipRequest:
     """Does the receiver follow the sender, in each of these groups and terms?"""
 
     sender: MemberId
@@ -54,8 +54,8 @@ class LeadershipQuestion:
 
 
 @dataclass(slots=True)
-class LeadershipAnswer:
-    """The rows of a LeadershipQuestion for which the answer is yes, and no others."""
+class LeadershipResponse:
+    """The rows of a LeadershipRequest for which the answer is yes, and no others."""
 
     sender: MemberId
     to: MemberId
@@ -71,7 +71,7 @@ class LeadershipAnswer:
 
 
 @dataclass(slots=True)
-class PointQuestion:
+class ReadIndexRequest:
     """A replica asks the leader how much is committed now."""
 
     sender: MemberId
@@ -81,8 +81,8 @@ class PointQuestion:
 
 
 @dataclass(slots=True)
-class PointAnswer:
-    """The answer to a PointQuestion, whose number it repeats."""
+class ReadIndexResponse:
+    """The answer to a ReadIndexRequest, whose number it repeats."""
 
     sender: MemberId
     to: MemberId
@@ -182,9 +182,9 @@ HostMessage = (
     | ScrubHash
     | ScrubReply
     | UnfitToLead
-    | PointQuestion
-    | PointAnswer
-    | LeadershipQuestion
-    | LeadershipAnswer
+    | ReadIndexRequest
+    | ReadIndexResponse
+    | LeadershipRequest
+    | LeadershipResponse
     | TracedEntry
 )

@@ -38,7 +38,7 @@ STEP_FORMAT: Final = 1
 ID_BYTES: Final = 16
 WRITES_MAX: Final = (1 << 32) - 1
 """The largest count of writes that steps, answers and fates can carry."""
-HOLD_MS_MAX: Final = 2000
+INTENT_MS_MAX: Final = 2000
 """Nodes abort a transaction that is undecided this long after a prepare, whatever it asked for."""
 
 _PREPARE: Final = Struct("<B16sIH")
@@ -47,7 +47,7 @@ _RESOLVE: Final = Struct("<B16sQI")
 _ABORT: Final = Struct("<B16s")
 _FORGET: Final = Struct("<B16sQ")
 _ANSWER: Final = Struct("<BQI16s")
-_FATE: Final = Struct("<BQII")
+_TXN_STATUS: Final = Struct("<BQII")
 _HOLDER: Final = Struct("<16sQI")
 _NOBODY: Final = bytes(ID_BYTES)
 
@@ -57,7 +57,7 @@ class Prepare:
     """Holds the keys of one partition until the fate of the transaction is known."""
 
     id: bytes
-    patience_ms: int
+    timeout_ms: int
     """After that, others may abort it."""
     home: bytes
     """A key of the partition that decides."""
@@ -66,12 +66,12 @@ class Prepare:
     def __init__(
         self,
         id: bytes,
-        patience_ms: int,
+        timeout_ms: int,
         home: bytes,
         transaction: Transaction,
     ) -> None:
         self.id = id
-        self.patience_ms = patience_ms
+        self.timeout_ms = timeout_ms
         self.home = home
         self.transaction = transaction
 
@@ -85,7 +85,7 @@ class Commit:
     """An index that the home had applied before anything was prepared."""
     writes: int
     """That the others will make."""
-    holds: Sequence[int]
+    intents: Sequence[int]
     """By which each of the others holds its keys."""
     keys: Sequence[bytes]
     """A key of each."""
@@ -96,14 +96,14 @@ class Commit:
         id: bytes,
         ticket: int,
         writes: int,
-        holds: Sequence[int],
+        intents: Sequence[int],
         keys: Sequence[bytes],
         transaction: Transaction,
     ) -> None:
         self.id = id
         self.ticket = ticket
         self.writes = writes
-        self.holds = holds
+        self.intents = intents
         self.keys = keys
         self.transaction = transaction
 
@@ -113,18 +113,18 @@ class Resolve:
     """Does what a hold was for, if the transaction has committed with it; ends the hold anyway."""
 
     id: bytes
-    hold: int
+    intent: int
     writes: int
-    """Of the whole transaction. If it did not commit, this and `hold` are 0."""
+    """Of the whole transaction. If it did not commit, this and `intent` are 0."""
 
     def __init__(
         self,
         id: bytes,
-        hold: int,
+        intent: int,
         writes: int,
     ) -> None:
         self.id = id
-        self.hold = hold
+        self.intent = intent
         self.writes = writes
 
 
@@ -183,7 +183,7 @@ def shown_name(name: bytes) -> bytes:
 
 
 @unique
-class FateKind(IntEnum):
+class TxnStatusKind(IntEnum):
     """What a partition knows of a transaction."""
 
     COMMITTED = 1
@@ -193,28 +193,28 @@ class FateKind(IntEnum):
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
-class Fate:
+class TxnStatus:
     """See the module."""
 
-    kind: FateKind
+    kind: TxnStatusKind
     index: int
     """Of the entry that decided."""
     writes: int = 0
-    holds: Sequence[int] = ()
+    intents: Sequence[int] = ()
     keys: Sequence[bytes] = ()
 
     def __init__(
         self,
-        kind: FateKind,
+        kind: TxnStatusKind,
         index: int,
         writes: int = 0,
-        holds: Sequence[int] = (),
+        intents: Sequence[int] = (),
         keys: Sequence[bytes] = (),
     ) -> None:
         self.kind = kind
         self.index = index
         self.writes = writes
-        self.holds = holds
+        self.intents = intents
         self.keys = keys
 
 
@@ -244,36 +244,36 @@ def decode_holder(data: bytes) -> Holder:
 
 def encode_prepare(step: Prepare) -> bytes:
     """`step` as the argument of an operation; and so the others."""
-    head = _PREPARE.pack(STEP_FORMAT, step.id, step.patience_ms, len(step.home))
+    head = _PREPARE.pack(STEP_FORMAT, step.id, step.timeout_ms, len(step.home))
     return b"".join((head, step.home, encode_transaction(step.transaction)))
 
 
 def decode_prepare(data: bytes) -> Prepare:
     """The step in `data`; raises CodecError. And so the others."""
-    name, patience_ms, length = _unpacked(_PREPARE, data)
+    name, timeout_ms, length = _unpacked(_PREPARE, data)
     end = _PREPARE.size + length
     transaction = _only_then(data[end:])
-    return Prepare(name, patience_ms, data[_PREPARE.size : end], transaction)
+    return Prepare(name, timeout_ms, data[_PREPARE.size : end], transaction)
 
 
 def encode_commit(step: Commit) -> bytes:
     """See encode_prepare."""
-    count = len(step.holds)
+    count = len(step.intents)
     head = _COMMIT.pack(STEP_FORMAT, step.id, step.ticket, step.writes, count)
-    holds = u64s(count).pack(*step.holds)
-    return b"".join((head, holds, encode_list(step.keys), encode_transaction(step.transaction)))
+    intents = u64s(count).pack(*step.intents)
+    return b"".join((head, intents, encode_list(step.keys), encode_transaction(step.transaction)))
 
 
 def decode_commit(data: bytes) -> Commit:
     """See decode_prepare."""
     name, ticket, writes, count = _unpacked(_COMMIT, data)
-    holds, keys, end = _places(data, _COMMIT.size, count)
-    return Commit(name, ticket, writes, holds, keys, _only_then(data[end:]))
+    intents, keys, end = _places(data, _COMMIT.size, count)
+    return Commit(name, ticket, writes, intents, keys, _only_then(data[end:]))
 
 
 def encode_resolve(step: Resolve) -> bytes:
     """See encode_prepare."""
-    return _RESOLVE.pack(STEP_FORMAT, step.id, step.hold, step.writes)
+    return _RESOLVE.pack(STEP_FORMAT, step.id, step.intent, step.writes)
 
 
 def decode_resolve(data: bytes) -> Resolve:
@@ -338,21 +338,21 @@ def decode_step_answer(data: bytes) -> StepAnswer:
         raise CodecError(f"an answer of {len(data)} bytes makes no sense: {problem}") from problem
 
 
-def encode_fate(fate: Fate) -> bytes:
-    """`fate` as it is stored and read."""
-    count = len(fate.holds)
-    head = _FATE.pack(fate.kind, fate.index, fate.writes, count)
-    return b"".join((head, u64s(count).pack(*fate.holds), encode_list(fate.keys)))
+def encode_txn_status(txn_status: TxnStatus) -> bytes:
+    """`txn_status` as it is stored and read."""
+    count = len(txn_status.intents)
+    head = _TXN_STATUS.pack(txn_status.kind, txn_status.index, txn_status.writes, count)
+    return b"".join((head, u64s(count).pack(*txn_status.intents), encode_list(txn_status.keys)))
 
 
-def decode_fate(data: bytes) -> Fate:
+def decode_txn_status(data: bytes) -> TxnStatus:
     """The fate in `data`; raises CodecError."""
     try:
-        kind, index, writes, count = _FATE.unpack_from(data)
-        holds, keys, end = _places(data, _FATE.size, count)
+        kind, index, writes, count = _TXN_STATUS.unpack_from(data)
+        intents, keys, end = _places(data, _TXN_STATUS.size, count)
         if end != len(data):
             raise CodecError("a fate is followed by more bytes")
-        return Fate(FateKind(kind), index, writes, holds, keys)
+        return TxnStatus(TxnStatusKind(kind), index, writes, intents, keys)
     except (error, ValueError) as problem:
         raise CodecError(f"a fate of {len(data)} bytes makes no sense: {problem}") from problem
 

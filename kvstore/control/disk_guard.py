@@ -15,8 +15,8 @@ from typing import Final
 import structlog
 
 from kvstore.cluster.disk_watch import (
-    DiskPatience,
     DiskState,
+    DiskTimeout,
     DiskWatch,
     HandOver,
     StepDown,
@@ -64,8 +64,8 @@ class DiskGuard:
         self._log = log
         self._log_worker = log_worker
         self._free_bytes = free_bytes
-        self._patience = DiskPatience.of_elections(host.config.election_ticks_max)
-        self._watch = DiskWatch(self._patience)
+        self._timeout = DiskTimeout.of_elections(host.config.election_ticks_max)
+        self._watch = DiskWatch(self._timeout)
         self._is_looking = False
         self._tries = 0
         self._were = (Space.ENOUGH, DiskState.QUICK)
@@ -147,7 +147,7 @@ class DiskGuard:
 
     def _leave(self, replica: Replica) -> None:
         move = way_out(
-            self._patience,
+            self._timeout,
             writing_ticks=self._watch.writing_ticks,
             heirs=led_replica(self._host, replica).caught_up(CAUGHT_UP_LAG_ENTRIES),
             attempt=self._tries,

@@ -17,18 +17,25 @@ from functools import partial
 from typing import Final
 
 from kvstore.client import AsyncClient
-from kvstore.client.txn.resolve import abort, fates_of
+from kvstore.client.txn.resolve import abort, txn_statuses_of
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import GroupId, Index, PartitionId, group_of
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.routing import key_hash
-from kvstore.codec.steps import HOLD_MS_MAX, Fate, FateKind, Resolve, encode_forget, encode_resolve
+from kvstore.codec.steps import (
+    INTENT_MS_MAX,
+    Resolve,
+    TxnStatus,
+    TxnStatusKind,
+    encode_forget,
+    encode_resolve,
+)
 from kvstore.errors import KVStoreError
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Answer, Status
-from kvstore.storage.state.intents import Hold
+from kvstore.storage.state.intents import Intent
 
 SOON_MS = 500
 """A hold that is older was not ended by its client."""
@@ -46,7 +53,7 @@ _NOT_NOW: Final = Answer(
 )
 
 
-class OpenTransactions:
+class IntentResolver:
     """See the module."""
 
     def __init__(self, host: Host, client: AsyncClient, tick_ms: int) -> None:
@@ -60,11 +67,11 @@ class OpenTransactions:
         self._forgetting: dict[GroupId, asyncio.Task[None]] = {}
         self._seen: dict[GroupId, dict[bytes, int]] = {}
         """The fates that partitions keep, each with the tick in which it was first seen."""
-        host.held_reads.ask = self.ask
+        host.intent_reads.ask = self.ask
 
     async def close(self) -> None:
         """Asks nobody any more."""
-        self._host.held_reads.ask = None
+        self._host.intent_reads.ask = None
         tasks = [*self._asked.values(), *self._forgetting.values()]
         for task in tasks:
             task.cancel()
@@ -80,22 +87,22 @@ class OpenTransactions:
             if state is None or not replica.is_leader:
                 self._seen.pop(group, None)
                 continue
-            if len(state.holds):
+            if len(state.intents):
                 clock_ms = self._host.clock_ms(replica)
-                for _name, hold in list(state.holds.items()):
-                    if clock_ms - hold.clock_ms >= SOON_MS and len(self._asked) < _TASKS_MAX:
-                        self.ask(replica, hold)
-            if len(state.fates) and group not in self._forgetting:
-                self._look_at_fates(replica)
+                for _name, intent in list(state.intents.items()):
+                    if clock_ms - intent.clock_ms >= SOON_MS and len(self._asked) < _TASKS_MAX:
+                        self.ask(replica, intent)
+            if len(state.txn_statuses) and group not in self._forgetting:
+                self._look_at_txn_statuses(replica)
 
     # Holds, whose homes decide
 
-    def ask(self, replica: Replica, hold: Hold) -> None:
+    def ask(self, replica: Replica, intent: Intent) -> None:
         """Asks the home of a transaction how it ended, and does here what follows. Where that is
         under way, it is done once more for those who have begun to wait since."""
-        place = replica.group, hold.step.id
+        place = replica.group, intent.step.id
         if place not in self._asked:
-            task = asyncio.get_running_loop().create_task(self._end(replica, hold))
+            task = asyncio.get_running_loop().create_task(self._end(replica, intent))
             self._asked[place] = task
             task.add_done_callback(self._have_asked)
 
@@ -103,67 +110,67 @@ class OpenTransactions:
         if not task.cancelled() and (problem := task.exception()) is not None:
             self._host.fail(problem)
 
-    async def _end(self, replica: Replica, hold: Hold) -> None:
-        held_reads, place = self._host.held_reads, (replica.group, hold.step.id)
-        requests = held_reads.take(*place)
+    async def _end(self, replica: Replica, intent: Intent) -> None:
+        intent_reads, place = self._host.intent_reads, (replica.group, intent.step.id)
+        requests = intent_reads.take(*place)
         while True:
-            refusal, done_at = await self._ask_home(replica, hold)
+            refusal, done_at = await self._ask_home(replica, intent)
             with self._host.guard:
                 if refusal is None:
-                    held_reads.settle(replica, hold, requests, done_at)
+                    intent_reads.settle(replica, intent, requests, done_at)
                 for request in requests if refusal is not None else ():
                     request.settle(refusal)  # type: ignore[arg-type]  # it is one
-            requests = held_reads.take(*place)
+            requests = intent_reads.take(*place)
             if not requests:
                 del self._asked[place]
                 return
 
-    async def _ask_home(self, replica: Replica, hold: Hold) -> tuple[Answer | None, Index]:
+    async def _ask_home(self, replica: Replica, intent: Intent) -> tuple[Answer | None, Index]:
         """Why that cannot be told now, or the entry with which the transaction's part is done here;
         0: it has not committed."""
-        name, home = hold.step.id, hold.step.home
+        name, home = intent.step.id, intent.step.home
         try:
-            (fate,) = await fates_of(self._client, home, [name], _ASK_S)
-            age_ms = self._host.clock_ms(replica) - hold.clock_ms if replica.is_leader else 0
-            if fate is None and age_ms >= min(hold.step.patience_ms, HOLD_MS_MAX):
-                fate = await abort(self._client, home, name, _ASK_S)
+            (txn_status,) = await txn_statuses_of(self._client, home, [name], _ASK_S)
+            age_ms = self._host.clock_ms(replica) - intent.clock_ms if replica.is_leader else 0
+            if txn_status is None and age_ms >= min(intent.step.timeout_ms, INTENT_MS_MAX):
+                txn_status = await abort(self._client, home, name, _ASK_S)
         except KVStoreError as problem:
             detail = f"a transaction holds the key, and its home does not answer: {problem}"
             return Answer(Status.UNAVAILABLE, detail=detail), Index(0)
-        if fate is None:
+        if txn_status is None:
             return None, Index(0)
-        done_at = self._resolve(replica, hold, fate)
-        if fate.kind is FateKind.COMMITTED:
+        done_at = self._resolve(replica, intent, txn_status)
+        if txn_status.kind is TxnStatusKind.COMMITTED:
             return (None if done_at else _NOT_NOW), done_at
         return None, Index(0)
 
-    def _resolve(self, replica: Replica, hold: Hold, fate: Fate) -> Index:
-        """Proposes to end `hold`. Returns the entry with which that is done; 0: it could not be
+    def _resolve(self, replica: Replica, intent: Intent, txn_status: TxnStatus) -> Index:
+        """Proposes to end `intent`. Returns the entry with which that is done; 0: it could not be
         proposed."""
         writes, number = 0, 0
-        if fate.kind is FateKind.COMMITTED:
-            writes = fate.writes
-            parts = zip(fate.keys, fate.holds, strict=True)
+        if txn_status.kind is TxnStatusKind.COMMITTED:
+            writes = txn_status.writes
+            parts = zip(txn_status.keys, txn_status.intents, strict=True)
             number = next((each for key, each in parts if self._group(key) == replica.group), 0)
-        step = encode_resolve(Resolve(hold.step.id, number, writes))
+        step = encode_resolve(Resolve(intent.step.id, number, writes))
         return self._propose(replica, OperationKind.RESOLVE, [step])
 
     # Fates, decided here
 
-    def _look_at_fates(self, replica: Replica) -> None:
+    def _look_at_txn_statuses(self, replica: Replica) -> None:
         """Begins to forget those that have been there for a while."""
         state = replica.state
         if state is None:
             return
         before, now = self._seen.get(replica.group, {}), self._ticks
-        seen = {name: before.get(name, now) for name, _fate in state.fates.items()}
+        seen = {name: before.get(name, now) for name, _txn_status in state.txn_statuses.items()}
         self._seen[replica.group] = seen
-        old: list[tuple[bytes, Fate]] = []
-        for name, fate in state.fates.transactions():
+        old: list[tuple[bytes, TxnStatus]] = []
+        for name, txn_status in state.txn_statuses.transactions():
             age_ms = (now - seen[name]) * self._tick_ms
-            is_aborted = fate.kind is FateKind.ABORTED
+            is_aborted = txn_status.kind is TxnStatusKind.ABORTED
             if age_ms >= (ABORTS_KEPT_MS if is_aborted else SOON_MS):
-                old.append((name, fate))
+                old.append((name, txn_status))
         if old:
             task = asyncio.get_running_loop().create_task(self._forget(replica, old[:_TASKS_MAX]))
             self._forgetting[replica.group] = task
@@ -174,22 +181,24 @@ class OpenTransactions:
         if not task.cancelled() and (problem := task.exception()) is not None:
             self._host.fail(problem)
 
-    async def _forget(self, replica: Replica, old: Sequence[tuple[bytes, Fate]]) -> None:
-        unneeded = await asyncio.gather(*(self._is_unneeded(name, fate) for name, fate in old))
+    async def _forget(self, replica: Replica, old: Sequence[tuple[bytes, TxnStatus]]) -> None:
+        unneeded = await asyncio.gather(
+            *(self._is_unneeded(name, txn_status) for name, txn_status in old)
+        )
         steps = [
-            encode_forget(name, fate.index)
-            for (name, fate), is_unneeded in zip(old, unneeded, strict=True)
+            encode_forget(name, txn_status.index)
+            for (name, txn_status), is_unneeded in zip(old, unneeded, strict=True)
             if is_unneeded
         ]
         if steps:
             with self._host.guard:
                 self._propose(replica, OperationKind.FORGET, steps)
 
-    async def _is_unneeded(self, name: bytes, fate: Fate) -> bool:
-        """Whether no hold is left that waits for `fate`."""
+    async def _is_unneeded(self, name: bytes, txn_status: TxnStatus) -> bool:
+        """Whether no hold is left that waits for `txn_status`."""
         try:
-            for key, number in zip(fate.keys, fate.holds, strict=True):
-                (there,) = await fates_of(self._client, key, [name], _ASK_S)
+            for key, number in zip(txn_status.keys, txn_status.intents, strict=True):
+                (there,) = await txn_statuses_of(self._client, key, [name], _ASK_S)
                 if there is not None and there.index == number:
                     return False
         except KVStoreError:
@@ -200,7 +209,7 @@ class OpenTransactions:
 
     def _propose(self, replica: Replica, kind: OperationKind, steps: Sequence[bytes]) -> Index:
         count = len(steps)
-        command = encode_command(bytes([kind]) * count, [b""] * count, steps, knows_holds=True)
+        command = encode_command(bytes([kind]) * count, [b""] * count, steps, knows_intents=True)
         with contextlib.suppress(ProposalRefused):
             return self._host.propose(replica, command)
         return Index(0)

@@ -20,7 +20,7 @@ from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
 
 
-class Stewardship:
+class LeaderBalancer:
     """See the module. Works by ticks; `cluster/partition/placement.py` decides."""
 
     def __init__(self, host: Host, me: ReplicaId, bootstrap: Callable[[], ClusterMap]) -> None:

@@ -21,7 +21,7 @@ from kvstore.replica.replica import Replica
 _log: Final = structlog.get_logger(__name__)
 
 
-class Regrouping:
+class MembershipReconciler:
     """See the module. Works by ticks."""
 
     def __init__(

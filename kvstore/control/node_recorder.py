@@ -24,7 +24,7 @@ from kvstore.replica.host import Host
 _log: Final = structlog.get_logger(__name__)
 
 
-class Census:
+class NodeRecorder:
     """See the module. Works by ticks."""
 
     def __init__(self, host: Host, met: Mapping[ReplicaId, Introduction]) -> None:

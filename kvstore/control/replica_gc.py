@@ -24,7 +24,7 @@ from kvstore.storage.engine.keys import generation_key, replica_prefix
 from kvstore.storage.state.position import Generation, encode_generation, load_generation
 
 
-class Departures:
+class ReplicaGC:
     """See the module."""
 
     def __init__(self, host: Host, engine: Engine, on_gone: Callable[[GroupId], None]) -> None:

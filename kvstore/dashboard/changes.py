@@ -10,19 +10,19 @@ from kvstore.errors import InvalidArgument
 
 _OF_NODES: Final = ("drain", "undrain")
 _OF_ALL: Final = ("pause", "resume")
-_PATIENCE_S: Final = 10.0
+_TIMEOUT_S: Final = 10.0
 
 
 async def change(client: AsyncClient, name: str, node_id: str) -> str:
     """Makes a change and returns a sentence on it; raises what the client raises."""
     if name == "spread":
-        found = await client.spread_leaders(timeout_s=_PATIENCE_S)
+        found = await client.spread_leaders(timeout_s=_TIMEOUT_S)
         left = len(found.unsettled)
         return f"{left} leaders have not moved yet; they will" if left else "Leaders are spread"
     if name not in (*_OF_NODES, *_OF_ALL):
         raise InvalidArgument(f"there is no change {name[:50]!r}")
     of = node_id if name in _OF_NODES else ""
-    await client.reshape(cast("ShapeChange", name), of, timeout_s=_PATIENCE_S)
+    await client.reshape(cast("ShapeChange", name), of, timeout_s=_TIMEOUT_S)
     return {
         "drain": f"{node_id} gives what it holds to other nodes",
         "undrain": f"{node_id} gets its share of the data again",

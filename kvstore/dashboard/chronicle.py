@@ -26,7 +26,7 @@ class Event:
     text: str
 
 
-class Chronicle:
+class EventLog:
     """Compares each view of a cluster with the one before."""
 
     def __init__(self) -> None:

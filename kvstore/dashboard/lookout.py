@@ -7,7 +7,7 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from kvstore.dashboard.chronicle import Chronicle
+from kvstore.dashboard.chronicle import EventLog
 from kvstore.dashboard.observer import Observer, View
 from kvstore.dashboard.verdict import Mood, verdict_on
 
@@ -19,12 +19,12 @@ _OPEN_FOR_S: Final = 10.0
 """A page counts as open for so long after it has asked."""
 
 
-class Lookout:
+class Poller:
     """See the module."""
 
     def __init__(self, observer: Observer) -> None:
         self.observer: Final = observer
-        self.chronicle: Final = Chronicle()
+        self.event_log: Final = EventLog()
         self.number = 0
         """Of the last look; 0: there was none."""
         self.is_idle = False
@@ -42,7 +42,7 @@ class Lookout:
         """Looks until it is cancelled."""
         while True:
             began_s = time.monotonic()
-            self.chronicle.note(await self._view())
+            self.event_log.note(await self._view())
             self.number += 1
             await asyncio.sleep(max(_EVERY_S / 4, began_s + _EVERY_S - time.monotonic()))
             if time.monotonic() - self._asked_s > _OPEN_FOR_S:

@@ -17,7 +17,7 @@ from kvstore.errors import KVStoreError, PermissionDenied, Unauthenticated
 
 MOMENTS_KEPT: Final = 450
 """With a look every two seconds, a quarter of an hour."""
-_PATIENCE_S: Final = 1.5
+_TIMEOUT_S: Final = 1.5
 """A node that is paused holds up each look for so long."""
 
 
@@ -86,8 +86,8 @@ class Observer:
         """What the nodes say, or why none does."""
         try:
             status, metrics = await asyncio.gather(
-                self._client.status(timeout_s=_PATIENCE_S),
-                self._client.node_metrics(timeout_s=_PATIENCE_S),
+                self._client.status(timeout_s=_TIMEOUT_S),
+                self._client.node_metrics(timeout_s=_TIMEOUT_S),
             )
         except KVStoreError as error:
             return error
@@ -104,6 +104,6 @@ class Observer:
     async def _hot_keys(self) -> tuple[Sequence[HotKey], str | None]:
         ask = self._client.hot_keys
         try:
-            return await ask(self.hot_by, limit=self.hot_limit, timeout_s=_PATIENCE_S), None
+            return await ask(self.hot_by, limit=self.hot_limit, timeout_s=_TIMEOUT_S), None
         except KVStoreError as error:
             return (), str(error)

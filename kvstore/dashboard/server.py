@@ -16,7 +16,7 @@ from kvstore.client.admin.explanation import explain
 from kvstore.client.admin.hot_keys import HotBy, HotKey
 from kvstore.dashboard.changes import change
 from kvstore.dashboard.guards import stranger, unentitled
-from kvstore.dashboard.lookout import Lookout
+from kvstore.dashboard.lookout import Poller
 from kvstore.dashboard.observer import Observer
 from kvstore.dashboard.picture import hot_keys_in, picture_of, rows_of
 from kvstore.dashboard.web import (
@@ -45,10 +45,10 @@ class Dashboard:
     """Answers browsers. `secret` is what changes need; None: there are none."""
 
     def __init__(
-        self, client: AsyncClient, lookout: Lookout, *, name: str, secret: str | None = None
+        self, client: AsyncClient, poller: Poller, *, name: str, secret: str | None = None
     ) -> None:
         self._client = client
-        self._lookout = lookout
+        self._poller = poller
         self._name = name
         self._secret = secret
         self._files: Final = _page_files()
@@ -79,26 +79,26 @@ class Dashboard:
 
     def _state(self, query: Mapping[str, bytes]) -> Response:
         """What has changed since the look `after`, with the moments that ended after `since`."""
-        self._lookout.ask()
-        number, view = self._lookout.number, self._lookout.observer.view
+        self._poller.ask()
+        number, view = self._poller.number, self._poller.observer.view
         if view is None or query.get("after") == b"%d" % number:
             return Response(HTTPStatus.NO_CONTENT)
         since_s = 0.0
         with suppress(ValueError):
             since_s = float(query.get("since", b"0"))
-        moments = [*self._lookout.observer.moments]
+        moments = [*self._poller.observer.moments]
         return json_response(
             {
                 "number": number,
                 "allows_changes": self._secret is not None,
                 "moments": rows_of(moments, since_s),
-                **picture_of(view, moments, self._lookout.chronicle.events),
+                **picture_of(view, moments, self._poller.event_log.events),
             }
         )
 
     async def _hot_keys(self, by: str) -> Response:
         """The hottest keys by any measure. All pages share one answer for each look."""
-        observer, number = self._lookout.observer, self._lookout.number
+        observer, number = self._poller.observer, self._poller.number
         if by not in get_args(HotBy):
             return refusal(HTTPStatus.BAD_REQUEST, "by is neither reads, writes nor bytes")
         if observer.view is not None and by == observer.hot_by:
@@ -144,11 +144,11 @@ async def serving(
         host, _, port = checked_address(listen or DEFAULT_LISTEN).rpartition(":")
     except ValueError as problem:
         raise ConfigurationError(f"--listen {problem}") from None
-    lookout = Lookout(Observer(client))
-    site = Site(Dashboard(client, lookout, name=host.strip("[]"), secret=secret).answer)
+    poller = Poller(Observer(client))
+    site = Site(Dashboard(client, poller, name=host.strip("[]"), secret=secret).answer)
     server = await _bound(site, host.strip("[]"), int(port), 1 if listen else _PORTS_TRIED)
     async with asyncio.TaskGroup() as tasks:
-        looking = tasks.create_task(lookout.run())
+        looking = tasks.create_task(poller.run())
         try:
             yield f"http://{host}:{server.sockets[0].getsockname()[1]}/"
         finally:

@@ -13,7 +13,7 @@ from urllib.parse import unquote_to_bytes
 HEAD_BYTES_MAX: Final = 32 << 10
 """A key of 4,096 bytes takes three times that in a query."""
 _BODY_BYTES_MAX: Final = 4 << 10
-_PATIENCE_S: Final = 20.0
+_TIMEOUT_S: Final = 20.0
 _VISITORS_MAX: Final = 128
 
 _SAFETY: Final = {
@@ -104,7 +104,7 @@ class Site:
         self._visitors += 1
         try:
             if self._visitors <= _VISITORS_MAX:
-                async with asyncio.timeout(_PATIENCE_S):
+                async with asyncio.timeout(_TIMEOUT_S):
                     writer.write((await self._response(reader)).encoded())
                     await writer.drain()
         except (TimeoutError, ConnectionError, asyncio.IncompleteReadError):

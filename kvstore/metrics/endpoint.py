@@ -17,7 +17,7 @@ from kvstore.metrics.sources import Sources
 from kvstore.service.rpc.listener import bind
 
 _REQUEST_BYTES_MAX: Final = 16 << 10
-_PATIENCE_S: Final = 10.0
+_TIMEOUT_S: Final = 10.0
 _VISITORS_MAX: Final = 64
 _METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 _TEXT_TYPE: Final = "text/plain; charset=utf-8"
@@ -51,7 +51,7 @@ class Endpoint:
         self._visitors += 1
         try:
             if self._visitors <= _VISITORS_MAX:
-                async with asyncio.timeout(_PATIENCE_S):
+                async with asyncio.timeout(_TIMEOUT_S):
                     head = await reader.readuntil(b"\r\n\r\n")
                     writer.write(await self._response(head))
                     await writer.drain()

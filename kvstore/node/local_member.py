@@ -29,7 +29,7 @@ _log: Final = structlog.get_logger("kvstore.node")
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class LocalMember:
     """See the module."""
 
     me: ReplicaId
@@ -52,7 +52,9 @@ class Standing:
         return voters if (me or self.me) in voters else frozenset()
 
 
-async def find_standing(settings: NodeSettings, directory: DataDirectory, seams: Seams) -> Standing:
+async def find_local_member(
+    settings: NodeSettings, directory: DataDirectory, seams: Seams
+) -> LocalMember:
     """Who the node is. Waits for the cluster where it has to be asked; raises ConfigurationError
     when its answer is no, or the directory is not that of this node."""
     has_data = directory.damage is None and directory.cluster_id is not None
@@ -71,7 +73,7 @@ async def find_standing(settings: NodeSettings, directory: DataDirectory, seams:
     }
     founders = frozenset(initial)
     if directory.members is not None and directory.replica_id is not None:
-        return Standing(directory.replica_id, founders, dict(directory.members), has_data)
+        return LocalMember(directory.replica_id, founders, dict(directory.members), has_data)
     if settings.join:
         raise ConfigurationError(
             f"the data directory {settings.data_dir} is of a node with which the cluster began:"
@@ -85,7 +87,7 @@ async def find_standing(settings: NodeSettings, directory: DataDirectory, seams:
             f" this node replica {named}: start it with the initial-nodes that it was first started"
             " with"
         )
-    return Standing(me, founders, initial, has_data)
+    return LocalMember(me, founders, initial, has_data)
 
 
 def record_cluster(

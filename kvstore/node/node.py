@@ -20,19 +20,19 @@ from kvstore.cluster.partition.map import ClusterMap
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.control.compactor import CompactionPolicy, Compactor
 from kvstore.control.disk_guard import DiskGuard
-from kvstore.control.leader_balancer import Stewardship
-from kvstore.control.membership import Regrouping
+from kvstore.control.leader_balancer import LeaderBalancer
+from kvstore.control.membership import MembershipReconciler
 from kvstore.control.moves import Moves
-from kvstore.control.node_recorder import Census
+from kvstore.control.node_recorder import NodeRecorder
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.metrics.sources import Sources
 from kvstore.node.datadir.rebuilds import RebuildWatch
 from kvstore.node.inheritance import Inheritance
-from kvstore.node.local_member import Standing, find_standing, life_over, record_cluster
+from kvstore.node.local_member import LocalMember, find_local_member, life_over, record_cluster
 from kvstore.node.older_peers import OlderPeers
 from kvstore.node.peers import KeptLives, Peers
 from kvstore.node.policies import first_map, raft_config, scrub_policy
-from kvstore.node.replica_manager import Holdings
+from kvstore.node.replica_manager import ReplicaManager
 from kvstore.node.seams import Seams
 from kvstore.node.search import AddressSearch
 from kvstore.node.services import Services
@@ -80,7 +80,7 @@ class Node:
         self._stopping = False
         self._has_compared = False
         self._health_update: asyncio.Task[None] | None = None
-        self._standing: Standing
+        self._local_member: LocalMember
         self.host: Host
         """What runs the replicas."""
         self.sources: Sources
@@ -101,10 +101,10 @@ class Node:
         await inheritance.ask_known_nodes()
         try:
             node._open_directory()
-            node._standing = await find_standing(settings, node._directory, seams)
-            if not node._standing.has_data and node._directory.members is not None:
-                await inheritance.ask_new_peers(node._standing.addresses.values())
-            node._storage.open(node._raft, must_exist=node._standing.has_data)
+            node._local_member = await find_local_member(settings, node._directory, seams)
+            if not node._local_member.has_data and node._directory.members is not None:
+                await inheritance.ask_new_peers(node._local_member.addresses.values())
+            node._storage.open(node._raft, must_exist=node._local_member.has_data)
             await node._keep_promises()
             node._take_part()
             node._inherit(inheritance)
@@ -123,7 +123,7 @@ class Node:
     @property
     def me(self) -> ReplicaId:
         """Which replica it is, in all groups."""
-        return self._standing.me
+        return self._local_member.me
 
     @property
     def commit_log(self) -> CommitLog:
@@ -154,9 +154,9 @@ class Node:
         self._cleanup.callback(self._log_worker.close)
         self._flush_worker = self._seams.start_flush_worker()
         self._cleanup.callback(self._flush_worker.close)
-        contacts = PeerContacts(self._standing.me, (), self._raft.election_ticks_min)
+        contacts = PeerContacts(self._local_member.me, (), self._raft.election_ticks_min)
         self._peers = Peers(
-            standing=self._standing,
+            local_member=self._local_member,
             life=self._directory.life,
             level=self._seams.level,
             initial_nodes=self._settings.initial_nodes,
@@ -168,17 +168,17 @@ class Node:
         )
         self._async_cleanup.push_async_callback(self._peers.close)
         self.host = self._make_host(contacts)
-        self._holdings = Holdings(
-            self.host, self._standing, self._storage.maker, self._storage.engine
+        self._replica_manager = ReplicaManager(
+            self.host, self._local_member, self._storage.maker, self._storage.engine
         )
         self._kept_lives = KeptLives(self._storage.engine.flush, self._flush_worker, self.host.fail)
-        self._stewardship = Stewardship(self.host, self._standing.me, self._first_map)
+        self._leader_balancer = LeaderBalancer(self.host, self._local_member.me, self._first_map)
         self._moves = Moves(
             self.host,
             lambda command: self._services.move_ends.tell(command),  # noqa: PLW0108 - made below
         )
-        self._regrouping = Regrouping(self.host, self._moves.may_follow)
-        self._census = Census(self.host, self._peers.met)
+        self._membership = MembershipReconciler(self.host, self._moves.may_follow)
+        self._node_recorder = NodeRecorder(self.host, self._peers.met)
         self._search = AddressSearch(
             self.host, self._peers, self._settings.other_addresses, self._seams.open_channel
         )
@@ -191,7 +191,7 @@ class Node:
             free_bytes=self._storage.free_bytes,
             hasten=self._compactor.hasten,
         )
-        voters = self._standing.begins_with(self._standing.founders)
+        voters = self._local_member.begins_with(self._local_member.founders)
         self.host.add_replica(self._storage.maker.make(META_GROUP, member_of(self.me, 0), voters))
         self._peers.follow()
         if self.host.meta.map is not None:
@@ -221,7 +221,7 @@ class Node:
         self._view = NodeView(
             host=self.host,
             node_id=NodeId(self._settings.node_id),
-            me=self._standing.me,
+            me=self._local_member.me,
             version=_version(),
             level=self._seams.level,
             uptime_s=lambda: self._seams.clock.monotonic_s() - self._started_s,
@@ -281,7 +281,7 @@ class Node:
             traces = Traces(spans, monotonic_s, lambda: storage.timed_log.last_s)
         where = f"the disk of node {settings.node_id} at {settings.data_dir}"
         return Host(
-            me=self._standing.me,
+            me=self._local_member.me,
             config=self._raft,
             limits=AdmissionLimits(settings.pending_requests_max, settings.pending_bytes_max),
             transport=self._peers.links,
@@ -321,7 +321,7 @@ class Node:
             log_worker=self._log_worker,
             flush=self._storage.engine.flush,
             flush_worker=self._flush_worker,
-            unclaimed=lambda: self._holdings.first_unclaimed_segment,
+            unclaimed=lambda: self._replica_manager.first_unclaimed_segment,
         )
 
     def _first_map(self) -> ClusterMap:
@@ -345,14 +345,14 @@ class Node:
             return
         self._compare_settings(cluster_map)
         self._kept_lives.follow_map(cluster_map)
-        self._directory.record_identity(cluster_map.cluster_id, self._standing.me)
+        self._directory.record_identity(cluster_map.cluster_id, self._local_member.me)
         record_cluster(self._settings, self._directory, cluster_map)
-        to_replay = self._holdings.follow(cluster_map)
+        to_replay = self._replica_manager.follow(cluster_map)
         _log.info(
             "map applied",
             cluster=cluster_map.cluster_id,
             epoch=cluster_map.epoch,
-            partitions=len(cluster_map.partitions_of(self._standing.me)),
+            partitions=len(cluster_map.partitions_of(self._local_member.me)),
             entries_to_replay=to_replay,
         )
 
@@ -386,18 +386,18 @@ class Node:
         self.host.tick()
         self._round_times.note(self.host.take_longest_round_s())
         with self.host.guard:
-            self._holdings.tick()
-            self._stewardship.tick()
-            self._regrouping.tick()
+            self._replica_manager.tick()
+            self._leader_balancer.tick()
+            self._membership.tick()
             self._moves.tick()
             self._services.open_transactions.tick()
-            self._census.tick()
+            self._node_recorder.tick()
             self._services.planning.tick()
             self._search.tick()
             self._compactor.tick()
             self._disk_guard.tick()
             self._rebuild_watch.tick()
-            self._services.doorkeeper.tick()
+            self._services.auth_interceptor.tick()
             if self.host.ticks % _RECORD_TICKS == 0 and self.host.meta.map is not None:
                 record_cluster(self._settings, self._directory, self.host.meta.map)
                 self._directory.record_requirements(self._requirements)
@@ -418,9 +418,9 @@ class Node:
         self._stopping = True
         try:
             await self._server.set_serving(serving=False)
-            self._stewardship.drain()
+            self._leader_balancer.drain()
             deadline_s = self._loop.time() + _DRAIN_S_MAX
-            while self._stewardship.is_handing_over and self._loop.time() < deadline_s:
+            while self._leader_balancer.is_handing_over and self._loop.time() < deadline_s:
                 await self._next_tick()
             await self._services.keys.stop_watching()
             await self._server.stop(_CALLS_GRACE_S)

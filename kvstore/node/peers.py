@@ -15,7 +15,7 @@ from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ResourceExhausted
 from kvstore.net.wire.peer import Introduction
-from kvstore.node.local_member import Standing
+from kvstore.node.local_member import LocalMember
 from kvstore.node.seams import OpenPeerLinks, PeerLinks
 from kvstore.service.peer.handshake import Introductions
 from kvstore.service.peer.peer_service import PeerService
@@ -30,7 +30,7 @@ class Peers:
     def __init__(
         self,
         *,
-        standing: Standing,
+        local_member: LocalMember,
         life: int,
         level: int,
         initial_nodes: Mapping[str, str],
@@ -41,11 +41,11 @@ class Peers:
         on_life_over: Callable[[str], None],
     ) -> None:
         """`on_life_over` is told, and why, when others know this replica by other data."""
-        self._me = standing.me
+        self._me = local_member.me
         self._contacts = contacts
-        self._book = AddressBook(standing.me, standing.addresses, initial_nodes)
+        self._book = AddressBook(local_member.me, local_member.addresses, initial_nodes)
         self._introductions = Introductions(
-            me=standing.me,
+            me=local_member.me,
             life=life,
             level=level,
             process=random.getrandbits(64),
@@ -55,7 +55,7 @@ class Peers:
             is_heard=contacts.is_heard,
             on_unknown=on_life_over,
         )
-        self._links = open_links(standing.me, self._introductions.own, on_life_over, random)
+        self._links = open_links(local_member.me, self._introductions.own, on_life_over, random)
 
     @property
     def links(self) -> PeerLinks:

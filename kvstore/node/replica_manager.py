@@ -22,24 +22,26 @@ from kvstore.cluster.ids import (
     stay_of,
 )
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.control.replica_gc import Departures, has_state
-from kvstore.node.local_member import Standing
+from kvstore.control.replica_gc import ReplicaGC, has_state
+from kvstore.node.local_member import LocalMember
 from kvstore.replica.host import Host
 from kvstore.replica.log.log_records import Stay, stay_records
 from kvstore.replica.recovery import RecoveredLogs, ReplicaMaker
 from kvstore.storage.engine.engine import Engine
 
 
-class Holdings:
+class ReplicaManager:
     """See the module."""
 
-    def __init__(self, host: Host, standing: Standing, maker: ReplicaMaker, engine: Engine) -> None:
+    def __init__(
+        self, host: Host, local_member: LocalMember, maker: ReplicaMaker, engine: Engine
+    ) -> None:
         self._host = host
-        self._standing = standing
+        self._local_member = local_member
         self._maker = maker
         self._recovered: RecoveredLogs = maker.recovered
         self._engine = engine
-        self._departures = Departures(host, engine, self._on_gone)
+        self._replica_gc = ReplicaGC(host, engine, self._on_gone)
         self._clean: set[GroupId] = set()
         """The groups of which nothing is left, of those that a start found to be left."""
         self._followed = 0
@@ -48,7 +50,7 @@ class Holdings:
     @property
     def first_unclaimed_segment(self) -> int | None:
         """The first segment with entries that are needed, though no replica has them."""
-        firsts = (self._recovered.first_segment, self._departures.first_segment)
+        firsts = (self._recovered.first_segment, self._replica_gc.first_segment)
         return min((first for first in firsts if first is not None), default=None)
 
     def follow(self, cluster_map: ClusterMap) -> int:
@@ -56,11 +58,13 @@ class Holdings:
         replicas have yet to apply."""
         to_replay = 0
         for group, member in list(self._to_open(cluster_map)):
-            if group in self._host.replicas or self._departures.is_under_way(group):
+            if group in self._host.replicas or self._replica_gc.is_under_way(group):
                 continue
             founders = cluster_map.partitions[partition_of(group)].founders
-            begun = self._recovered.stay(group, self._standing.me)
-            replica = self._maker.make(group, member, self._standing.begins_with(founders, member))
+            begun = self._recovered.stay(group, self._local_member.me)
+            replica = self._maker.make(
+                group, member, self._local_member.begins_with(founders, member)
+            )
             to_replay += replica.core.last_index - replica.core.applied
             if stay_of(member) and begun != Stay(member):
                 # Before all that this replica will write: the log goes in order.
@@ -83,14 +87,14 @@ class Holdings:
             if replica.is_installing:
                 is_done = False  # a state of which some is here and some is not
             else:
-                self._departures.begin(replica)
+                self._replica_gc.begin(replica)
         if is_done:
             self._followed = cluster_map.epoch
 
     def _to_open(self, cluster_map: ClusterMap) -> Iterator[tuple[GroupId, MemberId]]:
         """The replicas that must be open by now: those that the map gives this node, and those that
         it has taken and that are still here, so that they are closed like any other."""
-        me = self._standing.me
+        me = self._local_member.me
         if cluster_map.replica(me) is None:
             return  # a map from before this node came
         wanted: dict[GroupId, MemberId | None] = dict.fromkeys(self._recovered.groups)
@@ -111,9 +115,9 @@ class Holdings:
 
     def _is_clean(self, group: GroupId) -> bool:
         """Whether nothing is left of a stay that has ended. If something is, it is deleted now."""
-        if group not in self._clean and not self._departures.is_under_way(group):
+        if group not in self._clean and not self._replica_gc.is_under_way(group):
             if has_state(self._engine, group):
-                self._departures.go_on(group)
+                self._replica_gc.go_on(group)
             else:
                 self._clean.add(group)
         return group in self._clean

@@ -10,7 +10,7 @@ from kvstore.client import AsyncClient
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.partition.outlook import PlannerSettings
-from kvstore.control.intent_resolver import OpenTransactions
+from kvstore.control.intent_resolver import IntentResolver
 from kvstore.control.rebalancer import Planning
 from kvstore.metrics.calls import MetricsCalls
 from kvstore.metrics.sources import Sources
@@ -25,8 +25,8 @@ from kvstore.service.admin.joining import JoinService
 from kvstore.service.admin.move_ends import MoveEnds
 from kvstore.service.admin.reports import StatusReports
 from kvstore.service.admin.reshaping import ReshapeService
-from kvstore.service.auth.interceptor import Doorkeeper
-from kvstore.service.auth.user_clients import Behalf
+from kvstore.service.auth.interceptor import AuthInterceptor
+from kvstore.service.auth.user_clients import UserClients
 from kvstore.service.kv.kv_service import KVService
 from kvstore.service.rpc.handlers import Methods
 
@@ -51,19 +51,19 @@ class Services:
         self._peers = peers
         self._cleanup = cleanup
         host = view.host
-        behalf = Behalf(self._client_for(""), self._client_for)
-        cleanup.push_async_callback(behalf.close)
+        user_clients = UserClients(self._client_for(""), self._client_for)
+        cleanup.push_async_callback(user_clients.close)
         is_on = settings.auth == "on"
-        own = behalf.router
+        own = user_clients.router
         if is_on:  # what others have left open, the node ends in its own name
             own = self._client_by(self._open_channel)
             cleanup.push_async_callback(own.aclose)
-        self.open_transactions: Final = OpenTransactions(host, own, settings.tick_ms)
+        self.open_transactions: Final = IntentResolver(host, own, settings.tick_ms)
         cleanup.push_async_callback(self.open_transactions.close)
         backups = BackupService(view)
         cleanup.callback(backups.close)
-        self.keys: Final = KVService(view, behalf.router, settings.tick_ms)
-        self.doorkeeper: Final = Doorkeeper(
+        self.keys: Final = KVService(view, user_clients.router, settings.tick_ms)
+        self.auth_interceptor: Final = AuthInterceptor(
             host.meta, seams.clock.monotonic_s, host.follower_reads.has_map_of, is_on=is_on
         )
         methods = [
@@ -72,7 +72,9 @@ class Services:
             backups.handler(),
             peers.service(host.meet, host.receive).handler(),
         ]
-        self.methods: Final = [self._signed(self.doorkeeper.guarded(each)) for each in methods]
+        self.methods: Final = [
+            self._signed(self.auth_interceptor.guarded(each)) for each in methods
+        ]
         """All that the port takes."""
 
     def _signed(self, methods: Methods) -> Methods:

@@ -9,7 +9,7 @@ from datetime import timedelta
 from operator import index
 from typing import Final, SupportsFloat, SupportsIndex
 
-from kvstore.codec.change import INTEGER_MAX, LIFETIME_MS_MAX, Fence
+from kvstore.codec.change import INTEGER_MAX, TTL_MS_MAX, Fence
 from kvstore.errors import InvalidArgument
 
 Ttl = int | float | timedelta
@@ -126,11 +126,11 @@ def checked_ttl_ms(ttl: object) -> int | None:
     seconds = ttl.total_seconds() if isinstance(ttl, timedelta) else as_number(ttl)
     if seconds is None:
         raise InvalidArgument(f"ttl must be seconds or a timedelta, not {type(ttl).__name__}")
-    if not 0 < seconds <= LIFETIME_MS_MAX / 1000:
+    if not 0 < seconds <= TTL_MS_MAX / 1000:
         raise InvalidArgument(
-            f"ttl is {_short(ttl)}; it must be above 0 and at most {LIFETIME_MS_MAX // 1000} s"
+            f"ttl is {_short(ttl)}; it must be above 0 and at most {TTL_MS_MAX // 1000} s"
         )
-    return min(max(1, round(seconds * 1000)), LIFETIME_MS_MAX)
+    return min(max(1, round(seconds * 1000)), TTL_MS_MAX)
 
 
 def checked_fence(fence: object) -> Fence | None:

@@ -175,7 +175,7 @@ class Increment(Write[int]):
         by = checked_whole("by", self.by, INTEGER_MIN, INTEGER_MAX)
         initial = checked_whole("initial", self.initial, INTEGER_MIN, INTEGER_MAX)
         operand = increment_operand(by, initial)
-        return Change(Action.INCREMENT, operand, lifetime_ms=checked_ttl_ms(self.ttl), fence=fence)
+        return Change(Action.INCREMENT, operand, ttl_ms=checked_ttl_ms(self.ttl), fence=fence)
 
     def _result(self, revision: int, answer: ChangeAnswer | None) -> int:
         return revision if answer is None else answer.number
@@ -193,7 +193,7 @@ class Append(Write[int]):
     def _change(self, fence: Fence | None) -> Change:
         # How large the value may become is filled in when the cluster's limits are known.
         operand = append_operand(0, as_bytes("suffix", self.suffix))
-        return Change(Action.APPEND, operand, lifetime_ms=checked_ttl_ms(self.ttl), fence=fence)
+        return Change(Action.APPEND, operand, ttl_ms=checked_ttl_ms(self.ttl), fence=fence)
 
     def _result(self, revision: int, answer: ChangeAnswer | None) -> int:
         return revision if answer is None else answer.number
@@ -213,7 +213,7 @@ class Touch(Write[bool]):
             Action.TOUCH,
             if_revision=optional_revision("if_revision", self.if_revision),
             if_value=optional_bytes("if_value", self.if_value),
-            lifetime_ms=checked_ttl_ms(self.ttl),
+            ttl_ms=checked_ttl_ms(self.ttl),
             fence=fence,
         )
 

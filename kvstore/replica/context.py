@@ -3,7 +3,7 @@ use.
 
 - `Participation` says whether the host still takes part. An exception inside its `with` block ends
   that.
-- `Agenda` says which replicas have something to do, and sees to it that a round runs.
+- `Scheduler` says which replicas have something to do, and sees to it that a round runs.
 - `Outbox` gathers what the node says to its peers.
 """
 
@@ -163,7 +163,7 @@ class EngineSteps:
         self._stores.flush_worker.submit(self._stores.engine.flush, flushed)
 
 
-class Agenda:
+class Scheduler:
     """Which replicas have something to do: with the next round, or as time passes.
 
     However much comes in during one turn of the event loop, one round runs.
@@ -253,10 +253,10 @@ class Agenda:
 class Outbox:
     """Gathers what a node says to its peers: one message per peer and round."""
 
-    def __init__(self, transport: Transport, contacts: PeerContacts, agenda: Agenda) -> None:
+    def __init__(self, transport: Transport, contacts: PeerContacts, scheduler: Scheduler) -> None:
         self._transport = transport
         self._contacts = contacts
-        self._agenda = agenda
+        self._scheduler = scheduler
         self._outgoing: dict[ReplicaId, list[GroupMessage]] = {}
         self._spoke_to: set[ReplicaId] = set()
         self.messages_sent = 0
@@ -274,12 +274,12 @@ class Outbox:
     def say(self, group: GroupId, message: PeerMessage) -> None:
         """Takes what is said between two rounds: it goes out with the next one."""
         self.add(group, message)
-        self._agenda.schedule()
+        self._scheduler.schedule()
 
     def reply(self, group: GroupId, message: PeerMessage) -> None:
         """Takes what a peer waits for: it goes out at once, or with the round that is due."""
         self.add(group, message)
-        if not self._agenda.is_due:
+        if not self._scheduler.is_due:
             self.send()
 
     def send(self) -> None:
@@ -324,7 +324,7 @@ class Shared:
     on_map: Callable[[], None]
     replicas: dict[GroupId, Replica]
     participation: Participation
-    agenda: Agenda
+    scheduler: Scheduler
     outbox: Outbox
     admission: Admission
     traces: Traces | None = None

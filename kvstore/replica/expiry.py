@@ -74,14 +74,14 @@ class _Reign:
     """The last entry by which `tick` ended keys."""
 
 
-class Lifetimes:
+class KeyExpirer:
     """See the module."""
 
     def __init__(self, shared: Shared, reservations: Reservations) -> None:
         self._reservations = reservations
         self._replicas = shared.replicas
         self._monotonic_s = shared.monotonic_s
-        self._agenda = shared.agenda
+        self._scheduler = shared.scheduler
         self._admission = shared.admission
         self._reigns: dict[GroupId, _Reign] = {}
         self._late_ms = 0
@@ -121,7 +121,7 @@ class Lifetimes:
                     del places[each]
         held: Container[bytes] = ()
         if replica.state is not None:
-            held = replica.state.holds
+            held = replica.state.intents
             self._reservations.note_expiries(replica.state, [key for key, _ in due])
         # An entry under way does not end a key that is held. The hold may end right after it.
         fresh = [each for each in dict.fromkeys(due) if each not in places or each[0] in held]
@@ -136,7 +136,7 @@ class Lifetimes:
         index = core.propose(with_clock(command, clock_ms))
         places.update(dict.fromkeys(fresh, index))
         entries.append((index, fresh))
-        self._agenda.touch(replica)
+        self._scheduler.touch(replica)
         return index
 
     def drop(self, group: GroupId) -> None:
@@ -201,7 +201,7 @@ class Lifetimes:
         """The answer to `request`, which has found `records` under its first keys. None: some are
         over at `over_ms`; the request waits until the log has ended them, and then reads again."""
         state = replica.state
-        held: Container[bytes] = () if state is None else state.holds
+        held: Container[bytes] = () if state is None else state.intents
         due = _due(request.keys, records, over_ms, held)
         if not due:
             return records

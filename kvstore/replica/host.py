@@ -6,7 +6,7 @@ confirmed reads, and answers.
 
 ```
  clients ─▶ Intake ─┐                     ┌─▶ Outbox ─▶ peers
- peers ─────────────┼─▶ Agenda ─▶ Rounds ─┼─▶ commit log, engine
+ peers ─────────────┼─▶ Scheduler ─▶ Rounds ─┼─▶ commit log, engine
  ticks ─────────────┘                     └─▶ states to and from elsewhere
 ```
 
@@ -30,10 +30,10 @@ from kvstore.cluster.raft.messages import AppendRequest, AppendResponse
 from kvstore.codec.command import with_rules
 from kvstore.codec.host_messages import (
     HostMessage,
-    LeadershipAnswer,
-    LeadershipQuestion,
-    PointAnswer,
-    PointQuestion,
+    LeadershipRequest,
+    LeadershipResponse,
+    ReadIndexRequest,
+    ReadIndexResponse,
     ScrubHash,
     ScrubReply,
     StateAck,
@@ -44,10 +44,10 @@ from kvstore.codec.host_messages import (
 from kvstore.codec.meta import encode_meta_command
 from kvstore.replica.admission import STOPPED, Admission, AdmissionLimits
 from kvstore.replica.context import (
-    Agenda,
     HostHooks,
     Outbox,
     Participation,
+    Scheduler,
     Shared,
     Stores,
     has_payload,
@@ -100,13 +100,13 @@ class Host:
         self.admission: Final = Admission(me, contacts, limits, config)
         self.guard: Final = Participation(self._close, hooks.on_failure)
         """Wraps work on the host that is done elsewhere: an exception in it stops the node, too."""
-        self._agenda = Agenda(
+        self._scheduler = Scheduler(
             self.replicas,
             self.guard,
             hooks.call_soon,
             lambda: self._rounds.run(),  # noqa: PLW0108 - made below
         )
-        self._outbox = Outbox(transport, contacts, self._agenda)
+        self._outbox = Outbox(transport, contacts, self._scheduler)
         shared = Shared(
             me=me,
             config=config,
@@ -117,7 +117,7 @@ class Host:
             on_map=hooks.on_map,
             replicas=self.replicas,
             participation=self.guard,
-            agenda=self._agenda,
+            scheduler=self._scheduler,
             outbox=self._outbox,
             admission=self.admission,
             traces=traces,
@@ -126,12 +126,12 @@ class Host:
         rounds = self._rounds = Rounds(
             shared, random, scrub, self.read, hooks.call_soon, history, hooks.lease_us
         )
-        self._checks, self._lifetimes, self._intake = rounds.checks, rounds.lifetimes, rounds.intake
+        self._checks, self._expirer, self._intake = rounds.checks, rounds.expirer, rounds.intake
         self.round_times: Final = rounds.times
         """How long all rounds took."""
         self.scrubber: Final = rounds.scrubber
         self.scan_views: Final = rounds.scan_views
-        self.held_reads: Final = rounds.held_reads
+        self.intent_reads: Final = rounds.intent_reads
         """Those of keys that a transaction over several partitions holds."""
         self.follower_reads: Final = rounds.follower_reads
         """Those that need no leader."""
@@ -171,7 +171,7 @@ class Host:
             # A crash came before it was persisted where the log begins.
             self.pipeline.add_bounds([(replica.group, replica.log.bounds)], lambda: None)
             self.pipeline.flush()
-        self._agenda.touch(replica)
+        self._scheduler.touch(replica)
 
     def remove_replica(self, replica: Replica) -> None:
         """Lets go of `replica`, between two rounds: this node has left its group. Requests that
@@ -180,7 +180,7 @@ class Host:
         del self.replicas[group]
         replica.close()
         for part in (
-            *(self._agenda, self._intake, self._lifetimes, self.applies, self.follower_reads),
+            *(self._scheduler, self._intake, self._expirer, self.applies, self.follower_reads),
             *(self._histories, self.feeds, self.scan_views, self.sender, self.receiver),
         ):
             part.drop(group)
@@ -211,13 +211,13 @@ class Host:
                     is_turned_away = True
                     continue
                 replica.core.step(message)
-                if replica.core.has_ready or group not in self._agenda.awake:
-                    self._agenda.touch(replica)
+                if replica.core.has_ready or group not in self._scheduler.awake:
+                    self._scheduler.touch(replica)
             if is_turned_away:
                 self._say_unfit(sender)
 
     def _receive_own(self, sender: ReplicaId, group: GroupId, message: HostMessage) -> None:
-        if isinstance(message, (LeadershipQuestion, LeadershipAnswer)):
+        if isinstance(message, (LeadershipRequest, LeadershipResponse)):
             self._checks.receive(message)
             return
         if isinstance(message, TracedEntry):
@@ -233,7 +233,7 @@ class Host:
             self.sender.on_ack(group, message)
         elif isinstance(message, (ScrubHash, ScrubReply)):
             self.scrubber.receive(group, message)
-        elif isinstance(message, (PointQuestion, PointAnswer)):
+        elif isinstance(message, (ReadIndexRequest, ReadIndexResponse)):
             self.follower_reads.receive(group, message)
         else:
             self.contacts.says_unfit(
@@ -246,7 +246,7 @@ class Host:
         """`peer` has connected: it started, or was cut off."""
         with self.guard:
             self.sender.forget_peer(peer)
-            self._agenda.on_met(peer)
+            self._scheduler.on_met(peer)
 
     def write(self, group: GroupId, request: WriteRequest, expires_in_ticks: int) -> None:
         """Takes a command that was checked; answers it at the latest when it expires."""
@@ -283,15 +283,15 @@ class Host:
             return
         with self.guard:
             for peer in self.contacts.tick():
-                self._agenda.on_silent(peer, self.contacts.silent_ticks(peer))
-            self._agenda.tick(None if self._lease_us is None else self._lease_us())
+                self._scheduler.on_silent(peer, self.contacts.silent_ticks(peer))
+            self._scheduler.tick(None if self._lease_us is None else self._lease_us())
             if self.ticks % self.config.heartbeat_ticks == 0:
                 self._outbox.greet()
             if self._intake.has_writes:
-                self._agenda.schedule()
+                self._scheduler.schedule()
             self._rounds.tick()
             self.scrubber.tick()
-            self._lifetimes.tick(
+            self._expirer.tick(
                 may_propose=self._rounds.are_keeping_up and self.space.space is not Space.NONE
             )
             self._histories.tick(may_propose=self._rounds.are_keeping_up)
@@ -311,13 +311,13 @@ class Host:
             return
         with contextlib.suppress(ProposalRefused):
             replica.core.transfer_leadership(member)
-            self._agenda.touch(replica)
+            self._scheduler.touch(replica)
 
     def step_down(self, group: GroupId) -> None:
         """Leads `group` no more."""
         replica = self.replicas[group]
         replica.core.step_down()
-        self._agenda.touch(replica)
+        self._scheduler.touch(replica)
 
     def declare_unfit(self, *, takes_entries: bool = True) -> None:
         """Tells all peers that this node should not lead for now, and whether it can store what
@@ -343,7 +343,7 @@ class Host:
     def _propose_to_meta(self, command: bytes) -> None:
         replica = self.replicas[META_GROUP]
         replica.core.propose(command)
-        self._agenda.touch(replica)
+        self._scheduler.touch(replica)
 
     def propose(self, replica: Replica, command: bytes) -> Index:
         """Proposes a command of this node itself to a partition. Returns its entry. Raises
@@ -351,12 +351,12 @@ class Host:
         if not self.admission.may_commit(replica):
             raise ProposalRefused("no majority is within reach that can store it")
         index = replica.core.propose(with_rules(command) if self._intake.marks_rules else command)
-        self._agenda.touch(replica)
+        self._scheduler.touch(replica)
         return index
 
     def clock_ms(self, replica: Replica) -> int:
         """What the clock of the partition of `replica`, which leads, shows now."""
-        return self._lifetimes.clock_ms(replica)
+        return self._expirer.clock_ms(replica)
 
     def change_members(self, group: GroupId, change: MembershipChange) -> None:
         """Begins to change the members of `group`; raises ProposalRefused if it cannot now."""
@@ -364,13 +364,13 @@ class Host:
         try:
             replica.core.propose_membership(change)
         finally:
-            self._agenda.touch(replica)  # refused or not, a quiet group was woken
+            self._scheduler.touch(replica)  # refused or not, a quiet group was woken
 
     def hasten_election(self, group: GroupId) -> None:
         """Lets the group campaign at the next tick, if others would vote for it."""
         replica = self.replicas[group]
         replica.core.wake(self.config.election_ticks_max)
-        self._agenda.touch(replica)
+        self._scheduler.touch(replica)
 
     # The end
 

@@ -12,7 +12,7 @@ from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.command import with_rules
 from kvstore.replica.admission import STOPPED
 from kvstore.replica.context import Shared
-from kvstore.replica.expiry import Lifetimes
+from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.reads.leadership_checks import LeadershipChecks
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Answer, ReadRequest, Status, WriteRequest
@@ -26,18 +26,18 @@ class Intake:
         self,
         shared: Shared,
         checks: LeadershipChecks,
-        lifetimes: Lifetimes,
+        expirer: KeyExpirer,
         reservations: Reservations,
     ) -> None:
         self._reservations = reservations
         self._replicas = shared.replicas
         self._meta = shared.stores.meta
         self._admission = shared.admission
-        self._agenda = shared.agenda
+        self._scheduler = shared.scheduler
         self._participation = shared.participation
         self._checks = checks
         self._space = shared.space
-        self._lifetimes = lifetimes
+        self._expirer = expirer
         self._open_write_ticks = shared.config.election_ticks_max
         """How long a proposed write waits for its outcome once leadership is lost."""
         # The groups with waiting writes, in the order in which they came.
@@ -66,7 +66,7 @@ class Intake:
         self._admission.expire_in(request, expires_in_ticks)
         replica.waiting_writes.append(request)
         self._writers[group] = replica
-        self._agenda.schedule()
+        self._scheduler.schedule()
 
     def read(self, group: GroupId, request: ReadRequest, expires_in_ticks: int) -> None:
         """Takes a linearizable read; answers it at the latest when it expires."""
@@ -75,7 +75,7 @@ class Intake:
             return
         self._admission.expire_in(request, expires_in_ticks)
         replica.waiting_reads.append(request)
-        self._agenda.touch(replica)
+        self._scheduler.touch(replica)
 
     def refuse_writes(self) -> None:
         """Refuses the writes that wait and are not proposed yet: there is no room for them."""
@@ -101,7 +101,7 @@ class Intake:
             if may_all_commit or self._admission.may_commit(replica):
                 replica.propose_waiting(self._prepared)
                 if replica.core.has_ready:
-                    self._agenda.touch(replica)
+                    self._scheduler.touch(replica)
             elif self._admission.reaches_majority(replica):
                 replica.refuse_writes(self._admission.out_of_space(replica))
             if not replica.waiting_writes:
@@ -109,7 +109,7 @@ class Intake:
 
     def _prepared(self, replica: Replica, command: bytes) -> bytes:
         """The form in which `command` enters the log. Raises ProposalRefused."""
-        command = self._lifetimes.prepared(replica, command)
+        command = self._expirer.prepared(replica, command)
         if replica.state is None or not self.marks_rules:
             return command
         return with_rules(self._reservations.admitted(replica.state, command))

@@ -57,4 +57,4 @@ class OldResults:
         command = encode_command(kinds, [b""], [through.to_bytes(8, "little")])
         with contextlib.suppress(ProposalRefused):
             replica.core.propose(with_rules(command))
-            shared.agenda.touch(replica)
+            shared.scheduler.touch(replica)

@@ -136,7 +136,7 @@ class Excuses:
     """The last applied entry when the read began to ask. Later holds cannot have committed then."""
     revision: int
     """The partition's revision then."""
-    holds: dict[bytes, int] = field(default_factory=dict)
+    intents: dict[bytes, int] = field(default_factory=dict)
     """By transaction: the hold with which it had not committed."""
     unknown: int = 0
     """How many of them are still being asked about."""
@@ -145,7 +145,7 @@ class Excuses:
 class ReadRequest(Request):
     """Keys to look up (`keys`) or a range to scan (`scan`), linearizably."""
 
-    __slots__ = ("excuses", "is_atomic", "keys", "scan", "user", "view", "wants_lifetimes")
+    __slots__ = ("excuses", "is_atomic", "keys", "scan", "user", "view", "wants_ttls")
 
     def __init__(self, reply: Reply, slot: int, question: list[bytes] | Scan) -> None:
         super().__init__(reply, slot)
@@ -157,7 +157,7 @@ class ReadRequest(Request):
         """The user who is charged for a view that the scan opens."""
         self.view: PartitionView | None = None
         """Where the scan goes on, if it takes several rounds to find a key."""
-        self.wants_lifetimes = False
+        self.wants_ttls = False
         """The client wants only how long each record has left to live: SECTION_KIND_LIFETIMES."""
         self.excuses: Excuses | None = None
         """None: no transaction over several partitions was in its way."""

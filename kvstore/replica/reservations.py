@@ -18,7 +18,7 @@ from typing import Final
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.command import SIMPLE_KINDS, OperationKind, decode_command, with_operations
 from kvstore.replica.context import Shared
-from kvstore.storage.state.intents import Claims, Holds, claims_in
+from kvstore.storage.state.intents import Claims, Intents, claims_in
 from kvstore.storage.state.partition_state import PartitionState
 
 RESERVED_S: Final = 0.4
@@ -49,27 +49,27 @@ class _Reserved:
                 return lock
         return None
 
-    def note_writes(self, keys: Iterable[bytes], holds: Holds, until_s: float) -> None:
+    def note_writes(self, keys: Iterable[bytes], intents: Intents, until_s: float) -> None:
         """Writes that their client repeats until the key is free: they precede all prepares."""
         for key in keys:
-            if key in holds:
+            if key in intents:
                 self.from_readers[key] = self.from_writers[key] = until_s
             elif key in self.from_readers:
                 del self.from_readers[key]
                 self.from_writers.pop(key, None)
 
-    def note_step(self, keys: Iterable[bytes], holds: Holds, until_s: float) -> None:
+    def note_step(self, keys: Iterable[bytes], intents: Intents, until_s: float) -> None:
         """Writes of a prepare or commit. They precede readers, and compete with other writers."""
         for key in keys:
-            if key in holds and holds.writer(key) is None:
+            if key in intents and intents.writer(key) is None:
                 self.from_readers[key] = until_s
-            elif key not in holds and key not in self.from_writers:
+            elif key not in intents and key not in self.from_writers:
                 self.from_readers.pop(key, None)
 
-    def note_fences(self, claims: Claims, holds: Holds, until_s: float) -> None:
+    def note_fences(self, claims: Claims, intents: Intents, until_s: float) -> None:
         """Fenced writes precede prepares under older tokens."""
         for lock, token in claims.fences:
-            if holds.is_fenced(lock, token):
+            if intents.is_fenced(lock, token):
                 self.locks[lock] = token, until_s
 
     def end_until(self, now_s: float) -> bool:
@@ -91,7 +91,7 @@ class Reservations:
         """The expiry of `keys` is proposed."""
         reserved = self._of(state)
         if reserved is not None:
-            reserved.note_writes(keys, state.holds, self._monotonic_s() + RESERVED_S)
+            reserved.note_writes(keys, state.intents, self._monotonic_s() + RESERVED_S)
 
     def admitted(self, state: PartitionState, data: bytes) -> bytes:
         """The command `data` as it is proposed next, with a YIELD for each prepare that yields.
@@ -99,10 +99,10 @@ class Reservations:
         reserved = self._of(state)
         if reserved is None:
             return data
-        command, holds = decode_command(data), state.holds
+        command, intents = decode_command(data), state.intents
         until_s = self._monotonic_s() + RESERVED_S
         if not command.kinds.translate(None, SIMPLE_KINDS):
-            reserved.note_writes(command.keys, holds, until_s)
+            reserved.note_writes(command.keys, intents, until_s)
             return data
         kinds = bytearray(command.kinds)
         for place, claims in enumerate(claims_in(command)):
@@ -112,10 +112,10 @@ class Reservations:
                 kinds[place], command.arguments[place] = OperationKind.YIELD, obstacle
                 continue
             if is_prepare or kinds[place] == OperationKind.COMMIT:
-                reserved.note_step(claims.written, holds, until_s)
+                reserved.note_step(claims.written, intents, until_s)
             else:
-                reserved.note_writes(claims.written, holds, until_s)
-            reserved.note_fences(claims, holds, until_s)
+                reserved.note_writes(claims.written, intents, until_s)
+            reserved.note_fences(claims, intents, until_s)
         if kinds == command.kinds:
             return data
         command.kinds = bytes(kinds)
@@ -132,6 +132,6 @@ class Reservations:
     def _of(self, state: PartitionState) -> _Reserved | None:
         """None in a partition where nothing is held or reserved."""
         reserved = self._groups.get(state.group)
-        if reserved is None and len(state.holds):
+        if reserved is None and len(state.intents):
             reserved = self._groups[state.group] = _Reserved()
         return reserved

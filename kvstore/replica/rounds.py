@@ -4,7 +4,7 @@
  core.ready() ─┬─▶ peers                                     (Outbox)
                ├─▶ commit log ──▶ peers, core.on_persisted   (LogPipeline)
                ├─▶ engine ──▶ core.on_applied                (ApplyQueue)
-               └─▶ a whole state ──▶ engine and commit log   (StateInstaller)
+               └─▶ a whole state ──▶ engine and commit log   (SnapshotInstaller)
 ```
 
 A round runs once per turn of the event loop in which anything happened. So its cost grows with the
@@ -22,11 +22,11 @@ from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.raft.messages import Entry, Message, SnapshotRequest
 from kvstore.replica.apply_queue import ApplyQueue
 from kvstore.replica.context import Shared
-from kvstore.replica.expiry import Lifetimes
+from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.intake import Intake
 from kvstore.replica.log.log_pipeline import LogPipeline, Pending
 from kvstore.replica.reads.follower_reads import FollowerReads
-from kvstore.replica.reads.intent_reads import HeldReads
+from kvstore.replica.reads.intent_reads import IntentReads
 from kvstore.replica.reads.leadership_checks import LeadershipChecks
 from kvstore.replica.reads.read_index import Read
 from kvstore.replica.reads.read_server import TURN_READ_BYTES_MAX, ReadServer, ScanViews
@@ -34,9 +34,9 @@ from kvstore.replica.reads.write_pauses import WritePauses
 from kvstore.replica.replica import Replica
 from kvstore.replica.reservations import Reservations
 from kvstore.replica.scrub.scrubber import Scrubber, ScrubPolicy
-from kvstore.replica.snapshot.installer import StateInstaller
-from kvstore.replica.snapshot.receiver import StateReceiver
-from kvstore.replica.snapshot.sender import StateSender
+from kvstore.replica.snapshot.installer import SnapshotInstaller
+from kvstore.replica.snapshot.receiver import SnapshotReceiver
+from kvstore.replica.snapshot.sender import SnapshotSender
 from kvstore.replica.turn_budget import TurnBudget
 from kvstore.replica.watch.feeds import Feeds
 from kvstore.replica.watch.history import Histories, HistoryLimits
@@ -61,7 +61,7 @@ class Rounds:
         """`read` takes linearizable reads; `call_soon` and `lease_us` are those of HostHooks."""
         stores = shared.stores
         self._shared = shared
-        self._agenda = shared.agenda
+        self._scheduler = shared.scheduler
         self._outbox = shared.outbox
         self._traces = shared.traces
         self.pipeline: Final = LogPipeline(
@@ -73,28 +73,28 @@ class Rounds:
             stores.meta,
             self._have_applied,
             shared.on_map,
-            shared.agenda.schedule,
+            shared.scheduler.schedule,
         )
         self.checks: Final = LeadershipChecks(shared, self._serve)
         self._reservations = Reservations(shared)
         self._pauses = WritePauses(shared)
-        self.lifetimes: Final = Lifetimes(shared, self._reservations)
-        self.intake: Final = Intake(shared, self.checks, self.lifetimes, self._reservations)
+        self.expirer: Final = KeyExpirer(shared, self._reservations)
+        self.intake: Final = Intake(shared, self.checks, self.expirer, self._reservations)
         self.scan_views: Final = ScanViews(shared)
-        self.held_reads: Final = HeldReads(shared, self._pauses)
-        self._read_budget = TurnBudget(TURN_READ_BYTES_MAX, shared.agenda.schedule)
+        self.intent_reads: Final = IntentReads(shared, self._pauses)
+        self._read_budget = TurnBudget(TURN_READ_BYTES_MAX, shared.scheduler.schedule)
         self._reads = ReadServer(
-            self.scan_views, self.lifetimes, self.held_reads, self._read_budget
+            self.scan_views, self.expirer, self.intent_reads, self._read_budget
         )
         self.follower_reads: Final = FollowerReads(shared, random, read, self.applies.catch_up)
-        self.histories: Final = Histories(shared, self.lifetimes, history)
+        self.histories: Final = Histories(shared, self.expirer, history)
         self.feeds: Final = Feeds(shared, call_soon, self.applies.catch_up, self.histories)
         self._watched = self.feeds.parked
         self.scrubber: Final = Scrubber(shared, scrub)
-        self.sender: Final = StateSender(shared, random)
-        self.receiver: Final = StateReceiver(shared)
+        self.sender: Final = SnapshotSender(shared, random)
+        self.receiver: Final = SnapshotReceiver(shared)
         self._arriving = self.receiver.streams
-        self.installer: Final = StateInstaller(shared, self.pipeline, self._have_switched)
+        self.installer: Final = SnapshotInstaller(shared, self.pipeline, self._have_switched)
         self._lease_us = lease_us
         self._longest_s = 0.0
         self.times: Final = Histogram()
@@ -128,7 +128,7 @@ class Rounds:
         peers, nothing else would bring the next round."""
         for replica in self._shared.replicas.values():
             if replica.has_readable:
-                self._agenda.touch(replica)
+                self._scheduler.touch(replica)
 
     # A round
 
@@ -142,8 +142,8 @@ class Rounds:
                 for group, entry in self._traces.on_proposed(began_s, self._shared.replicas):
                     self._outbox.add(group, entry)
         now_us = None if self._lease_us is None else self._lease_us()
-        dirty = self._agenda.take()
-        awake = self._agenda.awake
+        dirty = self._scheduler.take()
+        awake = self._scheduler.awake
         for group, replica in dirty.items():
             if replica.waiting_reads:
                 self.intake.ask(replica, now_us)
@@ -191,7 +191,7 @@ class Rounds:
             if self._traces is not None:
                 self._traces.on_committed(group, ready.committed)
         if core.has_ready:
-            self._agenda.touch(replica)
+            self._scheduler.touch(replica)
 
     def _send(self, replica: Replica, messages: Sequence[Message]) -> None:
         for message in messages:
@@ -210,13 +210,13 @@ class Rounds:
             now_s = self._shared.monotonic_s()
             until_s = until_s or now_s + _SERVING_S_MAX
             if now_s >= until_s:
-                self._agenda.touch(replica)
+                self._scheduler.touch(replica)
                 continue
             self._serve(replica)
             if replica.has_readable:  # a long scan, which lets others have their turn
                 unfinished.append(replica)
         for replica in unfinished:
-            self._agenda.touch(replica)
+            self._scheduler.touch(replica)
 
     def _serve(self, replica: Replica) -> None:
         if not replica.has_readable:
@@ -228,7 +228,7 @@ class Rounds:
             if replica.is_paused:
                 self._pauses.end_finished()
         else:
-            self._agenda.touch(replica)
+            self._scheduler.touch(replica)
 
     # Persisted, applied, switched
 
@@ -242,13 +242,13 @@ class Rounds:
                     continue  # closed meanwhile
                 self._settle(replica, pending)
                 if replica.core.has_ready:
-                    self._agenda.touch(replica)
+                    self._scheduler.touch(replica)
             if self._traces is not None:
                 self._traces.on_persisted(persisted)
             self.pipeline.flush()
             if self.intake.has_writes or self.applies.has_surplus:
-                self._agenda.schedule()  # they waited for the end of the write
-            elif not self._agenda.is_due:
+                self._scheduler.schedule()  # they waited for the end of the write
+            elif not self._scheduler.is_due:
                 self._outbox.send()
 
     def _settle(self, replica: Replica, pending: Pending) -> None:
@@ -270,7 +270,7 @@ class Rounds:
         if replica.group in self._watched:
             self.feeds.on_applied(replica)
         if replica.core.has_ready:
-            self._agenda.touch(replica)
+            self._scheduler.touch(replica)
 
     def _have_switched(self, replica: Replica) -> None:
         """A state from elsewhere is in place. It covers what waited for the old one."""

@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.chaos, pytest.mark.process, pytest.mark.timeout(600)]
 
 VALUES = {b"key/%03d" % number: Random(number).randbytes(32 << 10) for number in range(400)}
 SETTINGS = {"commit_log_segment_bytes": 8 << 20, "commit_log_kept_segments": 1}
-PATIENCE_S = 6.0
+TIMEOUT_S = 6.0
 
 Undo = Callable[[], None]
 
@@ -115,7 +115,7 @@ async def test_nodes_whose_data_nobody_else_has_wait_and_touch_nothing(
             cluster.kill(node)
         victims = cluster.node_ids[:harmed]
         undo = [how(data_of(cluster, node), random) for node in victims]
-        hasty = LocalCluster(data_dir=folder, ready_timeout_s=PATIENCE_S / 3)
+        hasty = LocalCluster(data_dir=folder, ready_timeout_s=TIMEOUT_S / 3)
         served = [await starts(hasty, node) for node in cluster.node_ids]
         assert served == [False] * 3
         assert await read_nothing_wrong(cluster.endpoints) == 0
@@ -155,7 +155,7 @@ async def test_tables_that_are_damaged_on_all_nodes_are_never_read_as_something_
             for path in places(data_of(cluster, node))[Place.TABLE]:
                 damage(path, Kind.FLIPS, random)
                 damage(path, Kind.FLIPS, random)
-        hasty = LocalCluster(data_dir=folder, ready_timeout_s=PATIENCE_S / 2)
+        hasty = LocalCluster(data_dir=folder, ready_timeout_s=TIMEOUT_S / 2)
         await asyncio.gather(*(starts(hasty, node) for node in cluster.node_ids))
         for _ in range(4):
             await read_nothing_wrong(cluster.endpoints)

@@ -122,7 +122,7 @@ async def test_a_load_that_breaks_a_rule_is_a_mistake_and_no_error_of_the_cluste
         fail(session_of(recorder), InvalidArgument("empty"))
 
 
-async def test_a_key_with_a_lifetime_may_end_at_any_time_from_its_write_on(
+async def test_a_key_with_a_ttl_may_end_at_any_time_from_its_write_on(
     recorder: Recorder, tmp_path: Path
 ) -> None:
     with session_of(recorder).asking(Kind.PUT, b"key", b"v", ttl_s=1.0):

@@ -44,7 +44,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """No call is ever overdue, so that what waits behind it waits however slow the machine is."""
     monkeypatch.setattr(lane, "OVERDUE_S_MIN", 60.0)
     monkeypatch.setattr(lane, "OVERDUE_S_MAX", 60.0)
-    monkeypatch.setattr(own_sockets, "PATIENCE_S", 60.0)
+    monkeypatch.setattr(own_sockets, "TIMEOUT_S", 60.0)
 
 
 @pytest.fixture

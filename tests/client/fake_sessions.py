@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from kvstore.codec.command import Stamp
+from kvstore.codec.command import RequestId
 from kvstore.codec.results import CommandOutcome, encode_refusal
 
 WINDOW = 256
@@ -24,11 +24,11 @@ class FakeSessions:
 
     by_client: dict[bytes, FakeSession] = field(default_factory=dict)
     forgotten_at: int = 0
-    applied: list[Stamp] = field(default_factory=list)
+    applied: list[RequestId] = field(default_factory=list)
     repeated: int = 0
     """How often a result was given again."""
 
-    def apply(self, stamp: Stamp | None, index: int, do: Callable[[], bytes]) -> bytes:
+    def apply(self, stamp: RequestId | None, index: int, do: Callable[[], bytes]) -> bytes:
         """The result of the command of `stamp` at `index`; calls `do` at most once for a stamp."""
         if stamp is None:
             return do()

@@ -146,7 +146,7 @@ class FakeState:
         if change.fence is not None and (old is not None or change.action not in _NEEDS_KEY):
             self.fences[change.fence.lock] = change.fence.token
         previous = self.data.get(key) if change.returns_previous else None
-        expiry_ms = 0 if change.lifetime_ms is None else self.clock_ms + change.lifetime_ms
+        expiry_ms = 0 if change.ttl_ms is None else self.clock_ms + change.ttl_ms
         if change.action is Action.DELETE:
             status = ChangeStatus.DONE if old is not None else ChangeStatus.ABSENT
             return self._remove(key), ChangeAnswer(status, 0, previous)
@@ -158,7 +158,7 @@ class FakeState:
         if change.action is Action.PUT:
             answer = ChangeAnswer(ChangeStatus.DONE, 0, previous)
             return self._store(key, change.operand, expiry_ms), answer
-        if old is not None and change.lifetime_ms is None:
+        if old is not None and change.ttl_ms is None:
             expiry_ms = old.expiry_ms
         value, number = self._sum(old, change)
         answer = ChangeAnswer(ChangeStatus.DONE, number, previous)

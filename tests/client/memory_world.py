@@ -30,7 +30,7 @@ LATE_S = 3.0
 
 
 @unique
-class Fate(Enum):
+class TxnStatus(Enum):
     """Of one Batch call."""
 
     ANSWERED = auto()
@@ -93,12 +93,12 @@ class MemoryChannel:
 class World:
     """See the module. Calls beyond the last fate are answered."""
 
-    def __init__(self, fates: Iterator[Fate], seed: int = 0, nodes: int = 3) -> None:
+    def __init__(self, txn_statuses: Iterator[TxnStatus], seed: int = 0, nodes: int = 3) -> None:
         self.cluster = FakeCluster(nodes)
         for node in self.cluster.nodes.values():
             node._held.close()
         self.random = Random(seed)
-        self.fates = fates
+        self.txn_statuses = txn_statuses
         self.sent: list[kv_pb2.BatchRequest] = []
         """All Batch calls with writes."""
         self.timeouts_s: list[float] = []
@@ -134,44 +134,44 @@ class World:
             return node.honest(request)
         self.sent.append(request)
         self.timeouts_s.append(timeout_s)
-        fate = next(self.fates, Fate.ANSWERED)
+        txn_status = next(self.txn_statuses, TxnStatus.ANSWERED)
         await asyncio.sleep(0.001)
-        match fate:
-            case Fate.REFUSED:
+        match txn_status:
+            case TxnStatus.REFUSED:
                 return self._all(request, kv_pb2.SECTION_STATUS_UNAVAILABLE)
-            case Fate.INVALID:
+            case TxnStatus.INVALID:
                 return self._all(request, kv_pb2.SECTION_STATUS_INVALID)
-            case Fate.FULL:
+            case TxnStatus.FULL:
                 return self._refuse(request, CommandOutcome.WINDOW_FULL)
-            case Fate.GIVEN_UP:
+            case TxnStatus.GIVEN_UP:
                 return self._refuse(request, CommandOutcome.FORGOTTEN)
-            case Fate.NOT_RECEIVED:
+            case TxnStatus.NOT_RECEIVED:
                 raise CallFailed(Code.UNAVAILABLE, "connection lost")
-            case Fate.LATE:
+            case TxnStatus.LATE:
                 self.loop.call_later(self.random.uniform(0, LATE_S), self._apply, request)
                 raise CallFailed(Code.UNAVAILABLE, "connection lost")
-            case Fate.SLOW:
+            case TxnStatus.SLOW:
                 await asyncio.sleep(min(timeout_s / 2, self.random.uniform(0, 3)))
-            case Fate.MOVED:
+            case TxnStatus.MOVED:
                 for partition in request.partition_ids:
                     leader = self.random.choice(list(self.cluster.nodes))
                     self.cluster.partitions[partition].leader = leader
-            case Fate.FORGOTTEN:
+            case TxnStatus.FORGOTTEN:
                 self._forget(request)
         response = node.honest(request)
-        match fate:
-            case Fate.TWICE:
+        match txn_status:
+            case TxnStatus.TWICE:
                 delay_s = self.random.uniform(0, LATE_S)
                 self.loop.call_later(delay_s, self._apply, self._done(request, response))
-            case Fate.UNKNOWN:
+            case TxnStatus.UNKNOWN:
                 self.forced += sum(s == kv_pb2.SECTION_STATUS_OK for s in response.statuses)
                 return self._all(request, kv_pb2.SECTION_STATUS_UNKNOWN)
-            case Fate.LOST | Fate.LOST_AND_FORGOTTEN:
+            case TxnStatus.LOST | TxnStatus.LOST_AND_FORGOTTEN:
                 self.forced += sum(s == kv_pb2.SECTION_STATUS_OK for s in response.statuses)
-                if fate is Fate.LOST_AND_FORGOTTEN:
+                if txn_status is TxnStatus.LOST_AND_FORGOTTEN:
                     self._forget(request)
                 raise CallFailed(Code.UNAVAILABLE, "connection lost")
-            case Fate.HANGS:
+            case TxnStatus.HANGS:
                 await asyncio.sleep(timeout_s)
                 raise CallFailed(Code.DEADLINE_EXCEEDED, "no answer")
         return response

@@ -103,7 +103,7 @@ async def test_a_delete_gives_what_it_removed_where_that_is_asked_for(kv: AsyncC
 
 
 @pytest.mark.parametrize(
-    ("ttl", "lifetime_ms"),
+    ("ttl", "ttl_ms"),
     [
         (1, 1000),
         (0.25, 250),
@@ -113,17 +113,17 @@ async def test_a_delete_gives_what_it_removed_where_that_is_asked_for(kv: AsyncC
     ],
 )
 async def test_a_key_with_a_ttl_expires(
-    kv: AsyncClient, cluster: FakeCluster, ttl: float | timedelta, lifetime_ms: int
+    kv: AsyncClient, cluster: FakeCluster, ttl: float | timedelta, ttl_ms: int
 ) -> None:
     await kv.put("key", "value", ttl=ttl)
     record = await kv.get_record("key")
     assert record is not None
-    assert record.expiry_ms == CLOCK_MS + lifetime_ms
-    later(cluster, lifetime_ms / 1000)
+    assert record.expiry_ms == CLOCK_MS + ttl_ms
+    later(cluster, ttl_ms / 1000)
     assert await kv.get("key") is None
 
 
-async def test_what_is_left_of_a_lifetime_is_told(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_what_is_left_of_a_ttl_is_told(kv: AsyncClient, cluster: FakeCluster) -> None:
     await kv.put_many({"mortal": "x", "brief": "x"}, ttl=2.5)
     await kv.put("immortal", "x")
     later(cluster, 1)
@@ -159,7 +159,7 @@ async def test_numbers_of_other_libraries_are_numbers(kv: AsyncClient) -> None:
     assert [key async for key in kv.scan_keys(limit=Whole())] == [b"n"]  # type: ignore[arg-type]
 
 
-async def test_a_put_without_a_ttl_ends_the_lifetime(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_a_put_without_a_ttl_ends_the_ttl(kv: AsyncClient, cluster: FakeCluster) -> None:
     await kv.put("key", "one", ttl=1)
     await kv.put("key", "two")
     later(cluster, 2)
@@ -209,7 +209,7 @@ async def test_an_append_beyond_the_limit_is_refused(kv: AsyncClient, cluster: F
     assert await kv.append("key", "ab") == 10
 
 
-async def test_sums_and_appends_keep_the_lifetime_unless_given_one(
+async def test_sums_and_appends_keep_the_ttl_unless_given_one(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     for key in ("number", "text"):
@@ -223,7 +223,7 @@ async def test_sums_and_appends_keep_the_lifetime_unless_given_one(
     assert await kv.get("text") is None
 
 
-async def test_a_touch_gives_a_new_lifetime_or_none(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_a_touch_gives_a_new_ttl_or_none(kv: AsyncClient, cluster: FakeCluster) -> None:
     await kv.put("key", "value", ttl=1)
     assert await kv.touch("key", 10) is True
     later(cluster, 5)

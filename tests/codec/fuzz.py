@@ -21,7 +21,7 @@ from kvstore.codec import change, events, history, results, scan, steps, tokens,
 from kvstore.codec.backup import encode_rows
 from kvstore.codec.byteslist import CodecError, checksum, encode_optional_list
 from kvstore.codec.change import Action, Change, ChangeStatus
-from kvstore.codec.command import OperationKind, Stamp, encode_command
+from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.limits import Limits
 from kvstore.codec.read_level import encode_level_read
 from kvstore.codec.record import encode_record
@@ -40,7 +40,7 @@ RECORD = encode_record(b"value", 1, 2, 3, 4)
 CHANGES = [
     change.encode_change(each)
     for each in (
-        Change(Action.PUT, b"v", if_revision=1, lifetime_ms=5, fence=change.Fence(b"lock", 7)),
+        Change(Action.PUT, b"v", if_revision=1, ttl_ms=5, fence=change.Fence(b"lock", 7)),
         Change(Action.INCREMENT, change.increment_operand(1, -1)),
         Change(Action.APPEND, change.append_operand(9, b"more")),
         Change(Action.DELETE, if_value=b"old", returns_previous=True),
@@ -69,7 +69,7 @@ SAMPLES = [
     *CHANGES,
     *(argument for _kind, argument in ARGUMENTS),
     *(
-        encode_command(bytes([kind]), [b"a"], [argument], Stamp(ID, 2, 1, 0), timed=timed)
+        encode_command(bytes([kind]), [b"a"], [argument], RequestId(ID, 2, 1, 0), timed=timed)
         for kind, argument in ARGUMENTS
         for timed in (False, True)
     ),
@@ -87,7 +87,7 @@ SAMPLES = [
     scan.encode_scan(scan.Scan(b"a", None, 1, 2)),
     scan.encode_scan(scan.Scan(b"a", b"b", 1, 2, view_action=scan.ViewAction.OPEN, view=1)),
     scan.encode_page(scan.Page([b"a"], [RECORD], True, 5)),
-    steps.encode_fate(steps.Fate(steps.FateKind.COMMITTED, 1, 2, [3], [b"k"])),
+    steps.encode_txn_status(steps.TxnStatus(steps.TxnStatusKind.COMMITTED, 1, 2, [3], [b"k"])),
     steps.encode_holder(steps.Holder(ID, 1, 2)),
     steps.encode_step_answer(steps.StepAnswer(steps.StepStatus.HELD, rest=b"key")),
     *(meta.SMALL_BYTES, meta.LEVELLED_BYTES, meta.LEADERS_BYTES, meta.LIVES_BYTES),

@@ -12,7 +12,7 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import (
     INTEGER_MAX,
     INTEGER_MIN,
-    LIFETIME_MS_MAX,
+    TTL_MS_MAX,
     Action,
     Change,
     ChangeAnswer,
@@ -38,7 +38,7 @@ from tests.codec.robustness import (
 
 u64s = st.integers(0, 2**64 - 1)
 i64s = st.integers(INTEGER_MIN, INTEGER_MAX)
-lifetimes = st.none() | st.integers(1, LIFETIME_MS_MAX)
+expirer = st.none() | st.integers(1, TTL_MS_MAX)
 increments = st.builds(increment_operand, i64s, i64s)
 appends = st.builds(append_operand, st.integers(0, 2**32 - 1), byte_strings)
 
@@ -58,7 +58,7 @@ def changes_of(actions: st.SearchStrategy[Action]) -> st.SearchStrategy[Change]:
             draw(st.booleans()),
             draw(st.none() | u64s),
             draw(st.none() | byte_strings),
-            draw(lifetimes) if action is not Action.DELETE else None,
+            draw(expirer) if action is not Action.DELETE else None,
             draw(st.booleans()),
             draw(st.none() | st.builds(Fence, byte_strings, u64s)),
         )
@@ -79,7 +79,7 @@ GOLDEN = {
     "02 02 0700000000000000": Change(Action.DELETE, if_revision=7),
     "03 00 ffffffffffffffff 0a00000000000000": Change(Action.INCREMENT, increment_operand(-1, 10)),
     "04 00 00001000 6d6f7265": Change(Action.APPEND, append_operand(1 << 20, b"more")),
-    "05 08 e803000000000000": Change(Action.TOUCH, lifetime_ms=1000),
+    "05 08 e803000000000000": Change(Action.TOUCH, ttl_ms=1000),
     "01 3f 0700000000000000 03000000 6f6c64 dc05000000000000 0200 6c6b 0900000000000000"
     "6e6577": EVERYTHING,
 }
@@ -117,7 +117,7 @@ def test_the_numbers_of_actions_and_statuses_are_forever() -> None:
 def test_a_change_comes_back(change: Change) -> None:
     data = encode_change(change)
     assert decode_change(data) == change
-    assert needs_clock(data) is (change.lifetime_ms is not None)
+    assert needs_clock(data) is (change.ttl_ms is not None)
 
 
 @given(i64s, i64s)
@@ -206,11 +206,11 @@ def test_an_answer_that_makes_no_sense_is_refused(data: str) -> None:
         decode_answer(bytes.fromhex(data))
 
 
-def test_the_longest_lifetime_is_taken_and_one_more_is_not() -> None:
-    longest = Change(Action.TOUCH, lifetime_ms=LIFETIME_MS_MAX)
+def test_the_longest_ttl_is_taken_and_one_more_is_not() -> None:
+    longest = Change(Action.TOUCH, ttl_ms=TTL_MS_MAX)
     assert decode_change(encode_change(longest)) == longest
-    with pytest.raises(CodecError, match=f"the limit is {LIFETIME_MS_MAX}"):
-        decode_change(encode_change(replace(longest, lifetime_ms=LIFETIME_MS_MAX + 1)))
+    with pytest.raises(CodecError, match=f"the limit is {TTL_MS_MAX}"):
+        decode_change(encode_change(replace(longest, ttl_ms=TTL_MS_MAX + 1)))
 
 
 def test_a_huge_length_is_refused_without_memory() -> None:

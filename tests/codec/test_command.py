@@ -14,7 +14,7 @@ from kvstore.codec.command import (
     CLIENT_KINDS,
     Command,
     OperationKind,
-    Stamp,
+    RequestId,
     decode_command,
     encode_command,
     is_timed,
@@ -36,9 +36,9 @@ client_ids = st.binary(min_size=16, max_size=16).filter(any)
 
 
 @st.composite
-def some_stamps(draw: st.DrawFn) -> Stamp:
+def some_stamps(draw: st.DrawFn) -> RequestId:
     sequence = draw(st.integers(1, 2**64 - 1))
-    return Stamp(draw(client_ids), sequence, draw(st.integers(1, sequence)), draw(u64s))
+    return RequestId(draw(client_ids), sequence, draw(st.integers(1, sequence)), draw(u64s))
 
 
 stamps = st.none() | some_stamps()
@@ -61,7 +61,9 @@ COMMAND = Command(b"\1\2", [b"a", b"bc"], [b"vaw", b""])
 
 
 def encoded(
-    ops: list[tuple[OperationKind, bytes, bytes]], stamp: Stamp | None = None, timed: bool = False
+    ops: list[tuple[OperationKind, bytes, bytes]],
+    stamp: RequestId | None = None,
+    timed: bool = False,
 ) -> bytes:
     return encode_command(
         bytes(kind for kind, _, _ in ops),
@@ -88,7 +90,7 @@ def test_the_bytes_of_a_command_with_a_stamp_and_a_clock_are_as_documented() -> 
         )
         + OPERATIONS
     )
-    stamp = Stamp(client, 7, 5, 9)
+    stamp = RequestId(client, 7, 5, 9)
     command = encoded([(PUT, b"a", b"vaw"), (DELETE, b"bc", b"")], stamp, timed=True)
     assert with_clock(command, 10_000_000_000_000) == golden
     assert decode_command(golden) == Command(
@@ -133,7 +135,10 @@ def test_what_is_no_timed_command_is_not_taken_for_one(data: bytes) -> None:
 
 @given(operations, stamps, st.booleans(), u64s)
 def test_a_command_comes_back(
-    ops: list[tuple[OperationKind, bytes, bytes]], stamp: Stamp | None, timed: bool, clock_ms: int
+    ops: list[tuple[OperationKind, bytes, bytes]],
+    stamp: RequestId | None,
+    timed: bool,
+    clock_ms: int,
 ) -> None:
     data = encoded(ops, stamp, timed)
     command = decode_command(data)
@@ -148,7 +153,7 @@ def test_a_command_comes_back(
 
 @given(operations, stamps)
 def test_every_truncation_and_any_more_byte_is_refused(
-    ops: list[tuple[OperationKind, bytes, bytes]], stamp: Stamp | None
+    ops: list[tuple[OperationKind, bytes, bytes]], stamp: RequestId | None
 ) -> None:
     assert_every_truncation_is_refused(decode_command, encoded(ops, stamp))
     assert_more_bytes_are_refused(decode_command, encoded(ops, stamp))
@@ -198,7 +203,7 @@ def test_what_is_not_known_is_refused(golden: bytes, at: int, byte: int) -> None
 
 @pytest.mark.parametrize(("sequence", "lowest"), [(0, 0), (1, 0), (0, 1), (5, 6)])
 def test_a_sequence_that_its_lowest_does_not_fit_is_refused(sequence: int, lowest: int) -> None:
-    stamp = Stamp(bytes(range(16)), sequence, lowest, 0)
+    stamp = RequestId(bytes(range(16)), sequence, lowest, 0)
     with pytest.raises(CodecError, match=f"sequence {sequence} does not go with lowest {lowest}"):
         decode_command(encoded([], stamp))
 

@@ -76,7 +76,7 @@ TRANSACTION = Transaction(
         Comparison(b"a", Subject.MOD_REVISION, Relation.LESS, number_operand(9)),
     ],
     Operations(bytes((PUT, GET)), [b"a", b"b"], [b"y", b""]),
-    Operations(bytes((CHANGE,)), [b"c"], [encode_change(Change(Action.TOUCH, lifetime_ms=1000))]),
+    Operations(bytes((CHANGE,)), [b"c"], [encode_change(Change(Action.TOUCH, ttl_ms=1000))]),
 )
 GOLDEN = bytes.fromhex(
     "01 0200"  # format, two comparisons
@@ -140,16 +140,16 @@ def test_it_names_all_its_keys(transaction: Transaction) -> None:
     assert list(transaction.keys()) == named
 
 
-@pytest.mark.parametrize("lifetime_ms", [None, 5])
+@pytest.mark.parametrize("ttl_ms", [None, 5])
 @pytest.mark.parametrize("taken", [True, False])
-def test_it_is_timed_when_a_change_of_either_branch_begins_a_lifetime(
-    lifetime_ms: int | None, taken: bool
+def test_it_is_timed_when_a_change_of_either_branch_begins_a_ttl(
+    ttl_ms: int | None, taken: bool
 ) -> None:
-    change = encode_change(Change(Action.TOUCH, lifetime_ms=lifetime_ms))
+    change = encode_change(Change(Action.TOUCH, ttl_ms=ttl_ms))
     # A put of the same bytes begins none.
     some = Operations(bytes((PUT, CHANGE)), [b"k", b"k"], [b"\5\x08", change])
     branches = (some, NOTHING) if taken else (NOTHING, some)
-    assert Transaction([], *branches).is_timed is (lifetime_ms is not None)
+    assert Transaction([], *branches).is_timed is (ttl_ms is not None)
 
 
 @given(transactions)

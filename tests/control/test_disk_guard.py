@@ -7,7 +7,7 @@ from typing import NoReturn
 
 import pytest
 
-from kvstore.cluster.disk_watch import DiskPatience
+from kvstore.cluster.disk_watch import DiskTimeout
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
 from kvstore.commitlog.commit_log import CommitLogFailed
 from kvstore.errors import ResourceExhausted
@@ -19,7 +19,7 @@ from kvstore.storage.engine.engine import WriteBatch
 from tests.replica.world import RAFT, Member, World, value_of
 
 ONE, TWO, THREE = ReplicaId(1), ReplicaId(2), ReplicaId(3)
-PATIENCE = DiskPatience.of_elections(RAFT.election_ticks_max)
+TIMEOUT = DiskTimeout.of_elections(RAFT.election_ticks_max)
 GROUP = GroupId(1)
 
 
@@ -257,7 +257,7 @@ def test_a_leader_whose_disk_is_stuck_hands_all_it_leads_over_and_wins_nothing_b
         return [g for g, r in member.host.replicas.items() if r.is_leader]
 
     assert leads()
-    world.until(lambda: not leads(), PATIENCE.step_down_ticks)
+    world.until(lambda: not leads(), TIMEOUT.step_down_ticks)
     world.until(
         lambda: all(world.leader_of(GroupId(g)) not in (None, old) for g in range(7)),
         2 * RAFT.election_ticks_max,
@@ -280,7 +280,7 @@ def test_a_leader_whose_disk_is_stuck_steps_down_where_nobody_takes_over(world: 
     world.put(b"k", b"1")
     world.run()
     # The others hear it, and it hears them; but they say that they should not lead either.
-    for _ in range(PATIENCE.step_down_ticks + RAFT.election_ticks_max):
+    for _ in range(TIMEOUT.step_down_ticks + RAFT.election_ticks_max):
         if not member.host.replicas[GROUP].is_leader:
             break
         for peer in world.members_ids:
@@ -301,7 +301,7 @@ def test_a_leader_that_nobody_could_replace_goes_on_and_serves_reads(world: Worl
         next(me for me in world.members if me != at), takes_entries=True, for_ticks=10_000
     )
     world.put(b"k", b"2")
-    world.tick(2 * PATIENCE.step_down_ticks)
+    world.tick(2 * TIMEOUT.step_down_ticks)
     assert member.host.replicas[GROUP].is_leader
     read = world.get(b"k")
     world.tick(10)
@@ -313,6 +313,6 @@ def test_a_node_that_is_alone_does_not_step_down() -> None:
     member = world.members[ONE]
     member.worker.is_holding = True
     world.put(b"k", b"1")
-    world.tick(2 * PATIENCE.step_down_ticks)
+    world.tick(2 * TIMEOUT.step_down_ticks)
     assert member.host.replicas[META_GROUP].is_leader
     assert member.host.replicas[GROUP].is_leader

@@ -12,7 +12,7 @@ from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.meta import RaiseLevel
 from kvstore.cluster.raft.configuration import Configuration, MembershipChange
-from kvstore.control.membership import Regrouping
+from kvstore.control.membership import MembershipReconciler
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from tests.replica.world import LONG_TICKS, RAFT, Member, World
@@ -33,7 +33,7 @@ class Regrouped(World):
 
     def __post_init__(self) -> None:
         self.is_regrouping = False
-        self.regroupings: dict[ReplicaId, Regrouping] = {}
+        self.regroupings: dict[ReplicaId, MembershipReconciler] = {}
         self.asked: list[Asked] = []
         super().__post_init__()
 
@@ -47,7 +47,7 @@ class Regrouped(World):
             change_members(group, change)
 
         host.change_members = noted_change  # type: ignore[method-assign]
-        self.regroupings[me] = Regrouping(host)
+        self.regroupings[me] = MembershipReconciler(host)
 
     def tick_without_running(self) -> None:
         super().tick_without_running()

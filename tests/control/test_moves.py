@@ -22,9 +22,9 @@ from kvstore.cluster.ids import (
 from kvstore.cluster.partition.map import PartitionInfo
 from kvstore.cluster.partition.meta import CancelMove, EndMove, MetaCommand, Move, RaiseLevel
 from kvstore.cluster.raft.messages import AppendRequest, AppendResponse
-from kvstore.codec.host_messages import PointAnswer
+from kvstore.codec.host_messages import ReadIndexResponse
 from kvstore.control.compactor import CompactionPolicy
-from kvstore.control.membership import Regrouping
+from kvstore.control.membership import MembershipReconciler
 from kvstore.control.moves import Moves
 from kvstore.control.replica_gc import has_state
 from kvstore.proof.simulation.checkers import all_checkers
@@ -46,7 +46,7 @@ class Moving(World):
     """A world of level 1, in which groups follow the map."""
 
     def __post_init__(self) -> None:
-        self.regroupings: dict[ReplicaId, Regrouping] = {}
+        self.regroupings: dict[ReplicaId, MembershipReconciler] = {}
         self.moves: dict[ReplicaId, Moves] = {}
         self.ended: list[EndMove] = []
         self.propose_ends = True
@@ -58,7 +58,7 @@ class Moving(World):
         super().start(me, files, engine)
         host = self.members[me].host
         moves = self.moves[me] = Moves(host, self.end)
-        self.regroupings[me] = Regrouping(host, moves.may_follow)
+        self.regroupings[me] = MembershipReconciler(host, moves.may_follow)
 
     def end(self, command: EndMove) -> None:
         self.ended.append(command)
@@ -241,13 +241,13 @@ def test_a_move_to_a_node_that_is_down_can_be_taken_back(world: Moving) -> None:
 
 def test_a_leader_changes_no_member_before_it_knows_that_its_map_is_new(world: Moving) -> None:
     wire = Wire(world)
-    wire.lose = lambda message: isinstance(message, PointAnswer)
+    wire.lose = lambda message: isinstance(message, ReadIndexResponse)
     leader = world.leader_of(GROUP)
     assert leader is not None
     asks = next(me for me in world.info.replicas if me not in (leader, world.leader_of(META_GROUP)))
     world.members[leader].host.transfer(GROUP, asks)
     world.until(lambda: world.leader_of(GROUP) == asks)
-    world.stewards_rest = True
+    world.balancers_rest = True
     world.command(Move(PARTITION, world.member(leader), world.spare()))
     before = world.members[asks].host.replicas[GROUP].members
     world.tick(LONG_TICKS)
@@ -293,12 +293,12 @@ def test_the_log_lets_go_of_a_group_that_was_left_also_after_a_restart(world: Mo
     assert decode_stay(record).member == left
     assert decode_stay(record).has_left
     assert member.commit_log.latest(GROUP, RecordKind.HARD_STATE) is None
-    assert member.holdings.first_unclaimed_segment is None
+    assert member.replica_manager.first_unclaimed_segment is None
 
 
 def test_a_leader_that_hears_nobody_ends_no_move(world: Moving) -> None:
     """Another may lead by now, and have taken the move back."""
-    world.stewards_rest = True
+    world.balancers_rest = True
     world.propose_ends = False
     world.command(Move(PARTITION, world.info.members[2], world.spare()))
     world.until(lambda: bool(world.ended))

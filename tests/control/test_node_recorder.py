@@ -11,7 +11,7 @@ from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import MetaCommand, RaiseLevel, RecordLives
-from kvstore.control.node_recorder import Census
+from kvstore.control.node_recorder import NodeRecorder
 from kvstore.net.wire.peer import Introduction
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
@@ -26,7 +26,7 @@ class Counted(World):
 
     def __post_init__(self) -> None:
         self.met: dict[ReplicaId, Introduction] = {}
-        self.censuses: dict[ReplicaId, Census] = {}
+        self.censuses: dict[ReplicaId, NodeRecorder] = {}
         self.proposed: list[MetaCommand] = []
         super().__post_init__()
 
@@ -40,7 +40,7 @@ class Counted(World):
             propose_meta(command)
 
         host.propose_meta = noted  # type: ignore[method-assign]
-        self.censuses[me] = Census(host, self.met)
+        self.censuses[me] = NodeRecorder(host, self.met)
 
     def says(self, replica: ReplicaId, life: int = 0, level: int = 0) -> None:
         self.met[replica] = Introduction("c", life, 0, f"n{replica}:7001", level)
@@ -167,8 +167,8 @@ def test_only_the_leader_of_the_meta_group_records(world: Counted) -> None:
     del world.censuses[world.leader.replica_id]
     for _ in range(A_WHILE_TICKS):
         world.tick()
-        for census in world.censuses.values():
-            census.tick()
+        for node_recorder in world.censuses.values():
+            node_recorder.tick()
     assert world.proposed == []
 
 

@@ -3,13 +3,13 @@ cannot store a vote itself."""
 
 from __future__ import annotations
 
-from kvstore.cluster.disk_watch import DiskPatience
+from kvstore.cluster.disk_watch import DiskTimeout
 from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.replica.requests import Status
 from tests.replica.world import RAFT, World
 
 GROUP = GroupId(1)
-PATIENCE = DiskPatience.of_elections(RAFT.election_ticks_max)
+TIMEOUT = DiskTimeout.of_elections(RAFT.election_ticks_max)
 
 
 def stuck(world: World, nodes: list[ReplicaId]) -> None:
@@ -17,7 +17,7 @@ def stuck(world: World, nodes: list[ReplicaId]) -> None:
     for me in nodes:
         world.members[me].worker.is_holding = True
     world.put(b"key", b"value")
-    world.tick(2 * PATIENCE.step_down_ticks)
+    world.tick(2 * TIMEOUT.step_down_ticks)
 
 
 def settled() -> tuple[World, ReplicaId, list[ReplicaId]]:

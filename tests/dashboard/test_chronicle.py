@@ -5,20 +5,20 @@ from __future__ import annotations
 from dataclasses import replace
 
 from kvstore.client.admin.status import ClusterStatus
-from kvstore.dashboard.chronicle import Chronicle
+from kvstore.dashboard.chronicle import EventLog
 from kvstore.dashboard.observer import View
 from tests.dashboard.clusters import cluster_of
 
 
 def told(*seen: ClusterStatus | None) -> list[str]:
     """The events while these were seen one after the other; None: nobody answered."""
-    chronicle = Chronicle()
+    event_log = EventLog()
     last = cluster_of()
     for at_s, status in enumerate(seen):
         last = status or last
         problem = None if status is not None else "no connection"
-        chronicle.note(View(at_s, last, problem, (), None))
-    return [event.text for event in chronicle.events]
+        event_log.note(View(at_s, last, problem, (), None))
+    return [event.text for event in event_log.events]
 
 
 def test_nothing_happens_to_a_cluster_that_stays_as_it_is() -> None:

@@ -8,8 +8,8 @@ from typing import cast
 import pytest
 
 from kvstore.client import AsyncClient
-from kvstore.dashboard import lookout
-from kvstore.dashboard.lookout import Lookout
+from kvstore.dashboard import poller
+from kvstore.dashboard.lookout import Poller
 from kvstore.dashboard.observer import Observer
 from tests.client.fake_cluster import until
 from tests.dashboard.canned import Canned
@@ -17,10 +17,10 @@ from tests.dashboard.clusters import cluster_of
 
 
 async def test_it_rests_until_a_page_asks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lookout, "_EVERY_S", 0.01)
-    monkeypatch.setattr(lookout, "_OPEN_FOR_S", 0.05)
+    monkeypatch.setattr(poller, "_EVERY_S", 0.01)
+    monkeypatch.setattr(poller, "_OPEN_FOR_S", 0.05)
     canned = Canned(cluster_of())
-    watching = Lookout(Observer(cast("AsyncClient", canned)))
+    watching = Poller(Observer(cast("AsyncClient", canned)))
     task = asyncio.create_task(watching.run())
     await until(lambda: watching.is_idle)
     looks = canned.looks
@@ -34,15 +34,15 @@ async def test_it_rests_until_a_page_asks(monkeypatch: pytest.MonkeyPatch) -> No
 async def test_a_node_that_is_late_once_is_not_said_to_be_down(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(lookout, "_EVERY_S", 0.01)
-    monkeypatch.setattr(lookout, "_SECOND_LOOK_S", 0.0)
+    monkeypatch.setattr(poller, "_EVERY_S", 0.01)
+    monkeypatch.setattr(poller, "_SECOND_LOOK_S", 0.0)
     canned = Canned(cluster_of())
-    watching = Lookout(Observer(cast("AsyncClient", canned)))
+    watching = Poller(Observer(cast("AsyncClient", canned)))
     task = asyncio.create_task(watching.run())
     await until(lambda: watching.number > 0)
     canned.late = "n2"
     await until(lambda: not canned.late)
     seen = watching.number
     await until(lambda: watching.number > seen)
-    assert not watching.chronicle.events
+    assert not watching.event_log.events
     task.cancel()

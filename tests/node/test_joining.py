@@ -20,7 +20,7 @@ from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed, Code
 from kvstore.node import own_address
 from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.local_member import Standing, find_standing
+from kvstore.node.local_member import LocalMember, find_local_member
 from kvstore.node.own_address import find_own_address, local_address
 from kvstore.node.seams import Seams
 from kvstore.node.settings.settings_sources import load_settings
@@ -51,7 +51,7 @@ class Newcomer:
         self.refusal = ""
         self.cluster_id = "the cluster"
 
-    async def start(self, prepare: Callable[[DataDirectory], None] = lambda _: None) -> Standing:
+    async def start(self, prepare: Callable[[DataDirectory], None] = lambda _: None) -> LocalMember:
         """What it finds out about itself."""
         directory = DataDirectory.open("/data", NodeId("n4"), self.files, 1, Random(1))
         prepare(directory)
@@ -59,7 +59,7 @@ class Newcomer:
             level=LEVEL, open_channel=lambda _address: cast("Channel", self), random=Random(1)
         )
         try:
-            return await find_standing(self.settings, directory, cast("Seams", seams))
+            return await find_local_member(self.settings, directory, cast("Seams", seams))
         finally:
             directory.close()
 
@@ -80,13 +80,13 @@ class Newcomer:
 
 async def test_it_is_who_the_cluster_makes_it_also_after_a_restart() -> None:
     node = Newcomer(zone="cellar", weight=2)
-    assert await node.start() == Standing(ReplicaId(4), frozenset(), MEMBERS, has_data=False)
+    assert await node.start() == LocalMember(ReplicaId(4), frozenset(), MEMBERS, has_data=False)
     (request,) = node.asked
     assert request.life
     assert (request.node_id, request.address, request.zone, request.weight, request.level) == (
         ("n4", "d:1", "cellar", 2, LEVEL)
     )
-    assert await node.start() == Standing(ReplicaId(4), frozenset(), MEMBERS, has_data=True)
+    assert await node.start() == LocalMember(ReplicaId(4), frozenset(), MEMBERS, has_data=True)
     assert len(node.asked) == 1
 
 

@@ -17,7 +17,7 @@ from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import Code
 from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.local_member import Standing, find_standing, life_over, record_cluster
+from kvstore.node.local_member import LocalMember, find_local_member, life_over, record_cluster
 from kvstore.node.seams import Seams
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
@@ -68,12 +68,12 @@ class Start:
     def open(self) -> DataDirectory:
         return DataDirectory.open(PATH, N2, self.files, 1, self._random)
 
-    async def stands(self, directory: DataDirectory) -> Standing:
+    async def stands(self, directory: DataDirectory) -> LocalMember:
         """In a cluster of which only what may be asked for is there."""
         seams = SimpleNamespace(level=LEVEL, open_channel=self.others.open, random=Random(1))
-        return await find_standing(self.settings, directory, cast("Seams", seams))
+        return await find_local_member(self.settings, directory, cast("Seams", seams))
 
-    async def standing(self) -> Standing:
+    async def local_member(self) -> LocalMember:
         directory = self.open()
         try:
             return await self.stands(directory)
@@ -93,7 +93,7 @@ class Start:
 
 async def test_at_a_first_start_names_in_natural_order_number_the_replicas() -> None:
     start = Start()
-    assert await start.standing() == Standing(
+    assert await start.local_member() == LocalMember(
         me=ReplicaId(2),
         founders=ids(1, 2, 3),
         addresses={ReplicaId(1): "a:1", ReplicaId(2): "b:1", ReplicaId(3): "c:1"},
@@ -105,8 +105,8 @@ async def test_at_a_first_start_names_in_natural_order_number_the_replicas() -> 
 async def test_who_has_taken_part_must_have_data() -> None:
     start = Start()
     start.took_part_as(2)
-    standing = await start.standing()
-    assert (standing.me, standing.has_data) == (2, True)
+    local_member = await start.local_member()
+    assert (local_member.me, local_member.has_data) == (2, True)
     assert start.others.asked == []
 
 
@@ -114,7 +114,7 @@ async def test_a_directory_of_another_replica_than_the_settings_make_it_is_refus
     start = Start()
     start.took_part_as(3)
     with pytest.raises(ConfigurationError) as failure:
-        await start.standing()
+        await start.local_member()
     assert str(failure.value) == (
         "the data directory /data/n2 is of replica 3, and initial-nodes makes this node replica 2:"
         " start it with the initial-nodes that it was first started with"
@@ -127,21 +127,23 @@ async def test_who_joined_is_who_the_cluster_made_it_among_those_it_was_told() -
     directory = start.open()
     directory.begin_life("the cluster", ReplicaId(4), MEMBERS)
     directory.close()
-    assert await start.standing() == Standing(ReplicaId(4), ids(1, 2, 3), MEMBERS, has_data=True)
+    assert await start.local_member() == LocalMember(
+        ReplicaId(4), ids(1, 2, 3), MEMBERS, has_data=True
+    )
 
 
 async def test_rejoin_says_nothing_where_there_are_data() -> None:
     start = Start(rejoin=True)
     start.took_part_as(2)
-    standing = await start.standing()
-    assert (standing.me, standing.has_data) == (2, True)
+    local_member = await start.local_member()
+    assert (local_member.me, local_member.has_data) == (2, True)
     assert start.others.asked == []
 
 
 def test_only_a_founder_begins_with_the_founders() -> None:
-    founder = Standing(ReplicaId(2), ids(1, 2, 3), {}, has_data=False)
+    founder = LocalMember(ReplicaId(2), ids(1, 2, 3), {}, has_data=False)
     assert founder.begins_with(ids(1, 2)) == ids(1, 2)
-    later = Standing(ReplicaId(4), ids(1, 2, 3), {}, has_data=False)
+    later = LocalMember(ReplicaId(4), ids(1, 2, 3), {}, has_data=False)
     assert later.begins_with(ids(1, 2, 3)) == ids()
 
 
@@ -153,8 +155,8 @@ async def test_who_lost_its_data_takes_the_place_that_the_others_give_it() -> No
     start.answers(place)
     directory = start.open()
     life = directory.life
-    standing = await start.stands(directory)
-    assert standing == Standing(ReplicaId(4), ids(1, 2, 3), MEMBERS, has_data=False)
+    local_member = await start.stands(directory)
+    assert local_member == LocalMember(ReplicaId(4), ids(1, 2, 3), MEMBERS, has_data=False)
     assert directory.life == life, "the one that it asked for"
     ((asked, request),) = start.others.asked
     assert asked != start.settings.advertised_address, "it does not ask itself"
@@ -182,8 +184,8 @@ async def test_who_has_damaged_data_gives_them_up_for_a_new_life() -> None:
     directory = start.open()
     life, damage = directory.life, directory.damage
     assert damage is not None
-    standing = await start.stands(directory)
-    assert standing == Standing(ReplicaId(4), ids(1, 2, 3), MEMBERS, has_data=False)
+    local_member = await start.stands(directory)
+    assert local_member == LocalMember(ReplicaId(4), ids(1, 2, 3), MEMBERS, has_data=False)
     ((_, request),) = start.others.asked
     assert request == pb.RejoinRequest(
         node_id=N2, replica_id=2, life=life, new_life=damage.next_life, level=LEVEL
@@ -203,7 +205,7 @@ async def test_a_damaged_founder_asks_the_nodes_that_joined_it() -> None:
     directory.close()
     start.files.crash()
     start.others.answers = {"10.0.0.3:7400": [place]}
-    assert (await start.standing()).me == 4
+    assert (await start.local_member()).me == 4
 
 
 @pytest.mark.parametrize(("level", "peers"), [(0, ()), (LEVEL, ("10.0.0.3:7400",))])
@@ -223,7 +225,7 @@ async def test_damage_comes_before_what_the_settings_say_of_the_replica() -> Non
     start = Start(rejoin=True)
     start.took_part_as(3, damage=DAMAGE)
     start.answers(place)
-    assert (await start.standing()).me == 4
+    assert (await start.local_member()).me == 4
     ((_, request),) = start.others.asked
     assert request.replica_id == 3
 
@@ -242,13 +244,13 @@ async def test_a_start_that_is_broken_off_asks_for_the_same_life_again() -> None
     start.answers(answer)
     for _ in range(2):
         asked.clear()
-        broken_off = asyncio.create_task(start.standing())
+        broken_off = asyncio.create_task(start.local_member())
         await asyncio.wait_for(asked.wait(), DEADLINE_S)
         broken_off.cancel()
         with pytest.raises(asyncio.CancelledError):
             await broken_off
     start.answers(place)
-    await start.standing()
+    await start.local_member()
     lives = {(request.life, request.new_life) for _, request in start.others.asked}
     assert len(start.others.asked) >= 3
     assert len(lives) == 1

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 import pytest
 
 from kvstore.cluster.disk_watch import (
-    DiskPatience,
     DiskState,
+    DiskTimeout,
     DiskWatch,
     HandOver,
     StepDown,
@@ -16,13 +16,13 @@ from kvstore.cluster.disk_watch import (
 )
 from kvstore.cluster.ids import ReplicaId
 
-PATIENCE = DiskPatience(stuck_ticks=4, step_down_ticks=8, recovery_ticks=10)
+TIMEOUT = DiskTimeout(stuck_ticks=4, step_down_ticks=8, recovery_ticks=10)
 QUICK, STUCK, SLOW = DiskState.QUICK, DiskState.STUCK, DiskState.SLOW
 TWO, THREE = ReplicaId(2), ReplicaId(3)
 
 
 def states(writes: Sequence[int | None]) -> list[DiskState]:
-    watch = DiskWatch(PATIENCE)
+    watch = DiskWatch(TIMEOUT)
     found = []
     for write in writes:
         watch.tick(write)
@@ -50,7 +50,7 @@ def test_another_write_that_lasts_begins_the_wait_anew() -> None:
 
 
 def test_how_long_the_write_has_lasted() -> None:
-    watch = DiskWatch(PATIENCE)
+    watch = DiskWatch(TIMEOUT)
     for write, lasted in ((None, 0), (None, 0), (1, 0), (1, 1), (1, 2), (2, 0), (None, 0)):
         watch.tick(write)
         assert watch.writing_ticks == lasted
@@ -81,7 +81,7 @@ def test_the_way_out(
     expected: HandOver | StepDown | None,
 ) -> None:
     assert expected == way_out(
-        PATIENCE,
+        TIMEOUT,
         writing_ticks=writing,
         heirs=heirs,
         attempt=attempt,
@@ -90,11 +90,11 @@ def test_the_way_out(
 
 
 def test_with_default_settings_a_leader_is_gone_within_ten_seconds() -> None:
-    patience = DiskPatience.of_elections(24)
-    assert patience.step_down_ticks * 50 <= 10_000
+    timeout = DiskTimeout.of_elections(24)
+    assert timeout.step_down_ticks * 50 <= 10_000
 
 
 @pytest.mark.parametrize("ticks", [(0, 1, 1), (2, 2, 2), (2, 3, 2)])
-def test_a_patience_that_does_not_rise_is_refused(ticks: tuple[int, int, int]) -> None:
+def test_a_timeout_that_does_not_rise_is_refused(ticks: tuple[int, int, int]) -> None:
     with pytest.raises(ValueError, match="rise"):
-        DiskPatience(*ticks)
+        DiskTimeout(*ticks)

@@ -18,7 +18,7 @@ from kvstore.local.plan import free_ports
 from kvstore.node.node import Node
 from kvstore.node.process import real_seams
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.replica.snapshot.receiver import StateReceiver
+from kvstore.replica.snapshot.receiver import SnapshotReceiver
 from kvstore.system.machine import COMPILED, installed_form
 from kvstore.system.real import SystemClock
 from tests.support.turns import settled
@@ -98,13 +98,13 @@ async def test_a_node_that_joins_receives_its_fair_share_and_nothing_moves_betwe
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     received: dict[tuple[ReplicaId, int, int], int] = {}
-    take = StateReceiver.on_chunk
+    take = SnapshotReceiver.on_chunk
 
-    def count(self: StateReceiver, group: GroupId, chunk: StateChunk) -> None:
+    def count(self: SnapshotReceiver, group: GroupId, chunk: StateChunk) -> None:
         received[replica_of(chunk.to), chunk.stream, chunk.sequence] = len(chunk.data)
         take(self, group, chunk)
 
-    monkeypatch.setattr(StateReceiver, "on_chunk", count)
+    monkeypatch.setattr(SnapshotReceiver, "on_chunk", count)
     async with AsyncClient(cluster.endpoints, timeout_s=60) as client:
         value = Random(1).randbytes(VALUE_BYTES)
         await client.put_many({b"%d" % number: value for number in range(RECORDS)})

@@ -112,7 +112,7 @@ async def test_a_backup_has_all_that_was_committed(
 async def test_what_was_not_decided_is_not_seen_and_soon_ends(
     kv: AsyncClient, cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(two_phase, "PATIENCE_MS_MAX", 700)
+    monkeypatch.setattr(two_phase, "TIMEOUT_MS_MAX", 700)
     await _dies_before_the_decision(kv, monkeypatch)
     assert list((await kv.get_many(KEYS)).values()) == [b"old"] * len(KEYS)
     assert [value async for _key, value in kv.scan(prefix="held/")] == [b"old"] * len(KEYS)

@@ -36,7 +36,7 @@ async def until(condition: Callable[[], Awaitable[bool]]) -> None:
             await asyncio.sleep(0.05)
 
 
-async def test_a_clock_that_jumps_takes_timers_and_lifetimes_with_it_and_no_data(
+async def test_a_clock_that_jumps_takes_timers_and_ttls_with_it_and_no_data(
     target: LocalTarget,
 ) -> None:
     async with AsyncClient(target.endpoints, timeout_s=WAIT_S) as client:

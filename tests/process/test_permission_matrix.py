@@ -31,7 +31,7 @@ from kvstore.security import certificates
 from kvstore.security.access import Role
 from kvstore.security.login import Headers, new_token, passed_on_for, with_token
 from kvstore.security.tls import Credentials, Tls
-from kvstore.service.auth import interceptor as doorkeeper
+from kvstore.service.auth import interceptor as auth_interceptor
 from kvstore.service.auth.permissions import NEEDS, Need
 from kvstore.service.rpc.handlers import ADMIN, KV, PEER
 from tests.support.guarded import PARTITIONS, Guarded, guarded
@@ -229,7 +229,7 @@ def test_each_call_of_proto_has_its_place_in_the_table() -> None:
 async def test_each_caller_is_answered_what_its_roles_allow(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(doorkeeper, "delay_s", lambda _count: 0.0)
+    monkeypatch.setattr(auth_interceptor, "delay_s", lambda _count: 0.0)
     async with guarded(tmp_path, election_ms=3000) as cluster, AsyncExitStack() as stack:
         make_bad_certificates(cluster)
         shown = await make_callers(cluster)

@@ -184,8 +184,8 @@ def test_commands(
 def test_short_calls_need_no_help_from_the_client(
     way: Way, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(short_call, "PATIENCE_S", TIMEOUT_S)
-    monkeypatch.setattr(short_call, "_MAP_PATIENCE_S", TIMEOUT_S)
+    monkeypatch.setattr(short_call, "TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(short_call, "_MAP_TIMEOUT_S", TIMEOUT_S)
     door = door_of(way.options)
     key = KEYS[0].encode()
     while not short_call.serves(door):

@@ -23,9 +23,9 @@ DISK_TICKS_MAX: Final = 20
 class Reigns:
     """The leaders of one group, one after another, as seen once a tick."""
 
-    def __init__(self, patience_ticks: int) -> None:
-        """`patience_ticks`: how long a reason may take to bring a leader down."""
-        self._patience_ticks = patience_ticks
+    def __init__(self, timeout_ticks: int) -> None:
+        """`timeout_ticks`: how long a reason may take to bring a leader down."""
+        self._timeout_ticks = timeout_ticks
         self._now = 0
         self._calm_since = 0
         self._conditions: Hashable = None
@@ -46,7 +46,7 @@ class Reigns:
             self._conditions = conditions
             self.disturb()
         if reign != self._reign:
-            settled_since = self._now - self._patience_ticks
+            settled_since = self._now - self._timeout_ticks
             if self._reign is not None and max(self._calm_since, self._reign_since) < settled_since:
                 self.needless.append((self._now, self._reign, reign))
             self._reign, self._reign_since = reign, self._now

@@ -11,7 +11,7 @@ from tests.raft.harness import TICK, Cluster, Faults
 from tests.raft.reigns import DISK_TICKS_MAX, Reign, Reigns
 
 TICKS = 600
-PATIENCE_TICKS = 5
+TIMEOUT_TICKS = 5
 ONE: Reign = (ReplicaId(1), Term(1))
 TWO: Reign = (ReplicaId(2), Term(2))
 
@@ -41,9 +41,9 @@ def test_no_leader_falls_while_a_majority_is_connected_and_its_disks_answer(seed
 
 def reigns_of(*reigns: Reign | None) -> Reigns:
     """One that has seen these, each for longer than it is patient."""
-    seen = Reigns(PATIENCE_TICKS)
+    seen = Reigns(TIMEOUT_TICKS)
     for reign in reigns:
-        for _ in range(PATIENCE_TICKS + 2):
+        for _ in range(TIMEOUT_TICKS + 2):
             seen.see(reign, "as always", is_served=True)
     return seen
 

@@ -33,7 +33,7 @@ from kvstore.generated.cluster.v1 import peer_pb2 as pb
 from kvstore.net.wire.peer import Introduction, decode_round, encode_round
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.replica.replica import Replica
-from kvstore.replica.snapshot.receiver import STREAMS_MAX, StateReceiver
+from kvstore.replica.snapshot.receiver import STREAMS_MAX, SnapshotReceiver
 from kvstore.replica.space import SpaceWatch
 from kvstore.storage.engine.keys import Section, replica_end, replica_prefix, section_prefix
 from kvstore.storage.state.position import encode_position
@@ -115,10 +115,10 @@ class Fuzzer:
             replicas=self._replicas,
             stores=SimpleNamespace(engine=self._engine),
             outbox=SimpleNamespace(say=self._on_answer),
-            agenda=SimpleNamespace(touch=lambda _replica: None),
+            scheduler=SimpleNamespace(touch=lambda _replica: None),
             space=SpaceWatch(0, "the disk"),
         )
-        self._receiver = StateReceiver(shared)
+        self._receiver = SnapshotReceiver(shared)
 
     def run(self, count: int) -> None:
         for number in range(count):

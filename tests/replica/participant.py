@@ -29,9 +29,9 @@ def prepare(name, *steps):
     return OperationKind.PREPARE, b"any", encode_prepare(step)
 
 
-def resolve(name, hold=0):
+def resolve(name, intent=0):
     """Ends the hold of `name`; with the number of the hold, the transaction has committed."""
-    step = Resolve(name.ljust(16), hold, int(hold > 0))
+    step = Resolve(name.ljust(16), intent, int(intent > 0))
     return OperationKind.RESOLVE, b"any", encode_resolve(step)
 
 
@@ -41,7 +41,7 @@ def command_of(*steps):
         kind in TIMED_STEPS or (kind == OperationKind.CHANGE and needs_clock(argument))
         for kind, _key, argument in steps
     )
-    return encode_command(parts.kinds, parts.keys, parts.arguments, timed=timed, knows_holds=True)
+    return encode_command(parts.kinds, parts.keys, parts.arguments, timed=timed, knows_intents=True)
 
 
 class Participant(World):
@@ -60,8 +60,8 @@ class Participant(World):
         self.replica = self.host.replicas[GROUP]
         self.asked = {}
         """The holds whose homes the leader asks, by the names of their transactions."""
-        self.host.held_reads.ask = lambda _replica, hold: self.asked.update(
-            {hold.step.id.strip(): hold}
+        self.host.intent_reads.ask = lambda _replica, intent: self.asked.update(
+            {intent.step.id.strip(): intent}
         )
 
     def send(self, *steps):
@@ -95,10 +95,10 @@ class Participant(World):
 
     def home_answers(self, name, *, committed):
         """Does what the leader does when the home of `name` has answered."""
-        hold = self.asked.pop(name)
+        intent = self.asked.pop(name)
         done_at = Index(0)
         if committed:
-            done_at = self.host.propose(self.replica, command_of(resolve(name, hold.number)))
-        held_reads = self.host.held_reads
-        held_reads.settle(self.replica, hold, held_reads.take(GROUP, hold.step.id), done_at)
+            done_at = self.host.propose(self.replica, command_of(resolve(name, intent.number)))
+        intent_reads = self.host.intent_reads
+        intent_reads.settle(self.replica, intent, intent_reads.take(GROUP, intent.step.id), done_at)
         self.run()

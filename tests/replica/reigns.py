@@ -14,7 +14,7 @@ from kvstore.system.environment import GroupMessage
 from tests.raft.reigns import DISK_TICKS_MAX, Reign, Reigns
 from tests.replica.world import RAFT, World
 
-_PATIENCE_TICKS: Final = 3 * RAFT.election_ticks_max
+_TIMEOUT_TICKS: Final = 3 * RAFT.election_ticks_max
 
 
 class WorldReigns(Checker):
@@ -57,7 +57,7 @@ class WorldReigns(Checker):
         self._of(group).see((leader, core.term), conditions, is_served=is_served)
 
     def _of(self, group: GroupId) -> Reigns:
-        return self._groups.setdefault(group, Reigns(_PATIENCE_TICKS))
+        return self._groups.setdefault(group, Reigns(_TIMEOUT_TICKS))
 
     @property
     def needless(self) -> list[tuple[GroupId, int, Reign, Reign | None]]:

@@ -32,9 +32,9 @@ def leader(world: World) -> ReplicaId:
     return found
 
 
-def put(world: World, keys: list[bytes], lifetime_ms: int) -> None:
+def put(world: World, keys: list[bytes], ttl_ms: int) -> None:
     """Puts the keys into the partition of the first."""
-    change = encode_change(Change(Action.PUT, b"value", lifetime_ms=lifetime_ms))
+    change = encode_change(Change(Action.PUT, b"value", ttl_ms=ttl_ms))
     kinds = bytes([OperationKind.CHANGE]) * len(keys)
     command = encode_command(kinds, keys, [change] * len(keys), timed=True)
     group = group_of(world.partition_of(keys[0]))
@@ -70,7 +70,7 @@ def test_a_key_ends_within_two_ticks_of_its_time(world: World) -> None:
     world.until(lambda: agree(world))
 
 
-def test_a_lifetime_that_is_renewed_does_not_end(world: World) -> None:
+def test_a_ttl_that_is_renewed_does_not_end(world: World) -> None:
     for _ in range(5):
         put(world, [KEY], 20 * TICK_MS)
         world.tick(15)
@@ -105,7 +105,7 @@ def test_the_clock_is_put_into_the_log_only_where_keys_are_to_end(world: World) 
     assert entries() == before + 2
 
 
-def test_a_restart_of_all_nodes_stops_the_clock_and_forgets_no_lifetime(world: World) -> None:
+def test_a_restart_of_all_nodes_stops_the_clock_and_forgets_no_ttl(world: World) -> None:
     put(world, [KEY], 100 * TICK_MS)
     world.tick(50)
     world.put(b"other", b"")

@@ -365,16 +365,16 @@ def test_leaders_go_where_the_map_says_and_stay_there(world: World) -> None:
 
 def test_draining_hands_all_leadership_over(world: World) -> None:
     member = world.members[ONE]
-    member.stewardship.drain()
-    world.until(lambda: not member.stewardship.is_handing_over, ticks=RAFT.election_ticks_min)
+    member.leader_balancer.drain()
+    world.until(lambda: not member.leader_balancer.is_handing_over, ticks=RAFT.election_ticks_min)
     assert not any(replica.is_leader for replica in member.host.replicas.values())
 
 
 def test_a_cluster_that_drains_as_a_whole_comes_to_an_end(world: World) -> None:
     for member in world.members.values():
-        member.stewardship.drain()
+        member.leader_balancer.drain()
     world.until(
-        lambda: not any(m.stewardship.is_handing_over for m in world.members.values()),
+        lambda: not any(m.leader_balancer.is_handing_over for m in world.members.values()),
         ticks=RAFT.election_ticks_min,
     )
 
@@ -382,8 +382,8 @@ def test_a_cluster_that_drains_as_a_whole_comes_to_an_end(world: World) -> None:
 def test_a_node_alone_has_nobody_to_hand_over_to() -> None:
     world = World(size=1)
     world.until(world.serves)
-    world.members[ONE].stewardship.drain()
-    assert not world.members[ONE].stewardship.is_handing_over
+    world.members[ONE].leader_balancer.drain()
+    assert not world.members[ONE].leader_balancer.is_handing_over
 
 
 @pytest.mark.parametrize("operation", ["sync", "write"])

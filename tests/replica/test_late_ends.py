@@ -22,7 +22,7 @@ from kvstore.codec.transaction import (
     encode_transaction,
     number_operand,
 )
-from kvstore.replica import expiry as lifetimes
+from kvstore.replica import expiry as expirer
 from kvstore.replica.expiry import LATE_MS
 from kvstore.replica.reads import read_server
 from kvstore.replica.requests import ReadRequest, Status
@@ -33,7 +33,7 @@ from tests.replica.world import LONG_TICKS, RAFT, TICK_MS, TICK_S, Answers, Worl
 GROUP = group_of(PartitionId(0))
 LATE = b"\xff late"
 """Removed after all the others."""
-LIFETIME_TICKS = 50
+TTL_TICKS = 50
 PER_TICK = 64
 """So many are removed with each tick: fewer than by default, so that fewer are enough here."""
 KEYS = 12 * PER_TICK
@@ -43,16 +43,16 @@ ALL = Scan(b"", None, 0, 1 << 30)
 @pytest.fixture
 def world(monkeypatch: pytest.MonkeyPatch) -> World:
     """More keys have ended than are removed within some ticks."""
-    monkeypatch.setattr(lifetimes, "ENDED_PER_TICK_MAX", PER_TICK)
+    monkeypatch.setattr(expirer, "ENDED_PER_TICK_MAX", PER_TICK)
     world = World(partitions=1)
     world.until(world.serves)
     world.tick(RAFT.election_ticks_max)
-    put = encode_change(Change(Action.PUT, b"1", lifetime_ms=LIFETIME_TICKS * TICK_MS))
+    put = encode_change(Change(Action.PUT, b"1", ttl_ms=TTL_TICKS * TICK_MS))
     keys = [b"%06d" % number for number in range(KEYS)]
     assert write(world, OperationKind.CHANGE, keys, put).revisions[-1]
     write(world, OperationKind.CHANGE, [LATE], put)
     world.put(b"for ever", b"here")
-    world.tick(LIFETIME_TICKS + 2)
+    world.tick(TTL_TICKS + 2)
     assert state_of(world, leader(world)).get_many([LATE]) != [None], "not removed yet"
     return world
 
@@ -134,7 +134,7 @@ def test_a_read_of_other_keys_does_not_wait_for_the_end_of_one(world: World) -> 
 
 
 def test_a_lock_whose_time_is_over_is_free(world: World) -> None:
-    take = encode_change(Change(Action.PUT, b"mine", if_absent=True, lifetime_ms=60_000))
+    take = encode_change(Change(Action.PUT, b"mine", if_absent=True, ttl_ms=60_000))
     assert write(world, OperationKind.CHANGE, [LATE], take).revisions != [0]
     assert get(world) == b"mine"
 

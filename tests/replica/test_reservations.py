@@ -59,7 +59,7 @@ def test_the_rest_of_a_command_goes_on_and_all_replicas_agree(world):
     world.tick(10)
     for member in world.nodes:
         state = member.host.replicas[GROUP].state
-        assert (state.holds.held_keys(), state.revision) == ({b"b"}, 1)
+        assert (state.intents.held_keys(), state.revision) == ({b"b"}, 1)
 
 
 def test_a_write_that_does_not_come_again_loses_its_reservation(world):
@@ -70,7 +70,7 @@ def test_a_write_that_does_not_come_again_loses_its_reservation(world):
 
 
 def test_a_key_expires_although_readers_overlap(world):
-    world.do(change(K, Action.PUT, b"v", lifetime_ms=4 * TICK_MS))
+    world.do(change(K, Action.PUT, b"v", ttl_ms=4 * TICK_MS))
     world.step(prepare(b"0", get(K)))
     for number in range(1, 8):
         world.tick()
@@ -80,7 +80,7 @@ def test_a_key_expires_although_readers_overlap(world):
 
 
 def test_a_write_right_behind_the_last_resolve_does_not_revive_an_expired_key(world):
-    world.do(change(K, Action.PUT, b"v", lifetime_ms=TICK_MS))
+    world.do(change(K, Action.PUT, b"v", ttl_ms=TICK_MS))
     world.step(prepare(b"reader", get(K)))
     world.tick(3)
     for steps in ([resolve(b"reader")], [change(K, Action.TOUCH)]):

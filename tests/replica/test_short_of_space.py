@@ -19,8 +19,8 @@ KEY = b"key"
 RESERVE_BYTES = 1 << 20
 
 
-def change(action: Action, operand: bytes = b"", lifetime_ms: int | None = None) -> Operation:
-    argument = encode_change(Change(action, operand, lifetime_ms=lifetime_ms, if_value=b"old"))
+def change(action: Action, operand: bytes = b"", ttl_ms: int | None = None) -> Operation:
+    argument = encode_change(Change(action, operand, ttl_ms=ttl_ms, if_value=b"old"))
     return OperationKind.CHANGE, KEY, argument
 
 
@@ -94,7 +94,7 @@ def test_no_value_is_stored_beside_a_delete(world: World) -> None:
 
 
 def test_keys_still_expire(world: World) -> None:
-    assert write(world, change(Action.PUT, b"new", lifetime_ms=8000)) is Status.OK
+    assert write(world, change(Action.PUT, b"new", ttl_ms=8000)) is Status.OK
     leave_free(world, RESERVE_BYTES * 3 // 4, Space.SHORT)
     state = world.nodes[0].host.replicas[GROUP].state
     assert state is not None

@@ -22,10 +22,10 @@ from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.cluster.scrub import Outcome
 from kvstore.codec.byteslist import checksum
 from kvstore.codec.host_messages import (
-    LeadershipAnswer,
-    LeadershipQuestion,
-    PointAnswer,
-    PointQuestion,
+    LeadershipRequest,
+    LeadershipResponse,
+    ReadIndexRequest,
+    ReadIndexResponse,
     ScrubHash,
     ScrubReply,
     StateAck,
@@ -63,7 +63,7 @@ def test_members_that_came_by_moves_serve_like_any_others(world: World) -> None:
     world.until(lambda: None not in (linearizable.status, stale.status))
     assert value_of(linearizable) == b"value"
     assert stale.status is Status.OK
-    assert wire.heard_of(LeadershipAnswer)
+    assert wire.heard_of(LeadershipResponse)
     leader = world.members[ONE].host
     leader.scrubber.rounds.ask(GROUP)
     world.until(lambda: leader.scrubber.rounds.result(GROUP) is not None)
@@ -116,7 +116,7 @@ TO_A_FOLLOWER: dict[str, tuple[int, Callable[[World], Say]]] = {
             )
         ),
     ),
-    "point question": (SAME, lambda _: lambda me, to, _term: PointQuestion(me, to, 7)),
+    "point question": (SAME, lambda _: lambda me, to, _term: ReadIndexRequest(me, to, 7)),
     "scrub reply": (
         SAME,
         lambda _: (
@@ -128,7 +128,7 @@ TO_A_FOLLOWER: dict[str, tuple[int, Callable[[World], Say]]] = {
     "leadership question": (
         SAME,
         lambda _: (
-            lambda me, to, term: LeadershipQuestion(ONE, TWO, [GROUP, term, 7, 99], {0: (me, to)})
+            lambda me, to, term: LeadershipRequest(ONE, TWO, [GROUP, term, 7, 99], {0: (me, to)})
         ),
     ),
 }
@@ -186,7 +186,7 @@ def test_an_earlier_stay_confirms_no_leadership(cut_off: World) -> None:
     for stay in (0, 4):
         earlier = member_of(TWO, stay)
         stays = {0: (earlier, member(ONE))} if stay else {}
-        answer = LeadershipAnswer(member_of(TWO, 0), member(ONE), every_round, stays)
+        answer = LeadershipResponse(member_of(TWO, 0), member(ONE), every_round, stays)
         beat = HeartbeatResponse(earlier, member(ONE), term, 1 << 40)
         host.receive(TWO, [(GROUP, answer), (GROUP, beat)])
     world.run()
@@ -221,7 +221,7 @@ def test_what_an_earlier_stay_says_of_a_scrub_or_asks_for_is_not_heard(world: Wo
     world.until(lambda: bool(wire.heard_of(ScrubHash)))
     mark = wire.heard_of(ScrubHash)[0]
     damaged = ScrubHash(earlier, member(ONE), mark.term, mark.index, 1)
-    asked = PointQuestion(earlier, member(ONE), 7)
+    asked = ReadIndexRequest(earlier, member(ONE), 7)
     unwanted = StateAck(earlier, member(ONE), 1, 0, refused=True)
     host.receive(TWO, [(GROUP, damaged), (GROUP, asked), (GROUP, unwanted)])
     wire.lose = lambda _message: False
@@ -229,5 +229,5 @@ def test_what_an_earlier_stay_says_of_a_scrub_or_asks_for_is_not_heard(world: Wo
     result = host.scrubber.rounds.result(GROUP)
     assert result is not None
     assert result.verdict.outcome is Outcome.AGREED
-    assert [each.index for each in wire.heard_of(PointAnswer)] == [None]
+    assert [each.index for each in wire.heard_of(ReadIndexResponse)] == [None]
     assert core.term == host.replicas[GROUP].core.term

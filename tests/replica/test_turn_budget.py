@@ -23,7 +23,7 @@ def world(request: pytest.FixtureRequest) -> World:
     """One node leads all partitions."""
     world = World(size=request.param, segment_bytes=1 << 24)
     world.until(world.serves)
-    world.stewards_rest = True
+    world.balancers_rest = True
     for key in keys_of(world):
         group = group_of(world.partition_of(key))
         leader = world.leader_of(group)

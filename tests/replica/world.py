@@ -40,9 +40,9 @@ from kvstore.commitlog.commit_log import CommitLog
 from kvstore.commitlog.options import CommitLogOptions
 from kvstore.control.compactor import CompactionPolicy, Compactor
 from kvstore.control.disk_guard import DiskGuard
-from kvstore.control.leader_balancer import Stewardship
-from kvstore.node.local_member import Standing
-from kvstore.node.replica_manager import Holdings
+from kvstore.control.leader_balancer import LeaderBalancer
+from kvstore.node.local_member import LocalMember
+from kvstore.node.replica_manager import ReplicaManager
 from kvstore.proof.simulation.checkers import Checker
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
@@ -121,7 +121,7 @@ class HeldWorker:
 
 
 @dataclass(frozen=True, slots=True)
-class MovedStanding(Standing):
+class MovedLocalMember(LocalMember):
     """Of a node in a world whose groups begin with members that came by a move."""
 
     stays: Mapping[ReplicaId, int]
@@ -130,7 +130,7 @@ class MovedStanding(Standing):
         self, founders: Collection[ReplicaId], me: MemberId | None = None
     ) -> frozenset[MemberId]:
         if me is None or me not in {member_of(each, stay) for each, stay in self._stays(founders)}:
-            return Standing.begins_with(self, founders, me)
+            return LocalMember.begins_with(self, founders, me)
         return frozenset(member_of(each, stay) for each, stay in self._stays(founders))
 
     def _stays(self, founders: Collection[ReplicaId]) -> list[tuple[ReplicaId, int]]:
@@ -200,9 +200,9 @@ class Member:
             space=SpaceWatch(world.disk_reserve_bytes, f"the disk of n{me}"),
             hooks=HostHooks(self._call_soon, world.clock_of(me), self._on_map, self._on_failure),
         )
-        standing = MovedStanding(me, frozenset(world.members_ids), {}, False, world.stays)
-        self.holdings = Holdings(self.host, standing, self.maker, engine)
-        self.stewardship = Stewardship(self.host, me, world.first_map)
+        local_member = MovedLocalMember(me, frozenset(world.members_ids), {}, False, world.stays)
+        self.replica_manager = ReplicaManager(self.host, local_member, self.maker, engine)
+        self.leader_balancer = LeaderBalancer(self.host, me, world.first_map)
         self.compactor = Compactor(
             self.host,
             policy=world.compaction,
@@ -210,7 +210,7 @@ class Member:
             log_worker=self.worker,
             flush=engine.flush,
             flush_worker=self.flush_worker,
-            unclaimed=lambda: self.holdings.first_unclaimed_segment,
+            unclaimed=lambda: self.replica_manager.first_unclaimed_segment,
         )
         self.disk_guard = DiskGuard(
             self.host,
@@ -219,7 +219,7 @@ class Member:
             free_bytes=partial(files.free_bytes, "log"),
             hasten=self.compactor.hasten,
         )
-        voters = standing.begins_with(world.members_ids)
+        voters = local_member.begins_with(world.members_ids)
         self.host.add_replica(self.maker.make(META_GROUP, member_of(me, 0), voters))
         self._on_map()
 
@@ -251,7 +251,7 @@ class Member:
         cluster_map = self.host.meta.map
         if cluster_map is None:
             return
-        self.holdings.follow(cluster_map)
+        self.replica_manager.follow(cluster_map)
 
     def _on_failure(self, problem: BaseException) -> None:
         self.problem = problem
@@ -274,7 +274,7 @@ class World:
     stays: Mapping[ReplicaId, int] = field(default_factory=dict)
     """Of nodes that came to all partitions by a move, which are of level 1 then. The first node is
     preferred as leader."""
-    stewards_rest: bool = False
+    balancers_rest: bool = False
     """Leadership stays where it is."""
     soon: deque[Callable[[], None]] = field(default_factory=deque)
     cut: set[tuple[ReplicaId, ReplicaId]] = field(default_factory=set)
@@ -335,9 +335,9 @@ class World:
         self.true_s += TICK_S
         for member in list(self.members.values()):
             member.host.tick()
-            member.holdings.tick()
-            if not self.stewards_rest:
-                member.stewardship.tick()
+            member.replica_manager.tick()
+            if not self.balancers_rest:
+                member.leader_balancer.tick()
             member.compactor.tick()
             member.disk_guard.tick()
 

@@ -283,7 +283,7 @@ async def test_garbage_ends_a_connection_and_nothing_else(secure: Port, certs: C
 async def test_a_handshake_that_does_not_go_on_is_cut_off(secure: Port, certs: Certs) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(serving, "_HANDSHAKE_S", 0.05)
-        patch.setattr(listener, "_PATIENCE_S", 0.05)
+        patch.setattr(listener, "_TIMEOUT_S", 0.05)
         for said in (b"", b"\x16", b"\x16\x03\x01\x02\x00\x01"):
             reader, writer = await visit(secure)
             writer.write(said)

@@ -14,7 +14,7 @@ from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
 from kvstore.proof.simulation.runtime.channel import SimulatedChannel
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
-from kvstore.proof.simulation.runtime.network import STREAM_PATIENCE_S, Conditions, Network
+from kvstore.proof.simulation.runtime.network import STREAM_TIMEOUT_S, Conditions, Network
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import Shown, SimulatedServer
 from kvstore.proof.simulation.runtime.trace import Trace
@@ -219,8 +219,8 @@ def test_a_machine_without_power_says_nothing_and_its_connection_breaks_in_time(
     world.run_for(0.5)
     world.server_loop.kill()
     world.server, world.server_is_on = None, False
-    world.call(timeout_s=2 * STREAM_PATIENCE_S)
-    world.run_for(STREAM_PATIENCE_S - 0.5)
+    world.call(timeout_s=2 * STREAM_TIMEOUT_S)
+    world.run_for(STREAM_TIMEOUT_S - 0.5)
     assert isinstance(world.outcome, kv_pb2.GetResponse), "still the first one"
     world.run_for(1.0)
     assert world.code is Code.UNAVAILABLE

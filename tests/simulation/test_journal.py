@@ -12,21 +12,21 @@ from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import judge
 from kvstore.proof.judge.judgement import Ruling
 from kvstore.proof.judge.operation import Ending, Kind, Operation
-from kvstore.proof.simulation.clients.journal import Levels, Lifetime, ends_of
+from kvstore.proof.simulation.clients.journal import Levels, Ttl, ends_of
 
 S = 1_000_000_000
 KEY = b"key"
 
 
-def put(begins_s: float, value: bytes, ttl_s: float = 10) -> Lifetime:
+def put(begins_s: float, value: bytes, ttl_s: float = 10) -> Ttl:
     return _done(Kind.PUT, begins_s, input=value), ttl_s
 
 
-def touch(begins_s: float, value: bytes, ttl_s: float = 10) -> Lifetime:
+def touch(begins_s: float, value: bytes, ttl_s: float = 10) -> Ttl:
     return _done(Kind.CAS, begins_s, input=value, expected=value, applied=True), ttl_s
 
 
-def touch_without_answer(begins_s: float, value: bytes, ttl_s: float) -> Lifetime:
+def touch_without_answer(begins_s: float, value: bytes, ttl_s: float) -> Ttl:
     begins_ns = int(begins_s * S)
     return Operation(1, Kind.CAS, KEY, begins_ns, Ending.UNKNOWN, None, value, value), ttl_s
 
@@ -41,15 +41,15 @@ def _done(kind: Kind, begins_s: float, **fields: object) -> Operation:
 
 
 def is_right(
-    *found: Lifetime | Operation, fastest: float = 1.0, jumps: Sequence[tuple[int, float]] = ()
+    *found: Ttl | Operation, fastest: float = 1.0, jumps: Sequence[tuple[int, float]] = ()
 ) -> bool:
-    lifetimes = [each for each in found if isinstance(each, tuple)]
+    expirer = [each for each in found if isinstance(each, tuple)]
     operations = [each[0] if isinstance(each, tuple) else each for each in found]
-    history = History([*operations, *ends_of(lifetimes, fastest, jumps)])
+    history = History([*operations, *ends_of(expirer, fastest, jumps)])
     return judge(history).verdict is Ruling.FINE
 
 
-def test_a_key_may_end_once_its_lifetime_is_over_and_not_before() -> None:
+def test_a_key_may_end_once_its_ttl_is_over_and_not_before() -> None:
     assert is_right(put(0, b"a"), get(5, b"a"), get(11, None))
     assert is_right(put(0, b"a"), get(20, b"a"), get(22, None))
     assert not is_right(put(0, b"a"), get(7, None))
@@ -68,13 +68,13 @@ def test_a_fast_clock_and_one_that_goes_ahead_end_a_key_early_by_as_much() -> No
     assert not is_right(put(6, b"a"), get(10, None), jumps=[(5 * S, 30.0)])
 
 
-def test_a_key_lives_as_long_as_its_last_lifetime_says() -> None:
+def test_a_key_lives_as_long_as_its_last_ttl_says() -> None:
     assert not is_right(put(0, b"a"), touch(5, b"a"), get(12, None))
     assert is_right(put(0, b"a"), touch(5, b"a"), get(15, None))
     assert is_right(put(0, b"a"), touch(5, b"a", 1), get(7, None))
 
 
-def test_a_touch_that_may_have_been_done_shortens_a_lifetime_and_lengthens_none() -> None:
+def test_a_touch_that_may_have_been_done_shortens_a_ttl_and_lengthens_none() -> None:
     assert is_right(put(0, b"a"), touch_without_answer(2, b"a", 1), get(4, None))
     assert is_right(put(0, b"a"), touch_without_answer(2, b"a", 99), get(11, None))
 

@@ -28,7 +28,7 @@ from kvstore.replica.requests import Answer, ReadRequest
 from kvstore.replica.reservations import Reservations
 from kvstore.storage.apply.changes import PartitionChanges
 from kvstore.storage.apply.two_phase import Pass
-from kvstore.storage.state.intents import Holds
+from kvstore.storage.state.intents import Intents
 
 WITHOUT_FAULTS = replace(PROFILES["mixed"], kinds=(), drifting_clocks=False)
 SEEDS_MAX = 60
@@ -120,7 +120,7 @@ def test_fenced_transactions_that_stop_nodes_are_found(monkeypatch: pytest.Monke
         return attempt(changes, part, Pass.COMMIT if reason is Pass.RESOLVE else reason, clock_ms)
 
     monkeypatch.setattr(PartitionChanges, "_attempt", checks_again)
-    monkeypatch.setattr(Holds, "has_other_token", lambda *_: False)
+    monkeypatch.setattr(Intents, "has_other_token", lambda *_: False)
     monkeypatch.setattr(Reservations, "admitted", lambda _self, _state, data: data)
     monkeypatch.setattr("kvstore.proof.judge.mixed.judge.order_by_fences", lambda *_: None)
     found = first_failure(monkeypatch, Feature.FENCED_TRANSACTION)
@@ -130,7 +130,7 @@ def test_fenced_transactions_that_stop_nodes_are_found(monkeypatch: pytest.Monke
 def test_a_former_holder_that_passes_a_transaction_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Holds, "has_other_token", lambda *_: False)
+    monkeypatch.setattr(Intents, "has_other_token", lambda *_: False)
     found = first_failure(monkeypatch, Feature.FENCE, Feature.FENCED_TRANSACTION)
     assert "fenced-transaction" in found
     assert 'of lock "mixed/{a}/lock"' in found

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.network import (
     DELAY_S_MAX,
-    STREAM_PATIENCE_S,
+    STREAM_TIMEOUT_S,
     Conditions,
     Network,
 )
@@ -116,7 +116,7 @@ def test_a_stream_breaks_when_a_cut_lasts() -> None:
     world = World()
     world.network.cut(A, B)
     world.send_on_stream(1)
-    world.run_for(STREAM_PATIENCE_S + 0.1)
+    world.run_for(STREAM_TIMEOUT_S + 0.1)
     world.network.heal(A, B)
     world.run_for(5.0)
     assert (world.arrived, world.given_up) == ([], [1])

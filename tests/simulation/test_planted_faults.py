@@ -48,7 +48,7 @@ def test_reads_that_nobody_confirmed_are_found(monkeypatch: pytest.MonkeyPatch) 
             request.settle(host.admission.refusal(replica))
             return
         replica.confirmed_reads.append((Index(0), [request]))
-        host._agenda.touch(replica)
+        host._scheduler.touch(replica)
 
     monkeypatch.setattr(Host, "read", read)
     assert failure_of("pauses", *range(12, 32)).invariant in ("what clients saw", "levels of reads")

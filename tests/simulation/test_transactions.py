@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 import pytest
 
-from kvstore.codec.steps import Fate, FateKind
+from kvstore.codec.steps import TxnStatus, TxnStatusKind
 from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.proof.simulation.clients import guest
-from kvstore.replica.reads.intent_reads import HeldReads
-from kvstore.storage.state.intents import Fates
+from kvstore.replica.reads.intent_reads import IntentReads
+from kvstore.storage.state.intents import TxnStatuses
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 
@@ -19,18 +19,22 @@ FOUND_BY = ("transactions read one moment", "what clients saw")
 
 def reads_do_not_ask_the_home(patch: pytest.MonkeyPatch) -> None:
     """A committed transaction is not seen where its part is still to be done."""
-    patch.setattr(HeldReads, "defers", lambda *_: False)
+    patch.setattr(IntentReads, "defers", lambda *_: False)
 
 
 def an_aborted_transaction_commits(patch: pytest.MonkeyPatch) -> None:
     """tikv#921: a late step is accepted after the abort, and half of it takes effect."""
-    get = Fates.get
+    get = TxnStatuses.get
 
-    def only_commits(fates: Fates, name: bytes) -> Fate | None:
-        fate = get(fates, name)
-        return None if fate is not None and fate.kind is FateKind.ABORTED else fate
+    def only_commits(txn_statuses: TxnStatuses, name: bytes) -> TxnStatus | None:
+        txn_status = get(txn_statuses, name)
+        return (
+            None
+            if txn_status is not None and txn_status.kind is TxnStatusKind.ABORTED
+            else txn_status
+        )
 
-    patch.setattr(Fates, "get", only_commits)
+    patch.setattr(TxnStatuses, "get", only_commits)
 
 
 @pytest.fixture

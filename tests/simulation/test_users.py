@@ -10,7 +10,7 @@ from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.security.access import Access
 from kvstore.security.login import TOKEN_HEADER, USER_HEADER
 from kvstore.service.auth.caller_context import Visit
-from kvstore.service.auth.interceptor import Doorkeeper
+from kvstore.service.auth.interceptor import AuthInterceptor
 from kvstore.service.rpc.handlers import Context
 
 Plant = Callable[[pytest.MonkeyPatch], None]
@@ -18,13 +18,13 @@ Plant = Callable[[pytest.MonkeyPatch], None]
 
 def a_connection_keeps_the_rights_of_its_beginning(patch: pytest.MonkeyPatch) -> None:
     """etcd#7789 and others: what was found out at the first call holds for all later ones."""
-    look_up = Doorkeeper._visit_of
+    look_up = AuthInterceptor._visit_of
 
-    def visit_of(keeper: Doorkeeper, context: Context) -> Visit:
+    def visit_of(keeper: AuthInterceptor, context: Context) -> Visit:
         shown = context.headers.get(TOKEN_HEADER), context.headers.get(USER_HEADER)
         return context.visits.get(shown) or look_up(keeper, context)
 
-    patch.setattr(Doorkeeper, "_visit_of", visit_of)
+    patch.setattr(AuthInterceptor, "_visit_of", visit_of)
 
 
 def a_revoked_token_still_counts(patch: pytest.MonkeyPatch) -> None:

@@ -54,7 +54,7 @@ class Commit(NamedTuple):
 
 class Resolve(NamedTuple):
     name: bytes
-    hold: int
+    intent: int
     writes: int
 
 
@@ -89,7 +89,7 @@ def fences_in(operation):
 
 
 @dataclass
-class Hold:
+class Intent:
     number: int
     clock_ms: int
     part: Part
@@ -104,8 +104,8 @@ class Hold:
 class Partition:
     records: dict[bytes, Record] = field(default_factory=dict)
     fences: dict[bytes, int] = field(default_factory=dict)
-    holds: dict[bytes, Hold] = field(default_factory=dict)
-    fates: dict[bytes, tuple[StepStatus, int]] = field(default_factory=dict)
+    intents: dict[bytes, Intent] = field(default_factory=dict)
+    txn_statuses: dict[bytes, tuple[StepStatus, int]] = field(default_factory=dict)
     made: list[tuple] = field(default_factory=list)
     """Every write that took effect, as key, value, expiry and fence. Without a key, it was a
     touch or delete that found nothing."""
@@ -128,13 +128,13 @@ class Partition:
         return any(map(self._is_held, keys)) or any(map(self._waits, fences))
 
     def _is_held(self, key):
-        return any(key in keys_in(hold.part) for hold in self.holds.values())
+        return any(key in keys_in(intent.part) for intent in self.intents.values())
 
     def _is_written(self, key):
-        return any(key in hold.written for hold in self.holds.values())
+        return any(key in intent.written for intent in self.intents.values())
 
     def _tokens(self, lock):
-        found = [fences_in(hold.part) for hold in self.holds.values()]
+        found = [fences_in(intent.part) for intent in self.intents.values()]
         return [[each.token for each in fences if each.lock == lock] for fences in found]
 
     def _follows_older(self, fence):
@@ -192,8 +192,8 @@ class Partition:
             value = (old.value if old else b"") + suffix
             if len(value) > bytes_max:
                 return ChangeStatus.TOO_LARGE
-        if change.lifetime_ms is not None:
-            expiry_ms = self.clock_ms + change.lifetime_ms
+        if change.ttl_ms is not None:
+            expiry_ms = self.clock_ms + change.ttl_ms
         elif old and action in (Action.INCREMENT, Action.APPEND):
             expiry_ms = old.expiry_ms
         self._make(key, value, expiry_ms, change.fence)
@@ -249,20 +249,20 @@ class Partition:
         return StepStatus.FAILED if writes is None else StepStatus.DONE, writes
 
     def _prepare(self, name, part):
-        if name in self.holds and self.rules:
+        if name in self.intents and self.rules:
             return StepStatus.DONE
-        hold = self.holds.pop(name, None)
-        if hold is None and self._has_rival(part):
+        intent = self.intents.pop(name, None)
+        if intent is None and self._has_rival(part):
             return StepStatus.HELD
-        hold = hold or Hold(self.index, self.clock_ms, part, [])
-        status, hold.promised = self._checked(hold.part, hold.clock_ms)
+        intent = intent or Intent(self.index, self.clock_ms, part, [])
+        status, intent.promised = self._checked(intent.part, intent.clock_ms)
         if status is StepStatus.DONE:
-            self.holds[name] = hold
+            self.intents[name] = intent
         return status
 
     def _commit(self, name, part, ticket, _writes):
-        if name in self.fates:
-            return self.fates[name][0]
+        if name in self.txn_statuses:
+            return self.txn_statuses[name][0]
         if ticket < self.floor:
             return StepStatus.STALE
         if self._has_rival(part):
@@ -270,22 +270,22 @@ class Partition:
         status, writes = self._checked(part, self.clock_ms)
         if status is StepStatus.DONE:
             self._make_all(writes)
-            self.fates[name] = StepStatus.COMMITTED, self.index
+            self.txn_statuses[name] = StepStatus.COMMITTED, self.index
         return status
 
     def _resolve(self, name, number, writes):
-        hold = self.holds.pop(name, None)
-        if hold and (writes or self.rules) and hold.number == number:
-            self._make_all(hold.promised)
+        intent = self.intents.pop(name, None)
+        if intent and (writes or self.rules) and intent.number == number:
+            self._make_all(intent.promised)
         return StepStatus.DONE
 
     def _abort(self, name):
-        return self.fates.setdefault(name, (StepStatus.ABORTED, self.index))[0]
+        return self.txn_statuses.setdefault(name, (StepStatus.ABORTED, self.index))[0]
 
     def _forget(self, name, index):
-        status, decided_at = self.fates.get(name, (None, None))
+        status, decided_at = self.txn_statuses.get(name, (None, None))
         if decided_at == index:
-            del self.fates[name]
+            del self.txn_statuses[name]
             if status is StepStatus.ABORTED:
                 self.floor = max(self.floor, index)
         return StepStatus.DONE

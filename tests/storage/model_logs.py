@@ -63,7 +63,7 @@ class Draws:
             conditions += [("if_absent", True), ("if_value", b"1"), ("returns_previous", True)]
             setattr(change, *choice(conditions))
         if action is not Action.DELETE and self._has("TTLs", 0.5):
-            change.lifetime_ms = choice([1, 10, 30])
+            change.ttl_ms = choice([1, 10, 30])
         if self._has("fences", 0.7):
             seen = self._partition.fences.get(LOCKS[0], 1)
             change.fence = Fence(choice(LOCKS), max(1, seen + choice([-1, 0, 0, 1, 1, 2])))
@@ -86,8 +86,8 @@ class Draws:
         return model.Part(comparisons, then)
 
     def _resolve(self, name):
-        hold, choice = self._partition.holds.get(name), self._random.choice
-        number = hold.number if hold else 1
+        intent, choice = self._partition.intents.get(name), self._random.choice
+        number = intent.number if intent else 1
         return model.Resolve(name, choice([number] * 5 + [0]), choice([0, 1, 2, steps.WRITES_MAX]))
 
     def _commit(self, name):
@@ -108,7 +108,7 @@ class Draws:
 
     def operation(self):
         name = self._random.choice(NAMES)
-        index = self._partition.fates.get(name, (None, 1))[1]
+        index = self._partition.txn_statuses.get(name, (None, 1))[1]
         makers = [self.of_any_client] * 3
         makers += [lambda: model.Prepare(name, self.part())] * 4 + [lambda: self._resolve(name)] * 3
         if self._has("TTLs"):
@@ -139,8 +139,8 @@ def _step(operation):
         case model.Commit(name, part, ticket, writes):
             step = steps.Commit(name, ticket, writes, [7], [b"elsewhere"], _transaction(part))
             return steps.encode_commit(step)
-        case model.Resolve(name, hold, writes):
-            return steps.encode_resolve(steps.Resolve(name, hold, writes))
+        case model.Resolve(name, intent, writes):
+            return steps.encode_resolve(steps.Resolve(name, intent, writes))
         case model.Abort(name):
             return steps.encode_abort(name)
         case model.Forget(name, index):

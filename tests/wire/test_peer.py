@@ -25,10 +25,10 @@ from kvstore.cluster.scrub import Outcome
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.host_messages import (
     ROW,
-    LeadershipAnswer,
-    LeadershipQuestion,
-    PointAnswer,
-    PointQuestion,
+    LeadershipRequest,
+    LeadershipResponse,
+    ReadIndexRequest,
+    ReadIndexResponse,
     ScrubHash,
     ScrubReply,
     StateAck,
@@ -94,12 +94,16 @@ MESSAGES: st.SearchStrategy[PeerMessage] = st.one_of(
         HASH,
         FLAG,
     ),
-    st.builds(PointQuestion, st.just(ME), st.just(PEER), st.integers(0, (1 << 64) - 1)),
+    st.builds(ReadIndexRequest, st.just(ME), st.just(PEER), st.integers(0, (1 << 64) - 1)),
     st.builds(
-        PointAnswer, st.just(ME), st.just(PEER), st.integers(0, (1 << 64) - 1), st.none() | INDEX
+        ReadIndexResponse,
+        st.just(ME),
+        st.just(PEER),
+        st.integers(0, (1 << 64) - 1),
+        st.none() | INDEX,
     ),
-    st.builds(LeadershipQuestion, st.just(ME), st.just(PEER), ROWS),
-    st.builds(LeadershipAnswer, st.just(ME), st.just(PEER), ROWS),
+    st.builds(LeadershipRequest, st.just(ME), st.just(PEER), ROWS),
+    st.builds(LeadershipResponse, st.just(ME), st.just(PEER), ROWS),
     st.builds(SnapshotRequest, st.just(ME), st.just(PEER), TERM, snapshots()),
     st.builds(
         StateChunk,
@@ -131,7 +135,7 @@ STAY = st.integers(0, (1 << 32) - 1)
 def moved(draw: st.DrawFn) -> PeerMessage:
     """A message of a group, or of several, that sender or receiver came to by a move."""
     message = draw(MESSAGES)
-    if isinstance(message, LeadershipQuestion | LeadershipAnswer):
+    if isinstance(message, LeadershipRequest | LeadershipResponse):
         for at in range(0, len(message.numbers), ROW):
             if draw(FLAG):
                 members = member_of(ME, draw(STAY)), member_of(PEER, draw(STAY))
@@ -158,9 +162,9 @@ def test_a_round_comes_back_as_it_went_the_common_messages_first(
     assert decode_introduction(received) == SAID
 
 
-@pytest.mark.parametrize("kind", [LeadershipQuestion, LeadershipAnswer])
+@pytest.mark.parametrize("kind", [LeadershipRequest, LeadershipResponse])
 def test_half_a_row_of_a_question_or_its_answer_is_refused(
-    kind: type[LeadershipQuestion | LeadershipAnswer],
+    kind: type[LeadershipRequest | LeadershipResponse],
 ) -> None:
     received = encode_round(ME, PEER, SAID, [(META_GROUP, kind(ME, PEER, [1, 2, 3, 4, 5]))])
     with pytest.raises(CodecError, match="4 numbers each, not 5 in all"):
@@ -233,7 +237,7 @@ def test_messages_of_groups_that_nobody_moved_to_have_the_bytes_of_f8b6424() -> 
         (GroupId(1), APPEND),
         (GroupId(2), BEAT),
         (GroupId(2), VoteRequest(ME, PEER, Term(3), Index(4), Term(2))),
-        (META_GROUP, LeadershipQuestion(ME, PEER, [1, 3, 9, 5])),
+        (META_GROUP, LeadershipRequest(ME, PEER, [1, 3, 9, 5])),
     ]
     said = Introduction("cluster", 5, 7, "10.0.0.1:7001")
     assert encode_round(ME, PEER, said, messages).SerializeToString().hex() == (

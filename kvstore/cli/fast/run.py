@@ -154,8 +154,8 @@ def _change(action: int, options: dict[str, str]) -> Change:
         change.if_value = os.fsencode(options["if-value"])
     if "ttl" in options:
         found = re.fullmatch("([0-9]{1,9})([smhd]?)", options["ttl"])
-        change.lifetime_ms = int(found[1]) * _UNITS_MS[found[2]] if found else 0
-        if not 0 < change.lifetime_ms <= 365 * _UNITS_MS["d"]:
+        change.ttl_ms = int(found[1]) * _UNITS_MS[found[2]] if found else 0
+        if not 0 < change.ttl_ms <= 365 * _UNITS_MS["d"]:
             raise NotDone("the usual way reads this lifetime")
     return change
 

@@ -28,9 +28,9 @@ TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
     from typing import Final
 
-PATIENCE_S: Final = 1.0
+TIMEOUT_S: Final = 1.0
 """A node that takes longer may be paused or cut off. The client asks others, too."""
-_MAP_PATIENCE_S: Final = 0.25
+_MAP_TIMEOUT_S: Final = 0.25
 
 _CHECK: Final = "/grpc.health.v1.Health/Check"
 _SERVING: Final = b"\x08\x01"
@@ -97,17 +97,17 @@ def write(door: Door, key: bytes, change: Change) -> tuple[int, Found | None]:
 def serves(door: Door) -> bool:
     """Whether the first node says that it serves. Raises NotDone if it does not answer."""
     try:
-        with closing(BlockingConnection(door.nodes[0], _MAP_PATIENCE_S, door.secure)) as connection:
-            return _call(connection, _CHECK, "", b"", PATIENCE_S) == _SERVING
+        with closing(BlockingConnection(door.nodes[0], _MAP_TIMEOUT_S, door.secure)) as connection:
+            return _call(connection, _CHECK, "", b"", TIMEOUT_S) == _SERVING
     except _FAILURES as problem:
         raise NotDone(str(problem)) from problem
 
 
 def _call(
-    connection: BlockingConnection, method: str, token: str, request: bytes, patience_s: float
+    connection: BlockingConnection, method: str, token: str, request: bytes, timeout_s: float
 ) -> bytes:
     opening = wire.opening(method, connection.scheme, connection.authority, token)
-    return connection.call(opening, request, patience_s)
+    return connection.call(opening, request, timeout_s)
 
 
 def _outcome(key: bytes, result: bytes) -> tuple[int, Found | None]:
@@ -131,7 +131,7 @@ class _Calls:
         self._door = door
         self._connections: dict[Node, BlockingConnection] = {}
         try:
-            answer = _call(self._first(), _GET_MAP, door.token, b"", _MAP_PATIENCE_S)
+            answer = _call(self._first(), _GET_MAP, door.token, b"", _MAP_TIMEOUT_S)
             self._map = next(fields(answer, 1))
             self._partitions = list(fields(self._map, 4))
         except BaseException:
@@ -174,8 +174,8 @@ class _Calls:
     def write(self, partition: int, identity: bytes, key: bytes, change: Change) -> bytes:
         """The result of a command with one operation."""
         opened_after = 0
-        flags = wire.KNOWS_HOLDS if next(fields(self._map, 8), 0) else 0
-        flags |= wire.TIMED if change.lifetime_ms else 0
+        flags = wire.KNOWS_INTENTS if next(fields(self._map, 8), 0) else 0
+        flags |= wire.TIMED if change.ttl_ms else 0
         kind, argument = change.encoded()
         operation = bytes((kind,)) + list_of([key]) + list_of([argument])
         for _ in range(2):
@@ -199,7 +199,7 @@ class _Calls:
                 field(5, body),
             )
         )
-        answer = _call(self.leader_of(partition), _BATCH, self._door.token, request, PATIENCE_S)
+        answer = _call(self.leader_of(partition), _BATCH, self._door.token, request, TIMEOUT_S)
         if next(fields(answer, 1)) != _OK:
             raise NotDone("the node does not do it now")
         return next(fields(answer, 2), b"")
@@ -216,5 +216,5 @@ class _Calls:
 
     def _connection_to(self, node: Node) -> BlockingConnection:
         if node not in self._connections:
-            self._connections[node] = BlockingConnection(node, _MAP_PATIENCE_S, self._door.secure)
+            self._connections[node] = BlockingConnection(node, _MAP_TIMEOUT_S, self._door.secure)
         return self._connections[node]

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 # As in kvstore/codec: command, change, results, record and byteslist.
 COMMAND: Final = Struct("<BBHI16sQQQQ")
 TIMED: Final = 1
-KNOWS_HOLDS: Final = 2
+KNOWS_INTENTS: Final = 2
 RESULT: Final = Struct("<BBBIQ")
 REFUSAL: Final = Struct("<BBQ")
 ANSWER: Final = Struct("<BqB")
@@ -41,7 +41,7 @@ class Change:
         self.if_absent = False
         self.if_revision: int | None = None
         self.if_value: bytes | None = None
-        self.lifetime_ms = 0
+        self.ttl_ms = 0
         self.returns_previous = False
 
     def encoded(self) -> tuple[int, bytes]:
@@ -53,9 +53,9 @@ class Change:
         if self.if_value is not None:
             options |= 4
             parts += pack("<I", len(self.if_value)) + self.if_value
-        if self.lifetime_ms:
+        if self.ttl_ms:
             options |= 8
-            parts += pack("<Q", self.lifetime_ms)
+            parts += pack("<Q", self.ttl_ms)
         if not options:
             return self.action, self.value
         return CHANGE, bytes((self.action, options)) + parts + self.value

@@ -138,7 +138,7 @@ class Shape:
             value = as_json({name: each for name, each in fields.items() if name != TTL}).encode()
         else:
             value = _as_bytes(_field(fields, self._value), self._value)
-        return self._key_of(fields), value, _lifetime_ms(fields)
+        return self._key_of(fields), value, _ttl_ms(fields)
 
     def fields(self, key: bytes, value: bytes, ttl_ms: int) -> dict[str, object]:
         """The fields from which `row` gets the same. Raises ValueError if there are none."""
@@ -282,7 +282,7 @@ def _as_bytes(value: object, name: str) -> bytes:
     return as_json(value).encode()
 
 
-def _lifetime_ms(fields: Mapping[str, object]) -> int:
+def _ttl_ms(fields: Mapping[str, object]) -> int:
     given = fields.get(TTL)
     if given in (None, ""):
         return 0

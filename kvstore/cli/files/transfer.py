@@ -162,9 +162,9 @@ def _export(options: Options, typed: Namespace) -> None:
 
         async def work(client: AsyncClient) -> None:
             nonlocal count
-            lifetimes = Lifetimes(client, (await client.cluster_map()).settings.partitions)
+            expirer = KeyExpirer(client, (await client.cluster_map()).settings.partitions)
             async for key, record in client.scan_records(prefix=typed.prefix):
-                if (found := await lifetimes.living(key, record)) is not None:
+                if (found := await expirer.living(key, record)) is not None:
                     writer.write(key, *found)
                     count += 1
                     advance(0, count)
@@ -179,7 +179,7 @@ def _export(options: Options, typed: Namespace) -> None:
             options.show({"records": count, **seconds}, line)
 
 
-class Lifetimes:
+class KeyExpirer:
     """How long keys have left, for files that outlive the cluster.
 
     A record tells when its key expires on the clock of its partition, but not what that clock

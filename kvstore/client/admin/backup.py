@@ -58,7 +58,7 @@ async def partition_events(
     `timeout_s` is for each beginning; from then on, each chunk has as long, and SILENCE_S_MIN at
     least. Raises Unavailable, ResourceExhausted and InvalidArgument.
     """
-    timeout_s = core.patience_s(timeout_s)
+    timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, _ = await core.begin(timeout_s)
     if not 0 <= partition < dispatcher.partitions:
         raise InvalidArgument(f"partition is {partition}; there are {dispatcher.partitions}")

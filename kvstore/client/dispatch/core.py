@@ -132,7 +132,7 @@ class Core:
                 "the parent's; make one in the child, or use Client, which goes on in both"
             )
         loop = get_running_loop()
-        deadline_s = loop.time() + self.patience_s(timeout_s)
+        deadline_s = loop.time() + self.checked_timeout_s(timeout_s)
         if self.dispatcher is None:
             self.dispatcher = self._connect(random=self.random, seen=self._seen)
             if self.behind_callers is not None:
@@ -148,7 +148,7 @@ class Core:
         await dispatcher.refresh(deadline_s)
         return dispatcher, deadline_s
 
-    def patience_s(self, timeout_s: float | None) -> float:
+    def checked_timeout_s(self, timeout_s: float | None) -> float:
         """How long a call may take that is given `timeout_s`."""
         return self.timeout_s if timeout_s is None else checked_timeout_s(timeout_s)
 

@@ -245,7 +245,7 @@ class Dispatcher:
             outbox,
             random=self._random,
             known_index=self.routing.floors.__getitem__,
-            knows_holds=lambda: self.routing.map.level >= levels.ELASTIC,
+            knows_intents=lambda: self.routing.map.level >= levels.ELASTIC,
         )
 
     # --- where queues are
@@ -369,7 +369,7 @@ class Dispatcher:
     def _follow(self) -> None:
         """There is a newer map."""
         routing = self.routing
-        self.connections.detours.follow(self._endpoints, routing.map)
+        self.connections.fallback_routes.follow(self._endpoints, routing.map)
         for (replica, kind), lane in list(self._lanes.items()):
             node = routing.nodes.get(replica)
             if node is None or node.address != lane.connection.address:

@@ -276,7 +276,7 @@ class Lane(ABC):
         left_s = latest - now + OUTLIVES_S if latest > now else CATCH_UP_S_MAX
         try:
             request = self._request(parts)
-            timeout_s = min(left_s, self._patience_s(parts, request))
+            timeout_s = min(left_s, self._timeout_s(parts, request))
             answer = self.connection.call(BATCH, request, timeout_s)
             call.answer = asyncio.ensure_future(answer, loop=self._loop)
         except Exception as error:  # as below
@@ -302,7 +302,7 @@ class Lane(ABC):
         bodies = [section.body() for _, section in parts]
         return batch_request(self._routing, self.kind.wire, partitions, bodies)
 
-    def _patience_s(self, parts: Parts, request: kv_pb2.BatchRequest) -> float:
+    def _timeout_s(self, parts: Parts, request: kv_pb2.BatchRequest) -> float:
         """How long to wait for an answer before the operations are sent again."""
         if not self.kind.is_write:
             return self.kind.timeout_s

@@ -83,7 +83,7 @@ async def put_each(
     }
     if len(pairs) != len(items):
         raise InvalidArgument("a key stands in items twice, as bytes and as str")
-    lifetime_ms = checked_ttl_ms(ttl)
+    ttl_ms = checked_ttl_ms(ttl)
     receipts = checked_receipts(receipts)
     dispatcher, deadline_s = await core.begin(timeout_s)
     limits = dispatcher.routing.limits
@@ -92,16 +92,16 @@ async def put_each(
         limits.check_value(value)
 
     def ask(key: bytes, value: bytes) -> Future[Any]:
-        if lifetime_ms is None:
+        if ttl_ms is None:
             return dispatcher.write(_PUT, key, value, deadline_s, receipts)
-        kind, argument = encoded(key, Change(Action.PUT, value, lifetime_ms=lifetime_ms), limits)
+        kind, argument = encoded(key, Change(Action.PUT, value, ttl_ms=ttl_ms), limits)
         return dispatcher.write(kind, key, argument, deadline_s, receipts)
 
     done: dict[bytes, int] = {}
     failed: dict[bytes, KVStoreError] = {}
     for full, answer in (await for_each(pairs, ask)).items():
         key = full[len(prefix) :]
-        outcome = answer if lifetime_ms is None else _settled(key, answer)
+        outcome = answer if ttl_ms is None else _settled(key, answer)
         if isinstance(outcome, KVStoreError):
             failed[key] = outcome
         else:

@@ -61,7 +61,7 @@ class ReceiptReads(ReadSection):
         return [(record, self.receipt) for record in records]
 
 
-class LifetimeReads(ReceiptReads):
+class TtlReads(ReceiptReads):
     """Records without values, and with the time that they have left in place of their expiry."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_LIFETIMES

@@ -27,7 +27,7 @@ from kvstore.codec.command import (
     STEP_KINDS,
     TIMED_STEPS,
     OperationKind,
-    Stamp,
+    RequestId,
     encode_command,
 )
 from kvstore.codec.results import Refusal, decode_results, is_large
@@ -201,7 +201,7 @@ class WriteSection(Section):
         self.codes: list[int] = []
         """Of OperationKind."""
         self.arguments: list[bytes] = []
-        self.stamp: Stamp | None = None
+        self.stamp: RequestId | None = None
         """None: not sealed."""
         self._body: bytes | None = None
         self.order = 0
@@ -216,7 +216,7 @@ class WriteSection(Section):
         """Why it was to be sent again although another try was under way."""
         self.is_settled = False
         """Its callers were told, or are gone: it is not sent again."""
-        self.knows_holds = False
+        self.knows_intents = False
         """The partition may say that a key is held; see codec/command.py."""
         self.was_held = False
         """A transaction held the key of an operation in it. It will soon be over."""
@@ -248,7 +248,7 @@ class WriteSection(Section):
             self.arguments,
             self.stamp,
             timed=timed,
-            knows_holds=self.knows_holds,
+            knows_intents=self.knows_intents,
         )
         if self.stamp is not None:
             self._body = body

@@ -35,7 +35,7 @@ from kvstore.client.dispatch.outbox import Outbox, PartitionQueue
 from kvstore.client.dispatch.sections import WriteSection
 from kvstore.client.transport.retry import closed, expired_in_doubt, expired_in_queue
 from kvstore.cluster.ids import PartitionId
-from kvstore.codec.command import CLIENT_ID_BYTES, Stamp
+from kvstore.codec.command import CLIENT_ID_BYTES, RequestId
 
 OPEN_SEQUENCES_MAX: Final = 128
 """From the lowest that is open to the highest that was given: what the partition has to keep of
@@ -81,11 +81,11 @@ class Session:
             self.opened_after = max(self.opened_after, known_index)
         self._next_sequence += 1
         self.open[sequence] = section
-        section.stamp = Stamp(self.client, sequence, self.lowest, self.opened_after)
+        section.stamp = RequestId(self.client, sequence, self.lowest, self.opened_after)
         if self.large is not None and self.large[0] < self.lowest:
             self.large = None
 
-    def settle(self, stamp: Stamp) -> None:
+    def settle(self, stamp: RequestId) -> None:
         """Nobody will ask for the result under `stamp` any more."""
         if stamp.client == self.client:
             section = self.open.pop(stamp.sequence, None)
@@ -99,7 +99,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
     __slots__ = (
         "_is_blocked",
         "_known_index",
-        "_knows_holds",
+        "_knows_intents",
         "_last_order",
         "_random",
         "again",
@@ -113,13 +113,13 @@ class WriteQueue(PartitionQueue[WriteSection]):
         *,
         random: Random,
         known_index: Callable[[PartitionId], int],
-        knows_holds: Callable[[], bool],
+        knows_intents: Callable[[], bool],
     ) -> None:
-        """`known_index`: up to where a partition is known to have applied its log. `knows_holds`:
+        """`known_index`: up to where a partition is known to have applied its log. `knows_intents`:
         whether all nodes do."""
         super().__init__(partition, outbox)
         self._known_index = known_index
-        self._knows_holds = knows_holds
+        self._knows_intents = knows_intents
         self._random = random
         self.session = Session(random)
         self.again: list[WriteSection] = []
@@ -165,7 +165,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
             self._last_order += 1
             section.order = self._last_order
         if section is not None:
-            section.knows_holds = self._knows_holds()
+            section.knows_intents = self._knows_intents()
             self.session.seal(section, self._known_index(self.partition))
         return section
 

@@ -31,24 +31,24 @@ class LockNews:
         """Whether it will tell."""
         return self._has_started and self._following is not None and not self._following.is_over
 
-    async def start(self, core: Core, place: bytes, revision: int, patience_s: float) -> None:
+    async def start(self, core: Core, place: bytes, revision: int, timeout_s: float) -> None:
         """Waits so long for the cluster to tell of `place`: from `revision` on, or from where the
         feed is, if that is later. The waiter's next try shows what happened before."""
         if self._following is None or self._following.is_over:
-            dispatcher, _ = await core.begin(patience_s)
+            dispatcher, _ = await core.begin(timeout_s)
             feed = feeds_of(core, dispatcher).feed()
             partition: int = dispatcher.partition_of(place)
-            position = {partition: max(revision, feed.followers.through.get(partition, 0))}
+            position = {partition: max(revision, feed.subscribers.through.get(partition, 0))}
             self._has_started = False
             self._following = feed.follow(
                 [(place, place + b"\0")], position, self._take, self._end, events_only=True
             )
         try:
-            await self._following.started(patience_s)
+            await self._following.started(timeout_s)
             self._has_started = True
         except KVStoreError:
             if self._following.is_over:  # refused: do not ask again at once
-                await asyncio.sleep(patience_s)
+                await asyncio.sleep(timeout_s)
 
     async def wait(self, timeout_s: float) -> Call | None:
         """Returns the waiter's call, once. None: none came in time, or the stream has ended."""

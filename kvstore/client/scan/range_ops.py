@@ -48,8 +48,8 @@ async def count_keys(
     timeout_s: float | None,
 ) -> int:
     """How many keys are in `wanted`; `timeout_s` is for each page."""
-    patience_s = core.patience_s(timeout_s)
-    dispatcher, _ = await core.begin(patience_s)
+    effective_timeout_s = core.checked_timeout_s(timeout_s)
+    dispatcher, _ = await core.begin(effective_timeout_s)
     if wanted.is_empty:
         return 0
     left = iter(wanted.partitions(dispatcher.partitions))
@@ -61,7 +61,10 @@ async def count_keys(
             start: bytes | None = wanted.start
             while start is not None:
                 question = Scan(start, wanted.end, COUNTED_KEYS_MAX, COUNTED_BYTES_MAX, count=True)
-                body, deadline_s = encode_scan(question), dispatcher.loop.time() + patience_s
+                body, deadline_s = (
+                    encode_scan(question),
+                    dispatcher.loop.time() + effective_timeout_s,
+                )
                 partition = PartitionId(number)
                 page: Page = await dispatcher.ask(
                     ScanSection, partition, body, deadline_s, receipts=receipts
@@ -90,13 +93,13 @@ async def delete_keys(
 
     Raises what a delete raises. Keys before those of which `progress` was told last are gone then.
     """
-    patience_s = core.patience_s(timeout_s)
-    dispatcher, _ = await core.begin(patience_s)
+    effective_timeout_s = core.checked_timeout_s(timeout_s)
+    dispatcher, _ = await core.begin(effective_timeout_s)
     deleted = 0
-    scan = begin_scan(core, b"", only_key, (wanted, wanted.cursor()), timeout_s=patience_s)
+    scan = begin_scan(core, b"", only_key, (wanted, wanted.cursor()), timeout_s=effective_timeout_s)
     async with aclosing(scan) as keys:
         while page := await next_of(keys, DELETED_KEYS_MAX):
-            deleted += await _delete_page(dispatcher, page, receipts, patience_s)
+            deleted += await _delete_page(dispatcher, page, receipts, effective_timeout_s)
             progress(deleted)
     return deleted
 

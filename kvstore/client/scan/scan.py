@@ -308,7 +308,7 @@ def begin_scan(
     wanted, since = asked
     has_view = checked_flag("consistent", consistent) or since.view != 0
     kind, bound = kind_of_scans(consistency, consistent=has_view)
-    asking = Asking(core.patience_s(timeout_s), kind, bound, checked_receipts(receipts))
+    asking = Asking(core.checked_timeout_s(timeout_s), kind, bound, checked_receipts(receipts))
 
     async def start() -> Dispatcher:
         return (await core.begin(asking.timeout_s))[0]

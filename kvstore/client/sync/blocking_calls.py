@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvstore.client.dispatch.read_sections import ReadSection
 from kvstore.client.dispatch.sections import Section, WriteSection
 from kvstore.client.dispatch.write_queue import Session
-from kvstore.client.sync.direct import PATIENCE_S, InDoubt, NotDone, OwnSockets
+from kvstore.client.sync.direct import TIMEOUT_S, InDoubt, NotDone, OwnSockets
 from kvstore.client.sync.shared_reads import Group, SharedReads
 from kvstore.client.transport.retry import closed
 from kvstore.client.values import V
@@ -118,8 +118,10 @@ class BlockingCalls:
         self._dispatcher = dispatcher
         self.routing = dispatcher.routing
         core = self._core
-        patience_s = core.timeout_s if timeout_s is None else core.patience_s(timeout_s)
-        return self, time.monotonic() + patience_s
+        effective_timeout_s = (
+            core.timeout_s if timeout_s is None else core.checked_timeout_s(timeout_s)
+        )
+        return self, time.monotonic() + effective_timeout_s
 
     async def begin(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
         """See Core."""
@@ -162,7 +164,7 @@ class BlockingCalls:
         """The threads to read with; None: there are none, or no time for a second try."""
         if not self._writing_until_s <= now_s < self._crowded_until_s:
             return None
-        if deadline_s - now_s < PATIENCE_S or not self._sockets.are_usable(now_s):
+        if deadline_s - now_s < TIMEOUT_S or not self._sockets.are_usable(now_s):
             return None
         group = self._shared.group(self._dispatcher, now_s)
         if group is not None:
@@ -215,7 +217,7 @@ class BlockingCalls:
         partition = self._add(section, key, deadline_s)
         section.codes.append(code)
         section.arguments.append(argument)
-        section.knows_holds = self.routing.map.level >= levels.ELASTIC
+        section.knows_intents = self.routing.map.level >= levels.ELASTIC
         session = self._sessions.pop(partition, None) or Session(self._core.random)
         session.seal(section, self.routing.floors[partition])
         rest: Section | Refusal | None = section

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 TROUBLE_S: Final = 1.0
 """After a call has failed, all calls go by the event loop, which finds out whom to ask."""
-PATIENCE_S: Final = 0.5
+TIMEOUT_S: Final = 0.5
 """A node that takes longer may be paused or cut off."""
 FAILURES: Final = (OSError, ValueError, DecodeError)
 """These come of a connection that breaks, or of an answer that makes no sense."""
@@ -46,7 +46,7 @@ _CONNECT_S: Final = 0.25
 _IDLE_S: Final = 10.0
 """A connection that was not used for so long may have been forgotten on the way."""
 CONNECTIONS_MAX: Final = 16
-_TIMEOUT_MS: Final = round(PATIENCE_S * 1000)
+_TIMEOUT_MS: Final = round(TIMEOUT_S * 1000)
 
 OK: Final = int(kv_pb2.SECTION_STATUS_OK)
 _REFUSED: Final = frozenset(
@@ -123,11 +123,11 @@ class OwnSockets:
             raise NotDone
         request = batch_of(dispatcher.routing, section.wire, [partition], [section.body()])
         connection = self.connection_to(dispatcher, node)
-        patience_s = min(PATIENCE_S, deadline_s - time.monotonic())
-        if patience_s <= 0:
+        timeout_s = min(TIMEOUT_S, deadline_s - time.monotonic())
+        if timeout_s <= 0:
             raise NotDone
         try:
-            data = _answer(connection, self.opening(connection, node), request, patience_s)
+            data = _answer(connection, self.opening(connection, node), request, timeout_s)
             response = self.response_in(dispatcher, data, [partition])
         except FAILURES as problem:
             self._not_before_s = time.monotonic() + TROUBLE_S
@@ -212,10 +212,10 @@ def batch_of(
 
 
 def _answer(
-    connection: BlockingConnection, opening: bytes, request: bytes, patience_s: float
+    connection: BlockingConnection, opening: bytes, request: bytes, timeout_s: float
 ) -> bytes:
     try:
-        return connection.call(opening, request, patience_s)
+        return connection.call(opening, request, timeout_s)
     except NoAnswer as end:
         failure = judge(CallFailed(*status_in(decode(end.trailers))))
         if failure.verdict is not Verdict.UNKNOWN:

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Collection
 from typing import Final
 
 from kvstore.client.transport.channel import CONNECT_TIMEOUT_S, Channel, DirectChannel, OpenChannel
-from kvstore.client.transport.fallback import Detour, Detours
+from kvstore.client.transport.fallback import FallbackRoute, FallbackRoutes
 from kvstore.net.http2.connecting import any_succeeds
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed, Code
@@ -39,13 +39,17 @@ class Connection:
     """
 
     def __init__(
-        self, address: str, suspects: Suspects, open_channel: OpenChannel, detours: Detours
+        self,
+        address: str,
+        suspects: Suspects,
+        open_channel: OpenChannel,
+        fallback_routes: FallbackRoutes,
     ) -> None:
         self.address = address
         self._suspects = suspects
         self._direct = open_channel(address)
-        self._detours = detours
-        self._detour: Detour | None = None
+        self._fallback_routes = fallback_routes
+        self._fallback_route: FallbackRoute | None = None
         """The way that is taken now; None: the direct one."""
         self._reaching: asyncio.Task[None] | None = None
         self._looking_back: asyncio.Task[bool] | None = None
@@ -56,13 +60,13 @@ class Connection:
     @property
     def advice(self) -> str:
         """Tells users what to do if nothing leads to the node."""
-        is_replaceable = self.address in self._detours
+        is_replaceable = self.address in self._fallback_routes
         return "; no endpoint leads there either: give one that does" if is_replaceable else ""
 
     @property
     def endpoint(self) -> str:
         """The address that leads to the node now: its own, or that of a detour."""
-        return self.address if self._detour is None else self._detour.endpoint
+        return self.address if self._fallback_route is None else self._fallback_route.endpoint
 
     def is_ready(self) -> bool:
         """Whether what is sent now goes out on an open connection; if not, begins to connect."""
@@ -70,7 +74,7 @@ class Connection:
 
     def is_down(self) -> bool:
         """Whether an attempt to connect failed just now, or the node is suspected."""
-        is_lost = self._detour is None and self._reaching is None and self._direct.is_down()
+        is_lost = self._fallback_route is None and self._reaching is None and self._direct.is_down()
         return is_lost or self._suspects(self.address)
 
     async def connected(self, timeout_s: float) -> bool:
@@ -78,7 +82,7 @@ class Connection:
         if self._suspects(self.address):
             return False
         # An address may have become an endpoint since its node was reached by a detour.
-        if self.address in self._detours or self._detour is not None:
+        if self.address in self._fallback_routes or self._fallback_route is not None:
             is_open = self._is_open() or await self._reached(timeout_s)
         else:
             is_open = await self._direct.connected(timeout_s)
@@ -87,12 +91,12 @@ class Connection:
     def place(self) -> tuple[str, int] | None:
         """Where the node answers now, by whichever way, as a host's address and a port; None: that
         is not known."""
-        channel = self._direct if self._detour is None else self._detour.channel
+        channel = self._direct if self._fallback_route is None else self._fallback_route.channel
         return channel.place() if isinstance(channel, DirectChannel) else None
 
     async def way(self, timeout_s: float) -> str:
         """The address that leads to the node, for those who bring a connection of their own."""
-        if self.address in self._detours:
+        if self.address in self._fallback_routes:
             await self.connected(timeout_s)
         return self.endpoint
 
@@ -106,7 +110,9 @@ class Connection:
 
     def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
         """See Channel. Goes whichever way leads to the node."""
-        if (self.address in self._detours or self._detour is not None) and not self._is_open():
+        if (
+            self.address in self._fallback_routes or self._fallback_route is not None
+        ) and not self._is_open():
             return self._reach_and_call(method, request, timeout_s)
         return self._channel.call(method, request, timeout_s)
 
@@ -123,22 +129,22 @@ class Connection:
     # --- the two ways
 
     @property
-    def _channel(self) -> Channel | Detour:
-        return self._direct if self._detour is None else self._detour
+    def _channel(self) -> Channel | FallbackRoute:
+        return self._direct if self._fallback_route is None else self._fallback_route
 
     @property
     def _may_mislead(self) -> bool:
         """Whether the address is a machine's name for itself, and the cluster may be on another."""
-        return self.address in self._detours and _LOOPBACK.match(self.address) is not None
+        return self.address in self._fallback_routes and _LOOPBACK.match(self.address) is not None
 
     def _is_open(self) -> bool:
-        if self._detour is None:
+        if self._fallback_route is None:
             return self._direct.is_ready() and (self._is_recognized or not self._may_mislead)
         loop = asyncio.get_running_loop()
         if loop.time() >= self._look_back_s:
             self._look_back_s = loop.time() + LOOK_BACK_S
             self._looking_back = loop.create_task(self._go_straight())
-        return self._detour.is_ready()
+        return self._fallback_route.is_ready()
 
     async def _reached(self, timeout_s: float) -> bool:
         if self._reaching is None:
@@ -149,33 +155,33 @@ class Connection:
     async def _reach(self) -> None:
         """Takes the way on which the node answers first."""
         # What is lost by waiting for addresses that do not answer is lost once.
-        head_start_s = 0.0 if self._detours.are_needed else HEAD_START_S
+        head_start_s = 0.0 if self._fallback_routes.are_needed else HEAD_START_S
         try:
             if not await any_succeeds((self._go_straight, self._go_around), head_start_s):
-                self._detour = None
+                self._fallback_route = None
         finally:
             self._reaching = None
 
     async def _go_straight(self) -> bool:
-        patience_s = HEAD_START_S if self._detours.are_needed else CONNECT_TIMEOUT_S
-        if not await self._direct.connected(patience_s):
+        timeout_s = HEAD_START_S if self._fallback_routes.are_needed else CONNECT_TIMEOUT_S
+        if not await self._direct.connected(timeout_s):
             return False
         if self._may_mislead:
-            found = await self._detours.address_behind(self._direct)
+            found = await self._fallback_routes.address_behind(self._direct)
             self._is_recognized = found == self.address
             if not self._is_recognized:
                 return False
-        self._detour = None
-        self._detours.are_needed = False
+        self._fallback_route = None
+        self._fallback_routes.are_needed = False
         return True
 
     async def _go_around(self) -> bool:
-        detour = await self._detours.find(self.address)
-        if detour is None:
+        fallback_route = await self._fallback_routes.find(self.address)
+        if fallback_route is None:
             return False
-        self._detour = detour
+        self._fallback_route = fallback_route
         self._look_back_s = asyncio.get_running_loop().time() + LOOK_BACK_S
-        self._detours.are_needed = True
+        self._fallback_routes.are_needed = True
         return True
 
 
@@ -188,13 +194,15 @@ class Connections:
         self._suspects = suspects
         self._open_channel = open_channel
         self._by_address: dict[str, Connection] = {}
-        self.detours = Detours(open_channel)
+        self.fallback_routes = FallbackRoutes(open_channel)
 
     def to(self, address: str) -> Connection:
         """The connection to `address`, made where missing."""
         connection = self._by_address.get(address)
         if connection is None:
-            connection = Connection(address, self._suspects, self._open_channel, self.detours)
+            connection = Connection(
+                address, self._suspects, self._open_channel, self.fallback_routes
+            )
             self._by_address[address] = connection
         return connection
 
@@ -210,7 +218,7 @@ class Connections:
 
     def is_doubtful(self, address: str) -> bool:
         """Whether `address` is one that the map alone names, and nobody has answered there yet."""
-        return address in self.detours and address not in self._by_address
+        return address in self.fallback_routes and address not in self._by_address
 
     async def keep_only(self, addresses: Collection[str]) -> None:
         """Closes the connections to all other addresses."""
@@ -220,5 +228,5 @@ class Connections:
 
     async def close(self) -> None:
         """Closes all of them."""
-        await self.detours.close()
+        await self.fallback_routes.close()
         await self.keep_only(())

@@ -46,7 +46,7 @@ def is_misrouted(error: CallFailed) -> bool:
     return error.trailers.get(REASON_KEY) == OTHER_NODE
 
 
-class Detour:
+class FallbackRoute:
     """A channel to an endpoint, for as long as its first connection lasts."""
 
     def __init__(self, endpoint: str, channel: Channel, node_id: str, nodes: int) -> None:
@@ -93,7 +93,7 @@ class Detour:
         self._is_lost = True
 
 
-class Detours:
+class FallbackRoutes:
     """See the module. There are none before a map is known, or where it names all endpoints."""
 
     def __init__(self, open_channel: OpenChannel) -> None:
@@ -103,7 +103,7 @@ class Detours:
         self._addresses: dict[str, str] = {}
         """The addresses in the map, by node id."""
         self._replaceable: frozenset[str] = frozenset()
-        self._found: dict[str, Detour] = {}
+        self._found: dict[str, FallbackRoute] = {}
         """Open detours, by the address that the map has for the node."""
         self._lost: dict[str, Channel] = {}
         """The last one that was lost, by the same."""
@@ -135,20 +135,20 @@ class Detours:
         self._endpoints = tuple(each for each in endpoints if each not in known)
         self._replaceable = known if self._endpoints else frozenset()
 
-    def to(self, address: str) -> Detour | None:
+    def to(self, address: str) -> FallbackRoute | None:
         """The open way to the node that the map has at `address`, if one was found."""
-        detour = self._found.get(address)
-        if detour is not None and not detour.is_ready():
+        fallback_route = self._found.get(address)
+        if fallback_route is not None and not fallback_route.is_ready():
             del self._found[address]
             # A node that is ending still answers what is under way there.
             before = self._lost.pop(address, None)
             if before is not None:
                 self._end(before)
-            self._lost[address] = detour.channel
+            self._lost[address] = fallback_route.channel
             return None
-        return detour
+        return fallback_route
 
-    async def find(self, address: str) -> Detour | None:
+    async def find(self, address: str) -> FallbackRoute | None:
         """A way to that node; None: no endpoint leads there now."""
         if self.to(address) is None:
             await any_succeeds(
@@ -208,7 +208,9 @@ class Detours:
             self._repeats[endpoint] = (address, times + 1 if address == last else 1)
             if self.to(address) is None:
                 node_id = next(each for each, at in self._addresses.items() if at == address)
-                self._found[address] = Detour(endpoint, channel, node_id, len(self._addresses))
+                self._found[address] = FallbackRoute(
+                    endpoint, channel, node_id, len(self._addresses)
+                )
                 is_kept = True
             return True
         finally:

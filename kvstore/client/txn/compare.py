@@ -15,7 +15,7 @@ from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.core import Core
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.many import for_each
-from kvstore.client.dispatch.read_sections import Bound, LifetimeReads, ProvisionalReads
+from kvstore.client.dispatch.read_sections import Bound, ProvisionalReads, TtlReads
 from kvstore.client.dispatch.sections import Section
 from kvstore.client.txn.key_queue import Turn
 from kvstore.client.txn.parts import Part, check_limits
@@ -143,7 +143,7 @@ async def _find_last_revision(
     proves it. `body` holds the provisional results of the prepare."""
     provisional = ProvisionalRevisions(part, body)
     try:
-        heads = await _read(dispatcher, LifetimeReads, 0, provisional.records, deadline_s)
+        heads = await _read(dispatcher, TtlReads, 0, provisional.records, deadline_s)
     except KVStoreError:
         return 0  # the transaction has committed, so its caller must get no error
     return provisional.last_revision(
@@ -178,7 +178,7 @@ async def changed_key(
 
     `states` takes the partition and the revision of each state that was read.
     """
-    answers = await _read(dispatcher, LifetimeReads, 0, found, deadline_s)
+    answers = await _read(dispatcher, TtlReads, 0, found, deadline_s)
     for key, (stored, receipt) in answers.items():
         now = 0 if stored is None else decode_record(stored).mod_revision
         if now != revision_of(found[key]):

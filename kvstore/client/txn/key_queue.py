@@ -5,7 +5,7 @@ and so do later transactions that begin with one of these. Else many callers wou
 up, and some would never be the fastest.
 
 It is a courtesy, and nothing depends on it. Transactions of other programs do not stand in line. If
-a line does not move for PATIENCE_S, nobody waits in it any longer: the first may wait for a
+a line does not move for TIMEOUT_S, nobody waits in it any longer: the first may wait for a
 transaction that runs inside of it, and that for its turn.
 """
 
@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
-PATIENCE_S: Final = 1.0
+TIMEOUT_S: Final = 1.0
 
 Lines = dict[bytes, deque["Turn"]]
 """By key, those that want it. It is the turn of the first."""
@@ -57,8 +57,8 @@ class Turn:
         try:
             while (ahead := self._ahead()) is not None:
                 self._moved = loop.create_future()
-                patience_s = min(PATIENCE_S, deadline_s - loop.time())
-                await asyncio.wait((self._moved,), timeout=patience_s)
+                timeout_s = min(TIMEOUT_S, deadline_s - loop.time())
+                await asyncio.wait((self._moved,), timeout=timeout_s)
                 if not self._moved.done() and self._ahead() is ahead:
                     return
             has_turn = True

@@ -11,11 +11,11 @@ from kvstore.cluster import levels
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.command import OperationKind
 from kvstore.codec.steps import (
-    Fate,
     Holder,
-    decode_fate,
+    TxnStatus,
     decode_holder,
     decode_step_answer,
+    decode_txn_status,
     encode_abort,
 )
 from kvstore.errors import Unavailable
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient
 
 
-class FateReads(ReadSection):
+class TxnStatusReads(ReadSection):
     """Each caller names a transaction by its id, and gets its fate as one partition knows it."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_FATES
@@ -46,23 +46,23 @@ async def holder_of(client: AsyncClient[Any], key: bytes) -> Holder | None:
     return None if held is None else decode_holder(held)
 
 
-async def fates_of(
+async def txn_statuses_of(
     client: AsyncClient, key: bytes, names: Sequence[bytes], timeout_s: float
-) -> list[Fate | None]:
+) -> list[TxnStatus | None]:
     """What the partition of `key` knows of the transactions `names`; None: nothing."""
     dispatcher, deadline_s = await client._core.begin(timeout_s)
     partition = dispatcher.partition_of(key)
-    asked = [dispatcher.ask(FateReads, partition, name, deadline_s) for name in names]
-    return [None if each is None else decode_fate(each) for each in await gather(*asked)]
+    asked = [dispatcher.ask(TxnStatusReads, partition, name, deadline_s) for name in names]
+    return [None if each is None else decode_txn_status(each) for each in await gather(*asked)]
 
 
-async def abort(client: AsyncClient, home: bytes, name: bytes, timeout_s: float) -> Fate:
+async def abort(client: AsyncClient, home: bytes, name: bytes, timeout_s: float) -> TxnStatus:
     """Has the partition of the key `home` abort the transaction `name`, unless that has ended.
     Returns how it ended."""
     dispatcher, deadline_s = await client._core.begin(timeout_s)
     step = encode_abort(name)
     _, answer = await dispatcher.write(OperationKind.ABORT, home, step, deadline_s)
     try:
-        return decode_fate(decode_step_answer(answer).rest)
+        return decode_txn_status(decode_step_answer(answer).rest)
     except CodecError as problem:
         raise Unavailable(f"the partition of {home!r} cannot abort it now: {problem}") from problem

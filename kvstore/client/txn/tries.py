@@ -41,7 +41,7 @@ class Tries(Generic[V]):
     ) -> None:
         self._client = client
         self._fence = fence
-        self._timeout_s = client._core.patience_s(timeout_s)
+        self._timeout_s = client._core.checked_timeout_s(timeout_s)
         self._until_s = 0.0
         self._count = 0
         self._began_s = 0.0

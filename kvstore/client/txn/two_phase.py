@@ -25,8 +25,8 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import ChangeStatus, decode_answer
 from kvstore.codec.command import OperationKind
 from kvstore.codec.steps import (
-    HOLD_MS_MAX,
     ID_BYTES,
+    INTENT_MS_MAX,
     Commit,
     Prepare,
     Resolve,
@@ -41,7 +41,7 @@ from kvstore.codec.steps import (
 from kvstore.errors import KVStoreError, OutcomeUnknown, TransactionConflict, Unavailable
 from kvstore.operations.operation import refusal, unreadable
 
-PATIENCE_MS_MAX = HOLD_MS_MAX
+TIMEOUT_MS_MAX = INTENT_MS_MAX
 """If a transaction is not decided so long after its first step, others may abort it."""
 _FORGET_EVERY_S: Final = 0.25
 """Homes forget what is done so often: many transactions with one log entry."""
@@ -134,7 +134,7 @@ class TwoPhase:
 
     async def _prepare(self, partitions: Sequence[PartitionId]) -> dict[PartitionId, StepAnswer]:
         left_ms = (self._deadline_s - self._dispatcher.loop.time()) * 1000
-        patience_ms = max(1, min(PATIENCE_MS_MAX, int(left_ms)))
+        timeout_ms = max(1, min(TIMEOUT_MS_MAX, int(left_ms)))
         home = self._parts[self._home].key
         self._asked += partitions
         asked = [
@@ -142,7 +142,7 @@ class TwoPhase:
                 OperationKind.PREPARE,
                 partition,
                 encode_prepare(
-                    Prepare(self._id, patience_ms, home, self._parts[partition].transaction)
+                    Prepare(self._id, timeout_ms, home, self._parts[partition].transaction)
                 ),
             )
             for partition in partitions

@@ -19,9 +19,9 @@ from typing import Any, Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.watch.key_index import KeyRange, are_within
-from kvstore.client.watch.long_poll import StandingQuestion
+from kvstore.client.watch.long_poll import LongPoll
 from kvstore.client.watch.poll import Questions, history_gone
-from kvstore.client.watch.subscribers import Deliver, Follower, Followers, PartitionAnswer
+from kvstore.client.watch.subscribers import Deliver, PartitionAnswer, Subscriber, Subscribers
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.codec.byteslist import CodecError
 from kvstore.errors import CorruptionError, KVStoreError, PermissionDenied, Unavailable
@@ -38,7 +38,7 @@ PAST_READERS_MAX: Final = 8
 class Following:
     """Somebody who follows some keys; made by `Feed.follow`."""
 
-    def __init__(self, feed: Feed, who: Follower, fail: Callable[[Exception], None]) -> None:
+    def __init__(self, feed: Feed, who: Subscriber, fail: Callable[[Exception], None]) -> None:
         self._feed = feed
         self.who = who
         self.fail = fail
@@ -70,7 +70,7 @@ class Following:
     @property
     def progress(self) -> dict[int, int]:
         """By partition, the revision up to which everything was delivered."""
-        return self._feed.followers.progress(self.who)
+        return self._feed.subscribers.progress(self.who)
 
     def resume(self) -> None:
         """There is room again, after `deliver` returned False: it goes on where it stood."""
@@ -78,7 +78,7 @@ class Following:
 
     def hurry(self) -> None:
         """Asks at once how far the partitions are, and does not wait until something happens."""
-        self._feed.followers.leave(self.who)
+        self._feed.subscribers.leave(self.who)
         self.resume()
 
     def close(self) -> None:
@@ -92,17 +92,17 @@ class Feed:
     def __init__(
         self, dispatcher: Dispatcher, random: Random, *, keys_only: bool, previous: bool
     ) -> None:
-        self.followers = Followers(keys_only=keys_only)
+        self.subscribers = Subscribers(keys_only=keys_only)
         self._dispatcher = dispatcher
         self._loop = dispatcher.loop
         self._questions = Questions(dispatcher, random, keys_only=keys_only, previous=previous)
         self._sources = self._questions.sources
-        self._standing: dict[ReplicaId, StandingQuestion] = {}
+        self._local_member: dict[ReplicaId, LongPoll] = {}
         self._arranging: TimerHandle | None = None
         self._arranging_s = 0.0
         """When. Handles of uvloop do not always tell it."""
-        self._followings: dict[Follower, Following] = {}
-        self._readers: dict[Follower, Task[None]] = {}
+        self._followings: dict[Subscriber, Following] = {}
+        self._readers: dict[Subscriber, Task[None]] = {}
         """Of those who are behind."""
         self._turns = asyncio.Semaphore(PAST_READERS_MAX)
 
@@ -127,8 +127,8 @@ class Feed:
         cluster no longer has what comes next, with ClusterReplaced or ClientClosed, or with what a
         node refused.
         """
-        ranges_max = self.followers.ranges_max
-        who = Follower(ranges, positions, deliver, events_only=events_only, ranges_max=ranges_max)
+        ranges_max = self.subscribers.ranges_max
+        who = Subscriber(ranges, positions, deliver, events_only=events_only, ranges_max=ranges_max)
         following = self._followings[who] = Following(self, who, fail)
         self._join(following)
         self.resume(following)
@@ -138,10 +138,10 @@ class Feed:
     def _join(self, following: Following) -> None:
         """Lets a follower join the others at once where it is not behind them. One that has paused
         and is ahead of them asks a node first: the partition may have been rolled back."""
-        who, through = following.who, self.followers.through
+        who, through = following.who, self.subscribers.through
         for partition in () if following.is_in_doubt else who.behind & through.keys():
             is_valid = partition in following.untold or who.seen[partition] == through[partition]
-            if is_valid and self.followers.join(who, partition):
+            if is_valid and self.subscribers.join(who, partition):
                 following.untold.discard(partition)
 
     def resume(self, following: Following) -> None:
@@ -160,7 +160,7 @@ class Feed:
         following.is_over = True
         following.note_start()
         del self._followings[following.who]
-        self.followers.leave(following.who)
+        self.subscribers.leave(following.who)
         reader = self._readers.pop(following.who, None)
         if reader is not None:
             reader.cancel()
@@ -168,7 +168,7 @@ class Feed:
 
     def close(self, problem: KVStoreError) -> list[Task[None]]:
         """Ends all with `problem`; gives the tasks that have yet to end."""
-        tasks = [each.task for each in self._standing.values() if each.task is not None]
+        tasks = [each.task for each in self._local_member.values() if each.task is not None]
         tasks += self._readers.values()
         for following in list(self._followings.values()):
             self._fail(following, problem)
@@ -218,12 +218,12 @@ class Feed:
     def _arrange(self) -> None:
         """Sees to it that a node is asked for each partition, with all ranges that are followed."""
         self._arranging = None
-        wanted, waits_s = self._sources.of(self.followers.through)
-        for replica in self._standing.keys() - wanted.keys():
-            self._standing.pop(replica).drop()
+        wanted, waits_s = self._sources.of(self.subscribers.through)
+        for replica in self._local_member.keys() - wanted.keys():
+            self._local_member.pop(replica).drop()
         for replica, partitions in wanted.items():
-            question = self._standing.setdefault(replica, StandingQuestion())
-            question.partitions, question.ranges = partitions, self.followers.ranges
+            question = self._local_member.setdefault(replica, LongPoll())
+            question.partitions, question.ranges = partitions, self.subscribers.ranges
             if question.lacks_something():
                 grace_s = question.grace_s(self._loop.time())
                 if grace_s:
@@ -235,39 +235,39 @@ class Feed:
         if waits_s:
             self._arrange_soon(waits_s)
 
-    async def _stream(self, replica: ReplicaId, question: StandingQuestion) -> None:
+    async def _stream(self, replica: ReplicaId, question: LongPoll) -> None:
         while True:
             began_s = self._loop.time()
             # The first ones have the most room in an answer: each in turn.
             partitions = question.partitions = [*question.partitions[1:], *question.partitions[:1]]
-            through = self.followers.through
+            through = self.subscribers.through
             positions = {each: through[each] for each in partitions if each in through}
             if not positions:
-                del self._standing[replica]
+                del self._local_member[replica]
                 return
             ranges = question.ask(positions, began_s)
             try:
                 answers = await self._questions.ask(replica, positions, ranges, WAIT_MS)
             except KVStoreError:
-                del self._standing[replica]
+                del self._local_member[replica]
                 self._doubt_all(positions)
                 return
             question.answered()
-            if not are_within(self.followers.ranges, ranges):
-                question.ranges = self.followers.ranges
-                for who in self.followers.part_with_new(positions, ranges):
+            if not are_within(self.subscribers.ranges, ranges):
+                question.ranges = self.subscribers.ranges
+                for who in self.subscribers.part_with_new(positions, ranges):
                     self._loop.call_soon(self.resume, self._followings[who])
             for answer in answers:
                 if answer.gone:
                     self._read_to_each(answer.partition)
                 else:
-                    self._take(replica, answer, self.followers.news)
-            self.followers.part_with_full()
+                    self._take(replica, answer, self.subscribers.news)
+            self.subscribers.part_with_full()
             untold = positions.keys() - {answer.partition for answer in answers}
             if untold:
-                self.followers.lost(untold)
+                self.subscribers.lost(untold)
             if untold or not self._is_well_placed(replica, positions):
-                del self._standing[replica]
+                del self._local_member[replica]
                 self._arrange_soon()
                 return
             if any(answer.records for answer in answers):
@@ -281,7 +281,7 @@ class Feed:
     def _doubt_all(self, partitions: Iterable[int]) -> None:
         """The shared question was refused. The reason may be keys that nobody follows, or those of
         one follower only, so each asks alone and gets its own error."""
-        if self.followers.narrow(self._followings):
+        if self.subscribers.narrow(self._followings):
             self._arrange_soon()
             return
         for following in self._followings.values():
@@ -291,8 +291,8 @@ class Feed:
 
     def _read_to_each(self, partition: int) -> None:
         """The history no longer has what the feed asks for. Each follower may have come further."""
-        for who in self.followers.current(partition):
-            self.followers.leave(who, [partition])
+        for who in self.subscribers.current(partition):
+            self.subscribers.leave(who, [partition])
             self.resume(self._followings[who])
 
     # --- for those who are behind
@@ -320,7 +320,7 @@ class Feed:
             answers = await self._questions.ask(replica, positions, who.asked, 0)
         except KVStoreError as problem:
             is_denied = isinstance(problem, PermissionDenied)
-            if not (is_denied and self.followers.narrow(self._followings)):
+            if not (is_denied and self.subscribers.narrow(self._followings)):
                 self._fail(following, problem)
             return
         following.is_in_doubt &= not answers
@@ -328,14 +328,14 @@ class Feed:
             if following.is_over:
                 return
             if not answer.gone:
-                self._take(replica, answer, partial(self.followers.past, who))
+                self._take(replica, answer, partial(self.subscribers.past, who))
                 following.untold.discard(answer.partition)
             elif answer.keeps_some or answer.partition not in following.untold:
                 self._fail(following, history_gone(answer.gone))
             else:
                 # A partition begins to keep changes when it is first asked for them.
                 self._sources.not_yet(answer.partition, answer.gone)
-        self.followers.part_with_full()
+        self.subscribers.part_with_full()
         following.note_start()
         if not who.behind.issuperset(positions):
             self._arrange_soon()  # the question under way may lack its keys

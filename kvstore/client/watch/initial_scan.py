@@ -66,10 +66,10 @@ class Snapshot:
         self._is_small = True
         """As far as it is known."""
 
-    async def read(self, patience_s: float, on_begin: Callable[[], None]) -> dict[int, int]:
+    async def read(self, timeout_s: float, on_begin: Callable[[], None]) -> dict[int, int]:
         """Gives all that is missing, and returns the revisions behind which changes follow.
 
-        `patience_s` is for the beginning, until `on_begin` is called, and for each page.
+        `timeout_s` is for the beginning, until `on_begin` is called, and for each page.
         """
         has_begun = False
 
@@ -80,7 +80,7 @@ class Snapshot:
 
         while self._place.covered is not None:
             try:
-                await self._stint(patience_s, begin)
+                await self._stint(timeout_s, begin)
             except (ScanExpired, Unavailable, ResourceExhausted):
                 if not has_begun:
                     raise
@@ -89,16 +89,16 @@ class Snapshot:
             await self._inbox.room()
         return self._place.revisions
 
-    async def _stint(self, patience_s: float, on_begin: Callable[[], None]) -> None:
+    async def _stint(self, timeout_s: float, on_begin: Callable[[], None]) -> None:
         rest = self._wanted
         if self._place.covered:
             rest = rest.beyond(self._place.covered)
-        if rest.is_empty or (self._is_small and await self._read_small(rest, patience_s, on_begin)):
+        if rest.is_empty or (self._is_small and await self._read_small(rest, timeout_s, on_begin)):
             self._move(self._place.revisions, None)
         else:
             self._is_small = False
             async with self._feeds.snapshots:
-                if await self._read_large(rest, patience_s, on_begin):
+                if await self._read_large(rest, timeout_s, on_begin):
                     self._move(self._place.revisions, None)
 
     def _move(self, revisions: dict[int, int], covered: bytes | None) -> None:
@@ -106,12 +106,12 @@ class Snapshot:
         self._inbox.mark(Place(revisions.copy(), covered))
 
     async def _read_small(
-        self, rest: Range, patience_s: float, on_begin: Callable[[], None]
+        self, rest: Range, timeout_s: float, on_begin: Callable[[], None]
     ) -> bool:
         """Reads one page of each partition; False: there is more."""
         bytes_max = max(1, SMALL_BYTES // len(self._partitions))
         question = encode_scan(Scan(rest.start, rest.end, 0, bytes_max, rest.keys_only))
-        deadline_s = self._dispatcher.loop.time() + patience_s
+        deadline_s = self._dispatcher.loop.time() + timeout_s
         receipts: dict[int, list[Receipt]] = {each: [] for each in self._partitions}
         pages: list[Page] = await asyncio.gather(
             *(
@@ -124,12 +124,12 @@ class Snapshot:
         if any(page.more for page in pages):
             return False
         revisions = {each: receipt.revision for each, (receipt,) in receipts.items()}
-        await self._go_to(revisions, patience_s, on_begin)
+        await self._go_to(revisions, timeout_s, on_begin)
         self._inbox.put([self._change(row) for row in sorted(_rows(pages))])
         return True
 
     async def _read_large(
-        self, rest: Range, patience_s: float, on_begin: Callable[[], None]
+        self, rest: Range, timeout_s: float, on_begin: Callable[[], None]
     ) -> bool:
         """Reads from a view of each partition, for a while; False: there is more."""
         loop = self._dispatcher.loop
@@ -139,12 +139,12 @@ class Snapshot:
             lambda key, record: (key, record),
             (rest, rest.cursor()),
             consistent=True,
-            timeout_s=patience_s,
+            timeout_s=timeout_s,
         )
         async with aclosing(scan):
             row = await anext(scan, None)
             revisions = {each: scan.revisions[each] for each in self._partitions}
-            await self._go_to(revisions, patience_s, on_begin)
+            await self._go_to(revisions, timeout_s, on_begin)
             until_s = loop.time() + STINT_S
             while row is not None:
                 has_room = self._inbox.put((self._change(row),))
@@ -171,7 +171,7 @@ class Snapshot:
     # --- from one stint to the next
 
     async def _go_to(
-        self, revisions: dict[int, int], patience_s: float, on_begin: Callable[[], None]
+        self, revisions: dict[int, int], timeout_s: float, on_begin: Callable[[], None]
     ) -> None:
         """Has what was given stand as of `revisions`: gives the changes up to there."""
         before, covered = self._place.revisions, self._place.covered
@@ -199,7 +199,7 @@ class Snapshot:
             following = self._feed.follow([given], positions, deliver, fail)
             self._inbox.on_room = following.resume
             try:
-                await following.started(patience_s)
+                await following.started(timeout_s)
                 on_begin()
                 await done
             finally:

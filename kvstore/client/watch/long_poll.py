@@ -14,7 +14,7 @@ SETTLE_S_MAX: Final = 0.1
 without an answer, the more time it is given first. Else many who come would keep others waiting."""
 
 
-class StandingQuestion:
+class LongPoll:
     """See the module."""
 
     def __init__(self) -> None:

@@ -73,7 +73,7 @@ class PartitionAnswer:
     """See PartitionProgress."""
 
 
-class Follower:
+class Subscriber:
     """Somebody who follows some ranges."""
 
     __slots__ = ("asked", "behind", "deliver", "events_only", "index", "is_full", "ranges", "seen")
@@ -91,7 +91,7 @@ class Follower:
         self.ranges = united(ranges, at_most=len(ranges))
         self.asked = united(ranges, ranges_max)
         """The ranges, or somewhat more, as questions name them."""
-        self.index: KeyIndex[Follower] = KeyIndex()
+        self.index: KeyIndex[Subscriber] = KeyIndex()
         self.index.add(self, self.ranges)
         self.deliver = deliver
         self.events_only = events_only
@@ -103,7 +103,7 @@ class Follower:
         """It takes nothing for now."""
 
 
-class Followers:
+class Subscribers:
     """All of one feed."""
 
     def __init__(self, *, keys_only: bool) -> None:
@@ -112,12 +112,12 @@ class Followers:
         """By partition in which somebody is up to date: how far the feed has come."""
         self._numbers: dict[int, int] = {}
         """How many are up to date there."""
-        self._current: dict[Follower, None] = {}
+        self._current: dict[Subscriber, None] = {}
         """Those who are up to date somewhere."""
-        self._eager: dict[Follower, None] = {}
+        self._eager: dict[Subscriber, None] = {}
         """Those among them who want to hear of progress, too."""
-        self._full: list[Follower] = []
-        self._index: KeyIndex[Follower] = KeyIndex()
+        self._full: list[Subscriber] = []
+        self._index: KeyIndex[Subscriber] = KeyIndex()
         """Of those who are up to date somewhere."""
         self.ranges_max = RANGES_MAX
         self._ranges: tuple[KeyRange, ...] | None = None
@@ -138,7 +138,7 @@ class Followers:
         self._added.clear()
         return self._ranges
 
-    def narrow(self, everybody: Iterable[Follower]) -> bool:
+    def narrow(self, everybody: Iterable[Subscriber]) -> bool:
         """Has nothing asked for from now on that nobody follows. False: that is so already."""
         if self.ranges_max == NARROW_RANGES_MAX:
             return False
@@ -147,7 +147,7 @@ class Followers:
             who.asked = united(who.ranges, self.ranges_max)
         return True
 
-    def progress(self, who: Follower) -> dict[int, int]:
+    def progress(self, who: Subscriber) -> dict[int, int]:
         """By partition, the revision up to which `who` was given everything."""
         # Copied first: threads ask, too, and what the feed delivers counts only afterwards.
         through, seen = self.through.copy(), who.seen.copy()
@@ -159,7 +159,7 @@ class Followers:
 
     # --- coming and going
 
-    def join(self, who: Follower, partition: int) -> bool:
+    def join(self, who: Subscriber, partition: int) -> bool:
         """Has `who` go on with the others, unless these are ahead."""
         seen = who.seen[partition]
         if seen < self.through.setdefault(partition, seen):
@@ -175,7 +175,7 @@ class Followers:
                 self._eager[who] = None
         return True
 
-    def leave(self, who: Follower, partitions: Iterable[int] | None = None) -> None:
+    def leave(self, who: Subscriber, partitions: Iterable[int] | None = None) -> None:
         """Has `who` be behind in `partitions`, or in all."""
         progress = self.progress(who)
         for partition in list(progress if partitions is None else partitions):
@@ -202,7 +202,7 @@ class Followers:
 
     def part_with_new(
         self, partitions: Iterable[int], ranges: Sequence[KeyRange]
-    ) -> list[Follower]:
+    ) -> list[Subscriber]:
         """Has those leave whose keys are not in `ranges`, for which an answer has come: they joined
         after the question, and the answer may lack their changes. Gives them."""
         new = [who for who in self._current if not are_within(who.asked, ranges)]
@@ -210,7 +210,7 @@ class Followers:
             self.leave(who, who.seen.keys() & partitions)
         return new
 
-    def current(self, partition: int) -> list[Follower]:
+    def current(self, partition: int) -> list[Subscriber]:
         """Those who are up to date in `partition`."""
         return [who for who in self._current if _is_current(who, partition)]
 
@@ -235,7 +235,7 @@ class Followers:
         if partition in self.through:  # unless all have left meanwhile
             self.through[partition] = through
 
-    def past(self, who: Follower, answer: PartitionAnswer) -> None:
+    def past(self, who: Subscriber, answer: PartitionAnswer) -> None:
         """Delivers an answer to one who is behind in its partition, and lets him join the others
         where that was all there was. Raises CodecError."""
         partition, seen = answer.partition, who.seen[answer.partition]
@@ -257,7 +257,11 @@ class Followers:
                     who.deliver(PartitionProgress(partition, (), through, 0, is_lost=True))
 
     def _deliver(
-        self, who: Follower, answer: PartitionAnswer, events: Sequence[Change[bytes]], through: int
+        self,
+        who: Subscriber,
+        answer: PartitionAnswer,
+        events: Sequence[Change[bytes]],
+        through: int,
     ) -> None:
         seen = who.seen[answer.partition]
         if events and events[0].revision <= seen:
@@ -275,23 +279,23 @@ class Followers:
             who.seen[answer.partition] = events[-1].revision
 
     def _events(
-        self, answer: PartitionAnswer, after: int, whose: Callable[[bytes], tuple[Follower, ...]]
-    ) -> dict[Follower, list[Change[bytes]]]:
+        self, answer: PartitionAnswer, after: int, whose: Callable[[bytes], tuple[Subscriber, ...]]
+    ) -> dict[Subscriber, list[Change[bytes]]]:
         """The events behind `after`, for each of those whom `whose` names for their keys."""
-        found: dict[Follower, list[Change[bytes]]] = {}
+        found: dict[Subscriber, list[Change[bytes]]] = {}
         for record in answer.records:
             events = decode_events(record)
             transactions = _by_place(events.transactions)
             for place, revision in enumerate(events.revisions):
-                if revision > after and (followers := whose(events.keys[place])):
+                if revision > after and (subscribers := whose(events.keys[place])):
                     made_by = transactions.get(place)
                     change = _change(answer.partition, events, place, made_by, self._keys_only)
-                    for who in followers:
+                    for who in subscribers:
                         found.setdefault(who, []).append(change)
         return found
 
 
-def _is_current(who: Follower, partition: int) -> bool:
+def _is_current(who: Subscriber, partition: int) -> bool:
     return partition in who.seen and partition not in who.behind
 
 

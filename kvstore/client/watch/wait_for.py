@@ -35,12 +35,14 @@ async def wait_until(
     known = optional_revision("revision", revision)
     if known is not None and until != "changed":
         raise InvalidArgument(f"revision is {revision}; it is for until='changed' only")
-    patience_s = client._core.patience_s(timeout_s)
+    effective_timeout_s = client._core.checked_timeout_s(timeout_s)
     try:
-        async with asyncio.timeout(patience_s):
-            return await _wait(client, key, until, known, patience_s)
+        async with asyncio.timeout(effective_timeout_s):
+            return await _wait(client, key, until, known, effective_timeout_s)
     except TimeoutError as problem:
-        raise DeadlineExceeded(f"key {key!r} {_SAYS[until]} after {patience_s:g} s") from problem
+        raise DeadlineExceeded(
+            f"key {key!r} {_SAYS[until]} after {effective_timeout_s:g} s"
+        ) from problem
 
 
 async def _wait(

@@ -241,7 +241,7 @@ def make_watch(
     timeout_s: float | None,
 ) -> AsyncWatch[Any]:
     """See AsyncClient.watch. Changes name keys without `prefix`."""
-    core.patience_s(timeout_s)
+    core.checked_timeout_s(timeout_s)
     watched = Watched(
         since, checked_flag("previous", previous), checked_flag("keys_only", keys_only), timeout_s
     )

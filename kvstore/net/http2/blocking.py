@@ -44,12 +44,12 @@ Encrypt = Callable[[socket.socket, bytes | None], socket.socket]
 
 class BlockingConnection:
     """See the module. With `ip`, the host of `address` is not looked up. Raises OSError if there is
-    no connection within `patience_s`."""
+    no connection within `timeout_s`."""
 
     def __init__(
         self,
         address: tuple[str, int],
-        patience_s: float,
+        timeout_s: float,
         secure: Encrypt | None = None,
         ip: str = "",
     ) -> None:
@@ -62,7 +62,7 @@ class BlockingConnection:
         """For its owner to keep."""
         # As a string, even an IP address would load the codec for international names.
         name = ascii_name(ip or host)
-        connected = socket.create_connection((name, port), patience_s)  # type: ignore[arg-type]
+        connected = socket.create_connection((name, port), timeout_s)  # type: ignore[arg-type]
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket = connected if secure is None else secure(connected, server_name(host))
         self._received = b""
@@ -95,15 +95,15 @@ class BlockingConnection:
         except OSError:
             return  # it has ended already
 
-    def call(self, opening: bytes, message: bytes, patience_s: float) -> bytes:
+    def call(self, opening: bytes, message: bytes, timeout_s: float) -> bytes:
         """The answer to `message`; `opening` is the header block of the call.
 
         Raises OSError if the connection ends or no answer comes in time, and NoAnswer.
         """
-        self.send(opening, message, patience_s)
+        self.send(opening, message, timeout_s)
         return self.answer()
 
-    def send(self, opening: bytes, message: bytes, patience_s: float) -> None:
+    def send(self, opening: bytes, message: bytes, timeout_s: float) -> None:
         """The first half of `call`."""
         self.is_usable = False
         self._stream += 2
@@ -118,7 +118,7 @@ class BlockingConnection:
             flags = frames.END_STREAM if start + size >= len(data) else 0
             part = data[start : start + size]
             parts.append(frames.frame(FrameType.DATA, flags, self._stream, part))
-        self._socket.settimeout(patience_s)
+        self._socket.settimeout(timeout_s)
         self._socket.sendall(b"".join(parts))
 
     def answer(self) -> bytes:

@@ -59,7 +59,7 @@ class ServerLink(Link):
         self.tasks: dict[asyncio.Task[None], None] = {}
         self._methods = methods
         self._links = links
-        self._patience: asyncio.TimerHandle | None = None
+        self._timeout: asyncio.TimerHandle | None = None
         self.blocks: Final = BlockReader()
         self._last = 0
         self._is_going_away = False
@@ -80,7 +80,7 @@ class ServerLink(Link):
         """See Link."""
         super().connection_made(transport)
         self._links[self] = None
-        self._patience = self.loop.call_later(_HANDSHAKE_S, self.refuse_idle)
+        self._timeout = self.loop.call_later(_HANDSHAKE_S, self.refuse_idle)
         with contextlib.suppress(AttributeError):  # of uvloop, where the peer has hung up
             if name := transport.get_extra_info("peername"):
                 self.peer = f"[{name[0]}]:{name[1]}"
@@ -152,8 +152,8 @@ class ServerLink(Link):
         if self._refusal:
             if self.is_peer_direct and not self._methods:
                 self.go_away(self._refusal)
-        elif self._patience is not None:
-            self._patience.cancel()
+        elif self._timeout is not None:
+            self._timeout.cancel()
 
     def is_new(self, number: int) -> bool:
         """See Link."""
@@ -250,6 +250,6 @@ class ServerLink(Link):
         """See Link."""
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
-        if self._patience is not None:
-            self._patience.cancel()
+        if self._timeout is not None:
+            self._timeout.cancel()
         self._links.pop(self, None)

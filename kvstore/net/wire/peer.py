@@ -34,10 +34,10 @@ from kvstore.cluster.scrub import Outcome
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.host_messages import (
     ROW,
-    LeadershipAnswer,
-    LeadershipQuestion,
-    PointAnswer,
-    PointQuestion,
+    LeadershipRequest,
+    LeadershipResponse,
+    ReadIndexRequest,
+    ReadIndexResponse,
     ScrubHash,
     ScrubReply,
     StateAck,
@@ -251,7 +251,7 @@ def _hash(message: pb.Message) -> int | None:
     return message.state_hash if message.flag else None
 
 
-def _encode_point_answer(add: _Add, group: GroupId, message: PointAnswer) -> None:
+def _encode_point_answer(add: _Add, group: GroupId, message: ReadIndexResponse) -> None:
     add(
         group_id=group,
         kind=pb.MESSAGE_KIND_POINT_ANSWER,
@@ -261,13 +261,13 @@ def _encode_point_answer(add: _Add, group: GroupId, message: PointAnswer) -> Non
     )
 
 
-def _decode_point_answer(sender: MemberId, to: MemberId, message: pb.Message) -> PointAnswer:
+def _decode_point_answer(sender: MemberId, to: MemberId, message: pb.Message) -> ReadIndexResponse:
     index = Index(message.index) if message.flag else None
-    return PointAnswer(sender, to, message.sequence, index)
+    return ReadIndexResponse(sender, to, message.sequence, index)
 
 
 def _encode_leadership(
-    kind: pb.MessageKind, add: _Add, group: GroupId, message: LeadershipQuestion | LeadershipAnswer
+    kind: pb.MessageKind, add: _Add, group: GroupId, message: LeadershipRequest | LeadershipResponse
 ) -> None:
     stays = [
         number
@@ -278,11 +278,11 @@ def _encode_leadership(
 
 
 def _decode_leadership(
-    made: type[LeadershipQuestion | LeadershipAnswer],
+    made: type[LeadershipRequest | LeadershipResponse],
     sender: MemberId,
     to: MemberId,
     message: pb.Message,
-) -> LeadershipQuestion | LeadershipAnswer:
+) -> LeadershipRequest | LeadershipResponse:
     numbers: list[int] = message.numbers[:]
     if len(numbers) % ROW:
         raise CodecError(f"leadership is asked with {ROW} numbers each, not {len(numbers)} in all")
@@ -331,7 +331,7 @@ _STATE_ACK: Final = _Plain(
     StateAck, pb.MESSAGE_KIND_STATE_ACK, stream="stream_id", expected="sequence", refused="flag"
 )
 _UNFIT_TO_LEAD: Final = _Plain(UnfitToLead, pb.MESSAGE_KIND_UNFIT_TO_LEAD, takes_entries="flag")
-_POINT_QUESTION: Final = _Plain(PointQuestion, pb.MESSAGE_KIND_POINT_QUESTION, number="sequence")
+_POINT_QUESTION: Final = _Plain(ReadIndexRequest, pb.MESSAGE_KIND_POINT_QUESTION, number="sequence")
 
 # Looked up by the message's own type: each encoder takes just that one.
 _ENCODERS: Final[dict[type[Any], Callable[[_Add, GroupId, Any], None]]] = {
@@ -344,10 +344,10 @@ _ENCODERS: Final[dict[type[Any], Callable[[_Add, GroupId, Any], None]]] = {
     ScrubHash: _encode_scrub_hash,
     ScrubReply: _encode_scrub_reply,
     UnfitToLead: _UNFIT_TO_LEAD.encode,
-    PointQuestion: _POINT_QUESTION.encode,
-    PointAnswer: _encode_point_answer,
-    LeadershipQuestion: partial(_encode_leadership, pb.MESSAGE_KIND_LEADERSHIP_QUESTION),
-    LeadershipAnswer: partial(_encode_leadership, pb.MESSAGE_KIND_LEADERSHIP_ANSWER),
+    ReadIndexRequest: _POINT_QUESTION.encode,
+    ReadIndexResponse: _encode_point_answer,
+    LeadershipRequest: partial(_encode_leadership, pb.MESSAGE_KIND_LEADERSHIP_QUESTION),
+    LeadershipResponse: partial(_encode_leadership, pb.MESSAGE_KIND_LEADERSHIP_ANSWER),
 }
 
 _DECODERS: Final[dict[int, Callable[[MemberId, MemberId, pb.Message], PeerMessage]]] = {
@@ -362,6 +362,6 @@ _DECODERS: Final[dict[int, Callable[[MemberId, MemberId, pb.Message], PeerMessag
     pb.MESSAGE_KIND_UNFIT_TO_LEAD: _UNFIT_TO_LEAD.decode,
     pb.MESSAGE_KIND_POINT_QUESTION: _POINT_QUESTION.decode,
     pb.MESSAGE_KIND_POINT_ANSWER: _decode_point_answer,
-    pb.MESSAGE_KIND_LEADERSHIP_QUESTION: partial(_decode_leadership, LeadershipQuestion),
-    pb.MESSAGE_KIND_LEADERSHIP_ANSWER: partial(_decode_leadership, LeadershipAnswer),
+    pb.MESSAGE_KIND_LEADERSHIP_QUESTION: partial(_decode_leadership, LeadershipRequest),
+    pb.MESSAGE_KIND_LEADERSHIP_ANSWER: partial(_decode_leadership, LeadershipResponse),
 }

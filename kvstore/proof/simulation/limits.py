@@ -28,11 +28,11 @@ _SMALLER: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
     (feeds, "READ_BYTES", (1, 400)),
     (feeds, "SIFTED_BYTES", (1, 400)),
     (history, "RECORDS_MAX", (1, 3)),
-    (two_phase, "PATIENCE_MS_MAX", (1, 100)),
+    (two_phase, "TIMEOUT_MS_MAX", (1, 100)),
     (open_transactions, "SOON_MS", (1, 100)),
     (open_transactions, "ABORTS_KEPT_MS", (100, 1000)),
-    (steps, "HOLDS_MAX", (1, 4)),
-    (steps, "FATES_MAX", (2, 8)),
+    (steps, "INTENTS_MAX", (1, 4)),
+    (steps, "TXN_STATUSES_MAX", (2, 8)),
 )
 _LATE_RESOLVES: Final = {"_MANY": 0, "_PARTS_EVERY_S": 0.2}
 """Clients with many open transactions resolve them later and together."""

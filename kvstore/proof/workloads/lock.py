@@ -18,7 +18,7 @@ from kvstore.proof.workloads.session import Session
 from kvstore.proof.workloads.workload import Workload
 
 _TTL_S: Final = 1.0
-_PATIENCE_S: Final = 1.0
+_TIMEOUT_S: Final = 1.0
 _LATE_S_MAX: Final = 0.3
 
 
@@ -31,7 +31,7 @@ class Locks(Workload):
     async def step(self, session: Session, random: Random) -> None:
         """See Workload."""
         name = self.draw_object(random)
-        async with session.client.lock(name, ttl=_TTL_S, timeout_s=_PATIENCE_S) as lock:
+        async with session.client.lock(name, ttl=_TTL_S, timeout_s=_TIMEOUT_S) as lock:
             fence = lock.fence
             await session.client.put(name + b"/holder", session.new_value(), fence=fence)
             read, share = await session.get(name + b"/guarded"), random.random()

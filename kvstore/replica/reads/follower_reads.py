@@ -21,13 +21,13 @@ from random import Random
 from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, GroupId, Index
-from kvstore.codec.host_messages import PointAnswer, PointQuestion
+from kvstore.codec.host_messages import ReadIndexRequest, ReadIndexResponse
 from kvstore.codec.read_level import with_bound
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.admission import STOPPED
 from kvstore.replica.context import Shared
-from kvstore.replica.reads.intent_reads import met_holds
-from kvstore.replica.reads.read_index import PointExchange, Points, Read
+from kvstore.replica.reads.intent_reads import met_intents
+from kvstore.replica.reads.read_index import Points, Read, ReadIndexExchange
 from kvstore.replica.reads.read_server import found
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Answer, LevelRead, ReadRequest, SessionRead, StaleRead, Status
@@ -81,7 +81,7 @@ class _Reader:
     def serve(self, request: LevelRead) -> bool:
         """Answers `request`; False: the state is not new enough."""
         state = self.state
-        if not self._is_new_enough(request) or self.meets_hold(request):
+        if not self._is_new_enough(request) or self.meets_intent(request):
             return False
         try:
             result = found(state, request)
@@ -93,9 +93,9 @@ class _Reader:
         request.settle(Answer(Status.OK, told, "", None, *where))
         return True
 
-    def meets_hold(self, request: LevelRead) -> bool:
+    def meets_intent(self, request: LevelRead) -> bool:
         """Whether `request` may have to see a transaction whose writes are not applied here."""
-        return bool(len(self.state.holds) and met_holds(self.state, request))
+        return bool(len(self.state.intents) and met_intents(self.state, request))
 
     def _is_new_enough(self, request: LevelRead) -> bool:
         if isinstance(request, SessionRead):
@@ -110,7 +110,7 @@ class _Reader:
 
     def refuse(self, request: LevelRead, problem: str) -> None:
         """Says what the state lacks for `request`, and why it does not catch up."""
-        if self._is_new_enough(request) and self.meets_hold(request):
+        if self._is_new_enough(request) and self.meets_intent(request):
             request.settle(_HELD)
             return
         if isinstance(request, SessionRead):
@@ -141,7 +141,7 @@ class FollowerReads:
         self._replicas = shared.replicas
         self._wait_ticks = shared.config.heartbeat_ticks + WAIT_TICKS_MORE
         self._monotonic_s = shared.monotonic_s
-        self._exchange = PointExchange(shared, random, read, self._wait_ticks, self._on_answer)
+        self._exchange = ReadIndexExchange(shared, random, read, self._wait_ticks, self._on_answer)
         self._readers: dict[GroupId, _Reader] = {}
         self._map_points = Points()
         self._ticks = 0
@@ -163,7 +163,7 @@ class FollowerReads:
         if isinstance(request, StaleRead):
             request.came_s = self._monotonic_s()
         if not self._serve_or_catch_up(reader, request):
-            if replica.is_leader and reader.meets_hold(request):
+            if replica.is_leader and reader.meets_intent(request):
                 self._read(group, _AsLinearizable(request).read(), expires_in_ticks)
             elif self._ask(reader):
                 within = max(1, min(self._wait_ticks, expires_in_ticks))
@@ -185,7 +185,7 @@ class FollowerReads:
         self._exchange.ask(replica, points, self._monotonic_s(), self._ticks)
         return False
 
-    def receive(self, group: GroupId, message: PointQuestion | PointAnswer) -> None:
+    def receive(self, group: GroupId, message: ReadIndexRequest | ReadIndexResponse) -> None:
         """Takes what another node asks or answers."""
         self._exchange.receive(group, message)
 
@@ -251,7 +251,7 @@ class FollowerReads:
         """Asks the leader how much is committed; False: there is nobody to ask."""
         return self._exchange.ask(reader.replica, reader.points, self._monotonic_s(), self._ticks)
 
-    def _on_answer(self, group: GroupId, answer: PointAnswer) -> None:
+    def _on_answer(self, group: GroupId, answer: ReadIndexResponse) -> None:
         if group == META_GROUP:
             self._map_points.answered(answer.number, answer.index)
             return

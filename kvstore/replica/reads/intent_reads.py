@@ -20,19 +20,19 @@ from kvstore.replica.context import Shared
 from kvstore.replica.reads.write_pauses import WritePauses
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Excuses, ReadRequest, SessionRead, StaleRead
-from kvstore.storage.state.intents import Hold
+from kvstore.storage.state.intents import Intent
 from kvstore.storage.state.partition_state import PartitionState
 
-Ask = Callable[[Replica, Hold], None]
-"""Finds out how the transaction has ended, for all reads that `HeldReads.take` gives then."""
+Ask = Callable[[Replica, Intent], None]
+"""Finds out how the transaction has ended, for all reads that `IntentReads.take` gives then."""
 
 
-class HeldReads:
+class IntentReads:
     """See the module."""
 
     def __init__(self, shared: Shared, pauses: WritePauses) -> None:
         self._pauses = pauses
-        self._agenda = shared.agenda
+        self._scheduler = shared.scheduler
         self._admission = shared.admission
         self._waiting: dict[tuple[GroupId, bytes], list[ReadRequest]] = {}
         """By the transaction whose end they wait for."""
@@ -43,7 +43,7 @@ class HeldReads:
         """Whether `request`, which could be answered now, has to wait; it is taken care of then."""
         if request.view is not None:
             return False  # it reads what was there before
-        met = met_holds(state, request)
+        met = met_intents(state, request)
         if not met or self.ask is None:
             return False
         excuses = request.excuses
@@ -53,14 +53,15 @@ class HeldReads:
         if excuses is None:
             excuses = request.excuses = Excuses(state.applied_index, state.revision)
         unknown = [
-            hold
-            for hold in met
-            if hold.number <= excuses.index and excuses.holds.get(hold.step.id) != hold.number
+            intent
+            for intent in met
+            if intent.number <= excuses.index
+            and excuses.intents.get(intent.step.id) != intent.number
         ]
         excuses.unknown = len(unknown)
-        for hold in unknown:
-            self._waiting.setdefault((replica.group, hold.step.id), []).append(request)
-            self.ask(replica, hold)
+        for intent in unknown:
+            self._waiting.setdefault((replica.group, intent.step.id), []).append(request)
+            self.ask(replica, intent)
         return bool(unknown)
 
     def take(self, group: GroupId, name: bytes) -> list[ReadRequest]:
@@ -69,16 +70,16 @@ class HeldReads:
         return self._waiting.pop((group, name), [])
 
     def settle(
-        self, replica: Replica, hold: Hold, requests: Sequence[ReadRequest], done_at: Index
+        self, replica: Replica, intent: Intent, requests: Sequence[ReadRequest], done_at: Index
     ) -> None:
-        """The transaction that has `hold` had not committed when its home was asked; or its part is
-        done here when the entry `done_at` is applied."""
+        """The transaction that has `intent` had not committed when its home was asked; or its part
+        is done here when the entry `done_at` is applied."""
         for request in requests:
             excuses = request.excuses
             if excuses is None or request.is_settled:
                 continue
             if not done_at:
-                excuses.holds[hold.step.id] = hold.number
+                excuses.intents[intent.step.id] = intent.number
             excuses.unknown -= 1
             if excuses.unknown:
                 continue
@@ -89,20 +90,20 @@ class HeldReads:
                 replica.wait_for(done_at, request)
             else:
                 replica.waiting_reads.append(request)
-            self._agenda.touch(replica)
+            self._scheduler.touch(replica)
 
 
-def met_holds(state: PartitionState, request: ReadRequest) -> list[Hold]:
+def met_intents(state: PartitionState, request: ReadRequest) -> list[Intent]:
     """The holds of transactions that may have written, by now, what `request` asks for.
 
     A session that has not seen the entry of a hold has not seen its transaction commit either. And
     a stale read may miss a transaction whose hold is younger than the age that the read states.
     """
-    holds = state.holds
+    intents = state.intents
     if request.scan is not None:
-        met = holds.written_between(request.scan.start, request.scan.end)
+        met = intents.written_between(request.scan.start, request.scan.end)
     else:
-        found = {key: hold for key in request.keys if (hold := holds.writer(key)) is not None}
-        met = list({hold.step.id: hold for hold in found.values()}.values())
+        found = {key: intent for key in request.keys if (intent := intents.writer(key)) is not None}
+        met = list({intent.step.id: intent for intent in found.values()}.values())
     min_index = request.min_index if isinstance(request, (SessionRead, StaleRead)) else None
-    return met if min_index is None else [hold for hold in met if hold.number <= min_index]
+    return met if min_index is None else [intent for intent in met if intent.number <= min_index]

@@ -25,7 +25,7 @@ from kvstore.cluster.ids import (
     member_of,
     replica_of,
 )
-from kvstore.codec.host_messages import ROW, LeadershipAnswer, LeadershipQuestion
+from kvstore.codec.host_messages import ROW, LeadershipRequest, LeadershipResponse
 from kvstore.replica.context import Shared
 from kvstore.replica.reads.prompt_peers import PromptPeers
 from kvstore.replica.replica import Replica
@@ -41,8 +41,8 @@ class LeadershipChecks:
         self._me = member_of(shared.me, 0)
         self._replicas = shared.replicas
         self._outbox = shared.outbox
-        self._agenda = shared.agenda
-        self._open: dict[ReplicaId, LeadershipQuestion] = {}
+        self._scheduler = shared.scheduler
+        self._open: dict[ReplicaId, LeadershipRequest] = {}
         """Those that go out at the end of this round."""
 
     def begin(self, replica: Replica) -> None:
@@ -56,7 +56,7 @@ class LeadershipChecks:
                 node = replica_of(peer)
                 question = self._open.get(node)
                 if question is None:
-                    question = LeadershipQuestion(self._me, member_of(node, 0), [])
+                    question = LeadershipRequest(self._me, member_of(node, 0), [])
                     self._open[node] = question
                 if me | peer > REPLICA_MAX:
                     question.stays[len(question.numbers)] = me, peer
@@ -72,18 +72,18 @@ class LeadershipChecks:
             self._outbox.add(META_GROUP, question)
         self._open = {}
 
-    def receive(self, message: LeadershipQuestion | LeadershipAnswer) -> None:
+    def receive(self, message: LeadershipRequest | LeadershipResponse) -> None:
         """Takes what a peer asks or answers."""
-        if isinstance(message, LeadershipAnswer):
+        if isinstance(message, LeadershipResponse):
             self._take(message)
             return
         answer = self._answer(message)
         if answer.numbers:
             self._outbox.reply(META_GROUP, answer)
 
-    def _answer(self, question: LeadershipQuestion) -> LeadershipAnswer:
+    def _answer(self, question: LeadershipRequest) -> LeadershipResponse:
         numbers = question.numbers
-        answer = LeadershipAnswer(question.to, question.sender, [])
+        answer = LeadershipResponse(question.to, question.sender, [])
         plain = question.sender, question.to
         for at in range(0, len(numbers), ROW):
             replica = self._replicas.get(GroupId(numbers[at]))
@@ -96,10 +96,10 @@ class LeadershipChecks:
                     answer.stays[len(answer.numbers)] = to, leader
                 answer.numbers.extend(numbers[at : at + ROW])
                 if core.has_ready:
-                    self._agenda.touch(replica)
+                    self._scheduler.touch(replica)
         return answer
 
-    def _take(self, answer: LeadershipAnswer) -> None:
+    def _take(self, answer: LeadershipResponse) -> None:
         self._prompt.on_answer(replica_of(answer.sender))
         numbers = answer.numbers
         plain = answer.sender, answer.to
@@ -109,7 +109,7 @@ class LeadershipChecks:
             if replica is not None and replica.me == to:
                 replica.core.on_confirmed(peer, Term(numbers[at + 1]), numbers[at + 2])
                 replica.take_confirmed()
-                if replica.has_readable and not self._agenda.is_due:
+                if replica.has_readable and not self._scheduler.is_due:
                     self._serve(replica)
                 if replica.confirmed_reads:
-                    self._agenda.touch(replica)
+                    self._scheduler.touch(replica)

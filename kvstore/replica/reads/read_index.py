@@ -22,7 +22,7 @@ from random import Random
 from typing import Final
 
 from kvstore.cluster.ids import GroupId, Index
-from kvstore.codec.host_messages import PointAnswer, PointQuestion
+from kvstore.codec.host_messages import ReadIndexRequest, ReadIndexResponse
 from kvstore.replica.context import Shared
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Answer, ReadRequest, Status
@@ -32,7 +32,7 @@ RESEND_TICKS: Final = 2
 QUESTIONS_MAX: Final = 8
 """Open questions of one replica: it keeps the latest, and the leader the first of each sender."""
 
-Say = Callable[[GroupId, PointQuestion | PointAnswer], None]
+Say = Callable[[GroupId, ReadIndexRequest | ReadIndexResponse], None]
 Read = Callable[[GroupId, ReadRequest, int], None]
 """Takes a linearizable read where the group is led, and answers it within so many ticks."""
 
@@ -95,7 +95,7 @@ class Points:
         return self.asked_s if applied >= self.index else None
 
 
-class PointExchange:
+class ReadIndexExchange:
     """Asks and answers, for all groups of a node."""
 
     def __init__(
@@ -104,7 +104,7 @@ class PointExchange:
         random: Random,
         read: Read,
         answer_ticks: int,
-        on_answer: Callable[[GroupId, PointAnswer], None],
+        on_answer: Callable[[GroupId, ReadIndexResponse], None],
     ) -> None:
         """`answer_ticks`: how long the leader tries to find out whether it leads."""
         self._admission = shared.admission
@@ -115,7 +115,7 @@ class PointExchange:
         self._say = shared.outbox.say
         self._on_answer = on_answer
         self._number: int | None = None
-        self._open: dict[int, tuple[GroupId, PointQuestion]] = {}
+        self._open: dict[int, tuple[GroupId, ReadIndexRequest]] = {}
         """Questions that are being answered here, by the slot of the read made for each."""
         self._slot = 0
 
@@ -125,7 +125,7 @@ class PointExchange:
         if leader is None or at is None or self._admission.is_silent(at):
             return False
         if not points.is_asking(tick):
-            question = PointQuestion(replica.me, leader, self._next_number())
+            question = ReadIndexRequest(replica.me, leader, self._next_number())
             points.ask(question.number, now_s, tick)
             if leader == replica.me:
                 self.receive(replica.group, question)
@@ -141,9 +141,9 @@ class PointExchange:
         self._number += 1
         return self._number
 
-    def receive(self, group: GroupId, message: PointQuestion | PointAnswer) -> None:
+    def receive(self, group: GroupId, message: ReadIndexRequest | ReadIndexResponse) -> None:
         """Takes what a replica of `group`, perhaps this one, says."""
-        if isinstance(message, PointAnswer):
+        if isinstance(message, ReadIndexResponse):
             self._on_answer(group, message)
             return
         replica = self._replicas.get(group)
@@ -164,8 +164,8 @@ class PointExchange:
         index = Index(answer.index) if answer.status is Status.OK else None
         self._answer(group, question, index)
 
-    def _answer(self, group: GroupId, question: PointQuestion, index: Index | None) -> None:
-        answer = PointAnswer(question.to, question.sender, question.number, index)
+    def _answer(self, group: GroupId, question: ReadIndexRequest, index: Index | None) -> None:
+        answer = ReadIndexResponse(question.to, question.sender, question.number, index)
         if question.sender == question.to:
             self._on_answer(group, answer)
         else:

@@ -20,8 +20,8 @@ from kvstore.codec.byteslist import encode_optional_list
 from kvstore.codec.scan import Page, Scan, ViewAction, encode_page
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.context import Shared
-from kvstore.replica.expiry import Lifetimes
-from kvstore.replica.reads.intent_reads import HeldReads
+from kvstore.replica.expiry import KeyExpirer
+from kvstore.replica.reads.intent_reads import IntentReads
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Answer, ReadRequest, Status, TransactionsRead
 from kvstore.replica.turn_budget import TurnBudget
@@ -174,10 +174,10 @@ class ReadServer:
     """See the module."""
 
     def __init__(
-        self, views: ScanViews, lifetimes: Lifetimes, held: HeldReads, budget: TurnBudget
+        self, views: ScanViews, expirer: KeyExpirer, held: IntentReads, budget: TurnBudget
     ) -> None:
         self._budget = budget
-        self._lifetimes = lifetimes
+        self._expirer = expirer
         self._views = views
         self._held = held
 
@@ -189,7 +189,7 @@ class ReadServer:
             for request in requests:
                 request.settle(Answer(Status.OK, index=replica.core.applied))
             return
-        if len(replica.state.holds):
+        if len(replica.state.intents):
             held, state = self._held, replica.state
             requests = [each for each in requests if not held.defers(replica, state, each)]
         try:
@@ -206,8 +206,8 @@ class ReadServer:
             keys += request.keys
         at_once = len(keys) <= KEYS_AT_ONCE
         records = state.get_many(keys) if keys and at_once else []
-        lifetimes = self._lifetimes
-        over_ms = lifetimes.over_ms(replica)
+        expirer = self._expirer
+        over_ms = expirer.over_ms(replica)
         position = 0
         where = state.applied_index, state.term, state.revision
         budget, pages = self._budget, 0
@@ -230,9 +230,9 @@ class ReadServer:
                 found = self._transactions(replica, state, request)
                 request.settle(Answer(Status.OK, encoded(found), "", None, *where))
                 continue
-            told = lifetimes.living(replica, request, own, over_ms) if over_ms else own
-            if told is not None and request.wants_lifetimes:
-                told = lifetimes.left(replica, told)
+            told = expirer.living(replica, request, own, over_ms) if over_ms else own
+            if told is not None and request.wants_ttls:
+                told = expirer.left(replica, told)
             if told is not None:
                 result = encoded(told)
                 budget.spend(len(result))
@@ -256,8 +256,8 @@ class ReadServer:
         self, replica: Replica, state: PartitionState, request: TransactionsRead
     ) -> list[bytes | None]:
         if not request.partitions:
-            return state.fates_of(request.names)
-        clock_ms = self._lifetimes.clock_ms(replica)
+            return state.txn_statuses_of(request.names)
+        clock_ms = self._expirer.clock_ms(replica)
         return state.holders_of(request.names, clock_ms, request.partitions)
 
 

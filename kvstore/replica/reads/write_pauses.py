@@ -31,7 +31,7 @@ class WritePauses:
 
     def __init__(self, shared: Shared) -> None:
         self._monotonic_s = shared.monotonic_s
-        self._agenda = shared.agenda
+        self._scheduler = shared.scheduler
         self._pauses: dict[GroupId, _Pause] = {}
         self._next_s: dict[GroupId, float] = {}
         """When each partition may pause again."""
@@ -54,4 +54,4 @@ class WritePauses:
                 del self._pauses[group]
                 self._next_s[group] = now_s + min(took_s, PAUSE_S_MAX)
                 pause.replica.is_paused = False
-                self._agenda.schedule()
+                self._scheduler.schedule()

@@ -27,7 +27,7 @@ from kvstore.replica.replica import Replica
 ASKED_MAX: Final = 2
 """A leader runs so many rounds at a time that were asked for: its peers read for other leaders,
 too. A round that is merely due runs alone, and only while nobody asks for one."""
-PATIENCE: Final = 8
+TIMEOUT: Final = 8
 """Members may take so many times as long as the leader: others may come first there."""
 GRACE_TICKS: Final = 100
 """And so many more."""
@@ -75,7 +75,7 @@ class ScrubRounds:
         self._replicas = shared.replicas
         self._admission = shared.admission
         self._say = shared.outbox.say
-        self._touch = shared.agenda.touch
+        self._touch = shared.scheduler.touch
         self._decided = decided
         self._ticks = 0
         # In the order in which they were asked for.
@@ -151,7 +151,7 @@ class ScrubRounds:
             # This node is about to stop.
             round_.ticks_max = round_.age_ticks
         elif round_.ticks_max is None:
-            round_.ticks_max = PATIENCE * round_.age_ticks + GRACE_TICKS
+            round_.ticks_max = TIMEOUT * round_.age_ticks + GRACE_TICKS
 
     def _still_leads(self, group: GroupId, term: Term) -> bool:
         replica = self._replicas[group]

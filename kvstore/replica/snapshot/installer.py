@@ -31,7 +31,7 @@ from kvstore.storage.engine.keys import Section, generation_key, replica_prefix,
 from kvstore.storage.state.position import Generation, encode_generation
 
 
-class StateInstaller:
+class SnapshotInstaller:
     """See the module."""
 
     def __init__(

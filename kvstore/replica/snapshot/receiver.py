@@ -46,7 +46,7 @@ class _Stream:
     silent_ticks: int = 0
 
 
-class StateReceiver:
+class SnapshotReceiver:
     """See the module."""
 
     def __init__(self, shared: Shared) -> None:
@@ -149,7 +149,7 @@ class StateReceiver:
     def _tell_core(self, replica: Replica, request: SnapshotRequest) -> None:
         """The state that `request` describes is whole, or not needed."""
         replica.core.step(request)
-        self._shared.agenda.touch(replica)
+        self._shared.scheduler.touch(replica)
 
     def _take(self, group: GroupId, stream: _Stream, chunk: StateChunk) -> None:
         """Writes the records that `chunk` completes. When that is refused, it is as if the chunk

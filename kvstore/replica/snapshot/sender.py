@@ -85,7 +85,7 @@ class _Stream:
         return self.sequence - len(self.under_way)
 
 
-class StateSender:
+class SnapshotSender:
     """See the module."""
 
     def __init__(self, shared: Shared, random: Random) -> None:

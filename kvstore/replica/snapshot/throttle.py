@@ -7,7 +7,7 @@ from typing import Final
 CHUNKS_MAX: Final = 2
 PROMPT_S: Final = 0.002
 """An acknowledgement is prompt if it takes at most so much longer than the fastest one."""
-PATIENCE_TICKS: Final = 1200
+TIMEOUT_TICKS: Final = 1200
 """A minute by default."""
 
 
@@ -39,7 +39,7 @@ class Window:
         """A chunk was acknowledged, so long after it was sent."""
         self._fastest_s = min(self._fastest_s, took_s)
         self._rests = took_s > self._fastest_s + PROMPT_S
-        least = 1 + self._ticks // PATIENCE_TICKS
+        least = 1 + self._ticks // TIMEOUT_TICKS
         self._size = least if self._rests else max(least, CHUNKS_MAX)
 
     def tick(self) -> None:

@@ -20,7 +20,7 @@ from kvstore.cluster.ids import GroupId, Index, Term
 from kvstore.codec.command import ORDER, encode_command, with_clock
 from kvstore.codec.history import HistoryHead, HistoryOrder, HistoryPoint, encode_order
 from kvstore.replica.context import Shared
-from kvstore.replica.expiry import Lifetimes
+from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.replica import Replica
 
 SHARES: Final = 16
@@ -102,9 +102,9 @@ class _Reign:
 class Histories:
     """See the module."""
 
-    def __init__(self, shared: Shared, lifetimes: Lifetimes, limits: HistoryLimits) -> None:
+    def __init__(self, shared: Shared, expirer: KeyExpirer, limits: HistoryLimits) -> None:
         self._shared = shared
-        self._clock_ms = lifetimes.clock_ms
+        self._clock_ms = expirer.clock_ms
         self._limits = limits
         self._reigns: dict[GroupId, _Reign] = {}
         self._ticks = 0
@@ -178,7 +178,7 @@ class Histories:
             command = encode_command(ORDER, [b""], [encode_order(order)], timed=True)
             with contextlib.suppress(ProposalRefused):
                 reign.order = replica.core.propose(with_clock(command, clock_ms))
-                shared.agenda.touch(replica)
+                shared.scheduler.touch(replica)
 
 
 def _is_within(period_ms: int, then_ms: int | None, now_ms: int) -> bool:

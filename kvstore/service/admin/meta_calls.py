@@ -22,7 +22,7 @@ from kvstore.errors import OutcomeUnknown, Unavailable
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import AccessChange
-from kvstore.service.auth.caller_context import VISIT
+from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.service.leadership import confirm_leadership
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import Refusal
@@ -109,10 +109,14 @@ class MetaCalls:
 
     def _opener(self) -> OpenChannel:
         """What users ask is passed on for them: this node may do more than they."""
-        visit = VISIT.get()
-        if visit is None or self._open_for is None or visit.caller.node is not None:
+        caller_context = CALLER_CONTEXT.get()
+        if (
+            caller_context is None
+            or self._open_for is None
+            or caller_context.caller.node is not None
+        ):
             return self._open_channel
-        return self._open_for(visit.caller.user or "")
+        return self._open_for(caller_context.caller.user or "")
 
     async def propose(self, command: MetaCommand, result: Callable[[ClusterMap], T | None]) -> T:
         """Has the meta group carry out `command`, and waits until the map has its `result`."""

@@ -16,7 +16,7 @@ from google.protobuf.message import Message
 
 from kvstore.codec.text import to_cell
 from kvstore.security.access import PREFIXES_MAX
-from kvstore.service.auth.caller_context import VISIT, Visit
+from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 
 _NAME: Final = "kvstore.audit"
 _SAME_S: Final = 60.0
@@ -42,34 +42,36 @@ _repeats: Final[OrderedDict[tuple[object, ...], _Repeats]] = OrderedDict()
 """The oldest first."""
 
 
-def login(visit: Visit) -> None:
+def login(caller_context: CallerContext) -> None:
     """A user is known on a connection from now on."""
-    _log.info("login", **_who(visit))
+    _log.info("login", **_who(caller_context))
 
 
-def admin_call(visit: Visit, call: str, request: Message) -> None:
+def admin_call(caller_context: CallerContext, call: str, request: Message) -> None:
     """Somebody manages the cluster."""
-    _log.info("admin call", call=call, **dict(_fields_of(request)), **_who(visit))
+    _log.info("admin call", call=call, **dict(_fields_of(request)), **_who(caller_context))
 
 
 def access_changed(request: Message, epoch: int) -> None:
     """The cluster has changed a user or a role, as `request` of the current call asks."""
-    _log.info("access changed", epoch=epoch, **dict(_fields_of(request)), **_who(VISIT.get()))
+    _log.info(
+        "access changed", epoch=epoch, **dict(_fields_of(request)), **_who(CALLER_CONTEXT.get())
+    )
 
 
 def denied(reason: str, key: bytes | None) -> None:
     """The caller whose call is answered may not do something with `key`; None: with a range."""
-    visit = VISIT.get()
-    if visit is not None:
+    caller_context = CALLER_CONTEXT.get()
+    if caller_context is not None:
         named = {} if key is None else {"key": _text(key)}
-        refused(visit, "/kvstore.v1.KV/Batch", reason, **named)
+        refused(caller_context, "/kvstore.v1.KV/Batch", reason, **named)
 
 
-def refused(visit: Visit, call: str, reason: str, **more: str) -> None:
+def refused(caller_context: CallerContext, call: str, reason: str, **more: str) -> None:
     """Somebody may not do what was asked."""
-    caller = visit.caller
+    caller = caller_context.caller
     what = (caller.user, caller.node, caller.peer.rpartition(":")[0], call)
-    fields = {"call": call, "reason": reason, **more, **_who(visit)}
+    fields = {"call": call, "reason": reason, **more, **_who(caller_context)}
     repeats = _repeats.get(what)
     if repeats is not None:
         repeats.count += 1
@@ -96,22 +98,26 @@ def _log_repeats(repeats: _Repeats) -> None:
         _log.warning("refused", times=repeats.count, **repeats.last)
 
 
-def wrong_token(visit: Visit, call: str, in_a_row: int) -> None:
+def wrong_token(caller_context: CallerContext, call: str, in_a_row: int) -> None:
     """A token was nobody's. Told for the 1st, 2nd, 4th, 8th: whoever guesses must not fill the
     disk."""
     if in_a_row & (in_a_row - 1) == 0:
-        _log.warning("wrong token", call=call, in_a_row=in_a_row, **_who(visit))
+        _log.warning("wrong token", call=call, in_a_row=in_a_row, **_who(caller_context))
 
 
-def ended(visit: Visit, reason: str) -> None:
+def ended(caller_context: CallerContext, reason: str) -> None:
     """A call under way is not allowed any more."""
-    _log.warning("ended", reason=reason, **_who(visit))
+    _log.warning("ended", reason=reason, **_who(caller_context))
 
 
-def _who(visit: Visit | None) -> dict[str, str]:
+def _who(caller_context: CallerContext | None) -> dict[str, str]:
     named: dict[str, str | None] = {"logger": _NAME}
-    if visit is not None:
-        named |= {"user": visit.caller.user, "node": visit.caller.node, "peer": visit.caller.peer}
+    if caller_context is not None:
+        named |= {
+            "user": caller_context.caller.user,
+            "node": caller_context.caller.node,
+            "peer": caller_context.caller.peer,
+        }
     return {name: value for name, value in named.items() if value}
 
 

@@ -20,7 +20,7 @@ NEWS_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Visit:
+class CallerContext:
     """What is known of a caller, as of one epoch of `access` and one of the map."""
 
     caller: Caller
@@ -49,7 +49,7 @@ class Visit:
         return None if rights is None or rights.are_for_all_keys else rights
 
 
-VISIT: Final[ContextVar[Visit | None]] = ContextVar("visit", default=None)
+CALLER_CONTEXT: Final[ContextVar[CallerContext | None]] = ContextVar("visit", default=None)
 """Of the call that the current task answers; None: nobody has asked who calls."""
 
 
@@ -60,22 +60,24 @@ def is_member(node: str, cluster_map: ClusterMap | None) -> bool:
 
 def current_limits() -> Rights | None:
     """What the current call may do with keys; None: everything."""
-    visit = VISIT.get()
-    return None if visit is None else visit.limits
+    caller_context = CALLER_CONTEXT.get()
+    return None if caller_context is None else caller_context.limits
 
 
 def require_ranges(ranges: Sequence[KeyRange]) -> None:
     """Raises PermissionDenied unless the current call may read all those keys. One that takes long
     ends as soon as it may not any more. No ranges: all keys."""
-    visit = VISIT.get()
-    if visit is None or visit.rights is None:
+    caller_context = CALLER_CONTEXT.get()
+    if caller_context is None or caller_context.rights is None:
         return
     wanted = ranges or [(b"", None)]
-    if visit.ranges is not None:
-        visit.ranges.extend(wanted)
+    if caller_context.ranges is not None:
+        caller_context.ranges.extend(wanted)
     for start, end in wanted:
-        if not visit.rights.reads.have_all(start, end):
-            raise PermissionDenied(f"user {visit.caller.user} may not read {in_words(start, end)}")
+        if not caller_context.rights.reads.have_all(start, end):
+            raise PermissionDenied(
+                f"user {caller_context.caller.user} may not read {in_words(start, end)}"
+            )
 
 
 def in_words(start: bytes, end: bytes | None) -> str:

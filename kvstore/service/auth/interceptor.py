@@ -31,7 +31,7 @@ from kvstore.security.caller import Caller
 from kvstore.security.login import TOKEN_HEADER, USER_HEADER, token_in
 from kvstore.security.slowdown import Slowdown, delay_s
 from kvstore.service.auth import audit
-from kvstore.service.auth.caller_context import NEWS_S, VISIT, Visit, is_member
+from kvstore.service.auth.caller_context import CALLER_CONTEXT, NEWS_S, CallerContext, is_member
 from kvstore.service.auth.permissions import NEEDS, Need
 from kvstore.service.rpc.handlers import Context, Methods, as_status
 from kvstore.storage.apply.meta_machine import MetaMachine
@@ -47,7 +47,7 @@ _CATCHING_UP_S_MAX: Final = 5.0
 """A node that finds no leader of the meta group goes on with the users that it knows."""
 
 
-class Doorkeeper:
+class AuthInterceptor:
     """See the module."""
 
     def __init__(
@@ -71,7 +71,7 @@ class Doorkeeper:
         self._delayed = 0
         self._checked = meta.access
         """As of which the calls in `_long` are allowed."""
-        self._long: dict[Context, tuple[Need, Visit]] = {}
+        self._long: dict[Context, tuple[Need, CallerContext]] = {}
 
     def guarded(self, methods: Methods) -> Methods:
         """The same methods for those who may call them."""
@@ -95,58 +95,63 @@ class Doorkeeper:
     async def _let_in(self, need: Need, answer: Any, request: Any, context: Context) -> Any:
         """Of a node where permissions are off."""
         if need is not Need.NODE:
-            VISIT.set(self._visit_of(context))
+            CALLER_CONTEXT.set(self._caller_context_of(context))
         return await answer(request, context)
 
     async def _answer(
         self, path: str, need: Need, answer: Any, request: Any, context: Context
     ) -> Any:
-        visit = self._visit_of(context)
-        if visit.problem or need is not Need.USER or self._is_catching_up:
-            visit = await self._admitted(path, need, context)
+        caller_context = self._caller_context_of(context)
+        if caller_context.problem or need is not Need.USER or self._is_catching_up:
+            caller_context = await self._admitted(path, need, context)
         if need is Need.ADMIN:
-            audit.admin_call(visit, path, request)
-        VISIT.set(None if need is Need.NODE else visit)
+            audit.admin_call(caller_context, path, request)
+        CALLER_CONTEXT.set(None if need is Need.NODE else caller_context)
         return await answer(request, context)
 
     async def _answer_long(
         self, path: str, need: Need, answer: Any, request: Any, context: Context
     ) -> Any:
-        visit = replace(await self._admitted(path, need, context), ranges=[])
-        VISIT.set(visit)
-        self._long[context] = need, visit
+        caller_context = replace(await self._admitted(path, need, context), ranges=[])
+        CALLER_CONTEXT.set(caller_context)
+        self._long[context] = need, caller_context
         try:
             return await answer(request, context)
         except CallFailed as error:
             if error.code is Code.PERMISSION_DENIED:
                 if not self._knows_all:
                     raise as_status(_NO_NEWS) from None
-                audit.refused(visit, path, error.details)
+                audit.refused(caller_context, path, error.details)
             raise
         finally:
             self._long.pop(context, None)
 
-    def _visit_of(self, context: Context) -> Visit:
+    def _caller_context_of(self, context: Context) -> CallerContext:
         """Who calls, as this connection has shown it before, or as it is found out now."""
         headers, visits = context.headers, context.visits
         shown = headers.get(TOKEN_HEADER), headers.get(USER_HEADER)
         # A dict looks at hashes that only this process can make: its time tells nothing of tokens.
-        visit: Visit | None = visits.get(shown)
+        caller_context: CallerContext | None = visits.get(shown)
         access, cluster_map = self._meta.access, self._meta.map
         if (
-            visit is None
-            or visit.access is not access
-            or (visit.cluster_map is not cluster_map and context.caller.node is not None)
+            caller_context is None
+            or caller_context.access is not access
+            or (caller_context.cluster_map is not cluster_map and context.caller.node is not None)
         ):
-            is_new = visit is None
-            visit = self._recognize(context, access, cluster_map, *shown)
+            is_new = caller_context is None
+            caller_context = self._recognize(context, access, cluster_map, *shown)
             if len(visits) >= _VISITS_MAX:
                 visits.clear()
-            if not visit.is_guess:
-                visits[shown] = visit
-            if is_new and self._is_on and not visit.problem and visit.caller.user is not None:
-                audit.login(visit)
-        return visit
+            if not caller_context.is_guess:
+                visits[shown] = caller_context
+            if (
+                is_new
+                and self._is_on
+                and not caller_context.problem
+                and caller_context.caller.user is not None
+            ):
+                audit.login(caller_context)
+        return caller_context
 
     def _recognize(
         self,
@@ -155,7 +160,7 @@ class Doorkeeper:
         cluster_map: ClusterMap | None,
         authorization: str | None,
         passed_on: str | None,
-    ) -> Visit:
+    ) -> CallerContext:
         caller, problem, is_guess = context.caller, "", False
         if passed_on is not None:
             is_believed = caller.node is not None and is_member(caller.node, cluster_map)
@@ -175,24 +180,26 @@ class Doorkeeper:
         rights = None
         if self._is_on:
             rights = NO_RIGHTS if problem else _rights_of(caller, access, cluster_map)
-        return Visit(caller, access, cluster_map, rights, problem, is_guess)
+        return CallerContext(caller, access, cluster_map, rights, problem, is_guess)
 
-    async def _admitted(self, path: str, need: Need, context: Context) -> Visit:
+    async def _admitted(self, path: str, need: Need, context: Context) -> CallerContext:
         """Who calls; raises CallFailed where that may not be."""
-        visit = self._visit_of(context)
-        if visit.is_guess and self._knows_all:
-            await self._hold_back(path, visit, context.time_remaining())
-            visit = self._visit_of(context)  # this node may have learnt of the token meanwhile
+        caller_context = self._caller_context_of(context)
+        if caller_context.is_guess and self._knows_all:
+            await self._hold_back(path, caller_context, context.time_remaining())
+            caller_context = self._caller_context_of(
+                context
+            )  # this node may have learnt of the token meanwhile
         is_of_keys = need is Need.READ_ALL or path.startswith(_KEYS)
-        if self._is_catching_up and is_of_keys and visit.caller.node is None:
+        if self._is_catching_up and is_of_keys and caller_context.caller.node is None:
             raise as_status(_NO_NEWS)
-        reason = _refusal(visit, need)
+        reason = _refusal(caller_context, need)
         if reason is None:
-            return visit
+            return caller_context
         if not self._knows_all:
             raise as_status(_NO_NEWS)
-        if not visit.is_guess:
-            audit.refused(visit, path, str(reason))
+        if not caller_context.is_guess:
+            audit.refused(caller_context, path, str(reason))
         raise as_status(reason)
 
     @property
@@ -200,12 +207,14 @@ class Doorkeeper:
         """Whether no change of users is older than it may be before all nodes know it."""
         return self._has_news_of(self._now_s() - NEWS_S)
 
-    async def _hold_back(self, path: str, visit: Visit, left_s: float | None) -> None:
+    async def _hold_back(
+        self, path: str, caller_context: CallerContext, left_s: float | None
+    ) -> None:
         """Delays the refusal of a wrong token, longer each time. The delay is at most half of
         `left_s`, the time left for the call, so that a revoked caller learns why it is refused."""
-        address = visit.caller.peer.rpartition(":")[0]
+        address = caller_context.caller.peer.rpartition(":")[0]
         count = self._slowdown.note_wrong(address, self._now_s())
-        audit.wrong_token(visit, path, count)
+        audit.wrong_token(caller_context, path, count)
         if self._delayed < _DELAYED_MAX:
             self._delayed += 1
             try:
@@ -225,12 +234,12 @@ class Doorkeeper:
             return
         self._checked = access
         for context, (need, before) in list(self._long.items()):
-            visit = replace(self._visit_of(context), ranges=before.ranges)
-            reason = _refusal(visit, need) or _refusal_of_ranges(visit)
+            caller_context = replace(self._caller_context_of(context), ranges=before.ranges)
+            reason = _refusal(caller_context, need) or _refusal_of_ranges(caller_context)
             if reason is None:
-                self._long[context] = need, visit
+                self._long[context] = need, caller_context
                 continue
-            audit.ended(visit, str(reason))
+            audit.ended(caller_context, str(reason))
             del self._long[context]
             context.end(as_status(reason))
 
@@ -253,34 +262,34 @@ def _rights_of(caller: Caller, access: Access, cluster_map: ClusterMap | None) -
 _NO_NEWS: Final = Unavailable("this node may not know the cluster's newest users: ask another one")
 
 
-def _refusal(visit: Visit, need: Need) -> KVStoreError | None:
+def _refusal(caller_context: CallerContext, need: Need) -> KVStoreError | None:
     """Why a call is refused; None: it is not."""
-    if visit.problem and visit.cluster_map is None:
+    if caller_context.problem and caller_context.cluster_map is None:
         return _NO_NEWS  # it may be new, or have lost its data
-    if visit.problem:
-        return Unauthenticated(visit.problem)
+    if caller_context.problem:
+        return Unauthenticated(caller_context.problem)
     if need is Need.USER:
         return None
-    rights = visit.rights or NO_RIGHTS
+    rights = caller_context.rights or NO_RIGHTS
     is_met = {
         Need.READ_ALL: rights.reads.are_all,
-        Need.ADMIN: rights.is_admin or visit.is_of_member,
-        Need.NODE: visit.caller.node is not None,
+        Need.ADMIN: rights.is_admin or caller_context.is_of_member,
+        Need.NODE: caller_context.caller.node is not None,
     }[need]
     if is_met:
         return None
-    sentence = f"this call is for {need.value}, and {_named(visit)} is not one"
+    sentence = f"this call is for {need.value}, and {_named(caller_context)} is not one"
     return PermissionDenied(sentence)
 
 
-def _refusal_of_ranges(visit: Visit) -> KVStoreError | None:
-    reads = (visit.rights or NO_RIGHTS).reads
-    if all(reads.have_all(start, end) for start, end in visit.ranges or ()):
+def _refusal_of_ranges(caller_context: CallerContext) -> KVStoreError | None:
+    reads = (caller_context.rights or NO_RIGHTS).reads
+    if all(reads.have_all(start, end) for start, end in caller_context.ranges or ()):
         return None
-    sentence = f"{_named(visit)} may not read these keys any more"
+    sentence = f"{_named(caller_context)} may not read these keys any more"
     return PermissionDenied(sentence)
 
 
-def _named(visit: Visit) -> str:
-    caller = visit.caller
+def _named(caller_context: CallerContext) -> str:
+    caller = caller_context.caller
     return f"user {caller.user}" if caller.user is not None else f"node {caller.node}"

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final, cast
 
 from kvstore.client import AsyncClient
-from kvstore.service.auth.caller_context import VISIT
+from kvstore.service.auth.caller_context import CALLER_CONTEXT
 
 CLIENTS_MAX: Final = 64
 """Beyond this, those that nobody uses now are closed. Each has connections to the nodes."""
@@ -32,7 +32,7 @@ class _Client:
         return self.client
 
 
-class Behalf:
+class UserClients:
     """See the module. Has all that an AsyncClient has: that of the user whose call is answered."""
 
     def __init__(self, nobody: AsyncClient, make: Callable[[str], AsyncClient]) -> None:
@@ -51,10 +51,10 @@ class Behalf:
         return cast("AsyncClient", self)
 
     def _current(self) -> AsyncClient:
-        visit = VISIT.get()
-        if visit is None or visit.caller.user is None:
+        caller_context = CALLER_CONTEXT.get()
+        if caller_context is None or caller_context.caller.user is None:
             return self._nobody
-        user = visit.caller.user
+        user = caller_context.caller.user
         known = self._clients.get(user)
         if known is None:
             self._make_room()

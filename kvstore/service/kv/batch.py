@@ -30,7 +30,7 @@ from kvstore.replica.requests import (
 from kvstore.replica.traces import Traced, Traces
 from kvstore.security.access import Rights
 from kvstore.service.auth import audit
-from kvstore.service.auth.caller_context import NEWS_S, VISIT
+from kvstore.service.auth.caller_context import CALLER_CONTEXT, NEWS_S
 from kvstore.service.auth.key_checks import Denied, require_reads, require_writes
 from kvstore.service.kv.validate import check_command, keys_in, names_in, question_of
 from kvstore.service.node_view import NodeView
@@ -164,13 +164,13 @@ def checked_read(
         keys = read.keys
     else:
         read = ReadRequest(reply, slot, question_of(kind, body, limits))
-        read.wants_lifetimes = kind == pb.SECTION_KIND_LIFETIMES
+        read.wants_ttls = kind == pb.SECTION_KIND_LIFETIMES
         keys = read.keys
     if read.scan is not None:
         check_scan_bound("start", read.scan.start)
         check_scan_bound("end", read.scan.end or b"")
-        visit = VISIT.get()
-        read.user = "" if visit is None else visit.caller.user or ""
+        caller_context = CALLER_CONTEXT.get()
+        read.user = "" if caller_context is None else caller_context.caller.user or ""
     if rights is not None:
         require_reads(read.scan or keys, rights)
     return read

@@ -37,7 +37,7 @@ _PARTS_AT_ONCE: Final = 128
 T = TypeVar("T")
 
 
-class PlainCalls:
+class GatewayCalls:
     """See the module. `client` finds the leaders, wherever they are."""
 
     __slots__ = ("_client", "_room")

@@ -11,7 +11,7 @@ from datetime import timedelta
 from typing import Any, Final
 
 from kvstore.client.consistency import Consistency, Level, Receipt, Seen, Stale
-from kvstore.codec.change import LIFETIME_MS_MAX, Fence
+from kvstore.codec.change import TTL_MS_MAX, Fence
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import Subject
 from kvstore.errors import InvalidArgument
@@ -84,8 +84,8 @@ def operation_of(request: Any) -> Any:
 
 
 def _ttl_of(ttl_ms: int) -> timedelta:
-    if not 1 <= ttl_ms <= LIFETIME_MS_MAX:
-        raise InvalidArgument(f"ttl_ms is {ttl_ms}; it must be 1 to {LIFETIME_MS_MAX}, or absent")
+    if not 1 <= ttl_ms <= TTL_MS_MAX:
+        raise InvalidArgument(f"ttl_ms is {ttl_ms}; it must be 1 to {TTL_MS_MAX}, or absent")
     return timedelta(milliseconds=ttl_ms)
 
 

@@ -25,7 +25,7 @@ CHANGES_MAX: Final = 1024
 PROGRESS_S: Final = 30.0
 """A stream without changes gets a message so often, also with the same cursor as before: proxies
 end silent streams."""
-PATIENCE_S: Final = 2.0
+TIMEOUT_S: Final = 2.0
 """A caller that takes longer to read a message is slow: see the module."""
 _STOPPING: Final = "this node stops: go on at another one, with the last cursor"
 _KINDS: Final = {
@@ -94,7 +94,7 @@ class WatchCalls:
 async def _is_read(message: pb.WatchResponse, context: Context) -> bool:
     """Sends `message`; whether the caller soon has room for the next one."""
     try:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             await context.write(message)
     except TimeoutError:
         return False

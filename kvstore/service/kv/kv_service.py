@@ -16,7 +16,7 @@ from kvstore.service.auth.caller_context import current_limits
 from kvstore.service.kv.batch import SECTIONS_MAX, BatchReply, enter, follow, response_of
 from kvstore.service.kv.batch_waves import Waves, is_small
 from kvstore.service.kv.events import EventCalls
-from kvstore.service.kv.gateway import PlainCalls
+from kvstore.service.kv.gateway import GatewayCalls
 from kvstore.service.kv.gateway_watch import WatchCalls
 from kvstore.service.kv.quotas import AnswerRoom
 from kvstore.service.node_view import NodeView
@@ -40,7 +40,7 @@ class KVService:
         self._tick_s = tick_ms / 1000
         self._room = AnswerRoom()
         self._events = EventCalls(view, self._room, self._tick_s)
-        self._plain = PlainCalls(client, self._room)
+        self._plain = GatewayCalls(client, self._room)
         self._watches = WatchCalls(client)
 
     def handler(self) -> Methods:

@@ -11,7 +11,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import ResourceExhausted
-from kvstore.service.auth.caller_context import VISIT
+from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.service.rpc.handlers import Context, time_left_s
 
 _USUAL_BYTES: Final = 64 << 10
@@ -65,8 +65,12 @@ class Shares:
 
 def caller_of(context: Context) -> str:
     """Whose share a call uses: its user's, or its connection's if the node requires no users."""
-    visit = VISIT.get()
-    user = None if visit is None or visit.rights is None else visit.caller.user
+    caller_context = CALLER_CONTEXT.get()
+    user = (
+        None
+        if caller_context is None or caller_context.rights is None
+        else caller_context.caller.user
+    )
     return context.peer() if user is None else f"user {user}"
 
 

@@ -202,7 +202,7 @@ def _check_change(change: Change, limits: Limits) -> bool:
             )
         if not 1 <= token <= INTEGER_MAX:
             raise InvalidArgument(f"a token is {token}; the limit is 1 to {INTEGER_MAX}")
-    return change.lifetime_ms is not None
+    return change.ttl_ms is not None
 
 
 def question_of(kind: int, body: bytes, limits: Limits) -> list[bytes] | Scan:

@@ -28,7 +28,7 @@ _PORT_MAX: Final = 65_535
 _ACCEPTS_AT_ONCE: Final = 64
 """After so many accepted connections, others have their turn on the event loop."""
 _PAUSE_S: Final = 0.5
-_PATIENCE_S: Final = 5.0
+_TIMEOUT_S: Final = 5.0
 
 _FILES_WANTED: Final = 65_536
 """More connections than that would need more memory than a node should take."""
@@ -159,7 +159,7 @@ class Silent:
         visitor.setblocking(False)
         loop.add_reader(visitor, _complete, heard)
         try:
-            await asyncio.wait((heard,), timeout=_PATIENCE_S)
+            await asyncio.wait((heard,), timeout=_TIMEOUT_S)
             return visitor.recv(1, socket.MSG_PEEK)
         except OSError:
             return b""

@@ -27,7 +27,7 @@ from kvstore.storage.apply.header_cache import HeadCache, head_of
 from kvstore.storage.apply.simple_writes import SimpleWrites
 from kvstore.storage.engine.engine import Engine, WriteBatch
 from kvstore.storage.state.history import HistoryChanges
-from kvstore.storage.state.intents import meets_hold
+from kvstore.storage.state.intents import meets_intent
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.position import encode_position
 
@@ -157,7 +157,7 @@ def _plan(work: RoundWork) -> list[_Part]:
     for state, entries in work:
         expected = state.applied_index
         commands: list[Command | None] = []
-        is_simple = not len(state.holds) and (
+        is_simple = not len(state.intents) and (
             state.history.head is None or not state.history.head.previous
         )
         for entry in entries:
@@ -212,7 +212,7 @@ def _apply_entries(part: _Part, way: _Way, history: HistoryChanges | None) -> li
         entry, stamp = entries[place], command.stamp
         if stamp is not None:
             known = state.sessions.answer(stamp, Index(entry.index - 1))
-            if known is None and len(state.holds) and meets_hold(state.holds, command):
+            if known is None and len(state.intents) and meets_intent(state.intents, command):
                 known = encode_refusal(CommandOutcome.WINDOW_FULL, entry.index - 1)
             if known is not None:
                 results.append(known)

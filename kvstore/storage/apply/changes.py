@@ -48,7 +48,7 @@ from kvstore.codec.transaction import (
     encode_transaction_answer,
 )
 from kvstore.storage.apply.journal import Journal
-from kvstore.storage.apply.overlay import Trial
+from kvstore.storage.apply.overlay import Overlay
 from kvstore.storage.apply.two_phase import Pass, Steps
 from kvstore.storage.engine.engine import WriteBatch
 from kvstore.storage.state.expiry import expiry_key
@@ -59,7 +59,7 @@ WORK_BYTES_MAX: Final = 32 << 20
 """One command may rewrite or return so many bytes of stored values."""
 
 _U64: Final = Struct("<Q")
-_KEEP_LIFETIME: Final = frozenset((Action.INCREMENT, Action.APPEND))
+_KEEP_TTL: Final = frozenset((Action.INCREMENT, Action.APPEND))
 _HELD: Final = ChangeAnswer(ChangeStatus.HELD)
 _STEPS: Final = STEP_KINDS + bytes((OperationKind.YIELD,))
 _WRITES_ONE: Final = bytes((OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE))
@@ -73,8 +73,8 @@ class PartitionChanges:
         "_decoded",
         "_fences",
         "_history",
-        "_holds",
         "_index",
+        "_intents",
         "_is_prepared",
         "_journal",
         "_records",
@@ -89,10 +89,10 @@ class PartitionChanges:
         self._state = state
         self._history = history
         self._journal = Journal(state.group)
-        self._records = Trial[bytes](state.get_many)
-        self._fences = Trial[int](state.fence_tokens)
-        self._holds = state.holds
-        self._steps = Steps(state.holds, state.fates, self._journal, self._attempt)
+        self._records = Overlay[bytes](state.get_many)
+        self._fences = Overlay[int](state.fence_tokens)
+        self._intents = state.intents
+        self._steps = Steps(state.intents, state.txn_statuses, self._journal, self._attempt)
         self._index = Index(0)
         self._rules = 0
         self._budget = 0
@@ -177,7 +177,7 @@ class PartitionChanges:
         if kind in _STEPS:
             step = self._steps.apply(kind, argument, self._index, self.clock_ms, self._rules)
             return encode_step_answer(step), None
-        if len(self._holds) and not self._is_prepared and self._is_held(kind, key):
+        if len(self._intents) and not self._is_prepared and self._is_held(kind, key):
             return encode_answer(_HELD), _HELD
         if kind == OperationKind.PUT:
             self._put(key, argument, 0)
@@ -204,8 +204,8 @@ class PartitionChanges:
     def _is_held(self, kind: int, key: bytes) -> bool:
         """Whether a transaction over several partitions stands in the way of an operation."""
         if kind == OperationKind.GET:
-            return self._holds.writer(key) is not None
-        return kind in _WRITES_ONE and self._holds.holder(key) is not None
+            return self._intents.writer(key) is not None
+        return kind in _WRITES_ONE and self._intents.holder(key) is not None
 
     def _put(self, key: bytes, value: bytes, expiry_ms: int) -> None:
         stored = self._records.get(key)
@@ -229,7 +229,7 @@ class PartitionChanges:
         if (
             record is not None
             and record.expiry_ms == expiry_ms <= self.clock_ms
-            and self._holds.holder(key) is None
+            and self._intents.holder(key) is None
         ):
             self._delete(key, OperationKind.EXPIRE)
 
@@ -259,16 +259,16 @@ class PartitionChanges:
             seen = self._token_seen(fence.lock)
             if seen > fence.token:
                 return ChangeAnswer(ChangeStatus.FENCED, seen)
-            if self._holds.is_fenced(fence.lock, fence.token):
+            if self._intents.is_fenced(fence.lock, fence.token):
                 return _HELD
-            if self._rules and self._holds.has_other_token(fence.lock, fence.token):
+            if self._rules and self._intents.has_other_token(fence.lock, fence.token):
                 return _HELD
-        holds = (
+        is_met = (
             not (change.if_absent and old is not None)
             and change.if_revision in (None, 0 if old is None else old.mod_revision)
             and change.if_value in (None, None if old is None else old.value)
         )
-        if holds:
+        if is_met:
             return None
         return ChangeAnswer(ChangeStatus.CONDITION_FAILED, 0 if old is None else old.mod_revision)
 
@@ -293,8 +293,8 @@ class PartitionChanges:
         if value is None:
             self._delete(key)
             return answer
-        expiry_ms = 0 if change.lifetime_ms is None else self.clock_ms + change.lifetime_ms
-        if change.lifetime_ms is None and old is not None and change.action in _KEEP_LIFETIME:
+        expiry_ms = 0 if change.ttl_ms is None else self.clock_ms + change.ttl_ms
+        if change.ttl_ms is None and old is not None and change.action in _KEEP_TTL:
             expiry_ms = old.expiry_ms
         self._put(key, value, expiry_ms)
         return answer
@@ -305,16 +305,16 @@ class PartitionChanges:
         transaction = decode_transaction(argument)
         keys = [each.key for each in transaction.comparisons]
         self._records.fetch(keys)
-        if len(self._holds) and any(self._holds.writer(key) is not None for key in keys):
+        if len(self._intents) and any(self._intents.writer(key) is not None for key in keys):
             held = TransactionAnswer(Branch.FAILED, 0, encode_answer(_HELD))
             return encode_transaction_answer(held)
-        holds = all(each.holds_for(self._record(each.key)) for each in transaction.comparisons)
-        operations = transaction.then if holds else transaction.otherwise
+        is_met = all(each.holds_for(self._record(each.key)) for each in transaction.comparisons)
+        operations = transaction.then if is_met else transaction.otherwise
         first = len(self._journal)
         revisions, extras, failure = self._do_all_or_none(operations, keeps=True)
         if failure is None:
             self._journal.note_transaction(first)
-            branch = Branch.THEN if holds else Branch.ELSE
+            branch = Branch.THEN if is_met else Branch.ELSE
             answer = TransactionAnswer(branch, 0, encode_results(revisions, extras))
         else:
             answer = TransactionAnswer(Branch.FAILED, len(revisions), encode_answer(failure))

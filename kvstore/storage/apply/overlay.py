@@ -11,7 +11,7 @@ _FETCH_MAX: Final = 64
 """Keys in one read, which holds the node's loop: values may be large."""
 
 
-class Trial(Generic[T]):
+class Overlay(Generic[T]):
     """A map over another one that is only read. `begin` opens a part that may be rolled back."""
 
     def __init__(self, read: Callable[[Sequence[bytes]], Sequence[T | None]]) -> None:

@@ -13,28 +13,28 @@ from kvstore.cluster.ids import Index
 from kvstore.codec.command import OperationKind
 from kvstore.codec.steps import (
     WRITES_MAX,
-    Fate,
-    FateKind,
     StepAnswer,
     StepStatus,
+    TxnStatus,
+    TxnStatusKind,
     decode_abort,
     decode_commit,
     decode_forget,
     decode_prepare,
     decode_resolve,
-    encode_fate,
+    encode_txn_status,
     shown_name,
 )
 from kvstore.codec.transaction import Transaction
 from kvstore.errors import InvariantViolation
 from kvstore.storage.apply.journal import Journal
 from kvstore.storage.state.intents import (
-    FATES_MAX,
-    HOLDS_MAX,
+    INTENTS_MAX,
+    TXN_STATUSES_MAX,
     Claims,
-    Fates,
-    Hold,
-    Holds,
+    Intent,
+    Intents,
+    TxnStatuses,
     claims_of,
 )
 
@@ -60,9 +60,11 @@ Attempt = Callable[[Transaction, Pass, int], StepAnswer]
 class Steps:
     """See the module."""
 
-    def __init__(self, holds: Holds, fates: Fates, journal: Journal, attempt: Attempt) -> None:
-        self._holds = holds
-        self._fates = fates
+    def __init__(
+        self, intents: Intents, txn_statuses: TxnStatuses, journal: Journal, attempt: Attempt
+    ) -> None:
+        self._intents = intents
+        self._txn_statuses = txn_statuses
         self._journal = journal
         self._attempt = attempt
 
@@ -80,45 +82,45 @@ class Steps:
             return self._resolve(argument, rules)
         if kind == OperationKind.ABORT:
             return self._abort(decode_abort(argument), index)
-        self._fates.forget(*decode_forget(argument))
+        self._txn_statuses.forget(*decode_forget(argument))
         return StepAnswer(StepStatus.DONE)
 
     def _prepare(self, argument: bytes, index: Index, clock_ms: int, rules: int) -> StepAnswer:
         """Holds the keys, unless another transaction does. Asked again, it answers the same."""
         step = decode_prepare(argument)
-        hold, reason = self._holds.get(step.id), Pass.PREPARE
-        if hold is None:
+        intent, reason = self._intents.get(step.id), Pass.PREPARE
+        if intent is None:
             claims = claims_of(step.transaction)
             rival = self._rival(claims)
             if rival is not None:
                 return rival
-            if len(self._holds) >= HOLDS_MAX:
+            if len(self._intents) >= INTENTS_MAX:
                 return StepAnswer(StepStatus.FULL)
-            hold = Hold(index, clock_ms, step, claims)
+            intent = Intent(index, clock_ms, step, claims)
         elif rules:
             reason = Pass.REPEAT
         else:
             # Release 0.2.0 checks it anew, and loses the hold if that fails.
-            self._holds.set(step.id, None)
-        answer = self._attempt(hold.step.transaction, reason, hold.clock_ms)
+            self._intents.set(step.id, None)
+        answer = self._attempt(intent.step.transaction, reason, intent.clock_ms)
         if answer.status is not StepStatus.DONE:
             return answer
-        self._holds.set(step.id, hold)
-        return StepAnswer(StepStatus.DONE, hold.number, answer.writes, step.id, answer.rest)
+        self._intents.set(step.id, intent)
+        return StepAnswer(StepStatus.DONE, intent.number, answer.writes, step.id, answer.rest)
 
     def _commit(self, argument: bytes, index: Index, clock_ms: int) -> StepAnswer:
         """Decides, and does what the transaction does here."""
         step = decode_commit(argument)
-        fate = self._fates.get(step.id)
-        if fate is not None:
-            is_over = fate.kind is FateKind.ABORTED
+        txn_status = self._txn_statuses.get(step.id)
+        if txn_status is not None:
+            is_over = txn_status.kind is TxnStatusKind.ABORTED
             return StepAnswer(StepStatus.ABORTED if is_over else StepStatus.COMMITTED)
-        if step.ticket < self._fates.floor:
+        if step.ticket < self._txn_statuses.floor:
             return StepAnswer(StepStatus.STALE, index)
-        rival = self._rival(claims_of(step.transaction)) if len(self._holds) else None
+        rival = self._rival(claims_of(step.transaction)) if len(self._intents) else None
         if rival is not None:
             return rival
-        if not self._fates.has_room(FATES_MAX):
+        if not self._txn_statuses.has_room(TXN_STATUSES_MAX):
             return StepAnswer(StepStatus.FULL)
         first = len(self._journal)
         answer = self._attempt(step.transaction, Pass.COMMIT, clock_ms)
@@ -127,41 +129,45 @@ class Steps:
         writes = min(step.writes + answer.writes, WRITES_MAX)
         self._journal.note_transaction(first, shown_name(step.id), writes)
         if step.keys:  # else nobody else needs to know
-            self._fates.set(step.id, Fate(FateKind.COMMITTED, index, writes, step.holds, step.keys))
+            self._txn_statuses.set(
+                step.id, TxnStatus(TxnStatusKind.COMMITTED, index, writes, step.intents, step.keys)
+            )
         return StepAnswer(StepStatus.DONE, index, writes, step.id, answer.rest)
 
     def _resolve(self, argument: bytes, rules: int) -> StepAnswer:
         """Ends a hold, and does what it was for if the transaction committed with it."""
         step = decode_resolve(argument)
-        hold = self._holds.get(step.id)
-        if hold is None:
+        intent = self._intents.get(step.id)
+        if intent is None:
             return StepAnswer(StepStatus.DONE)
-        self._holds.set(step.id, None)
+        self._intents.set(step.id, None)
         # A transaction that changes no key may still raise a fence.
-        if not (step.writes or rules) or hold.number != step.hold:
+        if not (step.writes or rules) or intent.number != step.intent:
             return StepAnswer(StepStatus.DONE)
         first = len(self._journal)
-        answer = self._attempt(hold.step.transaction, Pass.RESOLVE, hold.clock_ms)
+        answer = self._attempt(intent.step.transaction, Pass.RESOLVE, intent.clock_ms)
         if answer.status is not StepStatus.DONE:
             raise InvariantViolation(
-                f"transaction {step.id.hex()} has committed, and its part of entry {hold.number} "
+                f"transaction {step.id.hex()} has committed, and its part of entry {intent.number} "
                 f"cannot be done: {answer.status.name}"
             )
         self._journal.note_transaction(first, shown_name(step.id), step.writes)
-        return StepAnswer(StepStatus.DONE, hold.number, answer.writes, step.id)
+        return StepAnswer(StepStatus.DONE, intent.number, answer.writes, step.id)
 
     def _abort(self, name: bytes, index: Index) -> StepAnswer:
         """Decides that a transaction is not to commit, unless it has."""
-        fate = self._fates.get(name)
-        if fate is None and not self._fates.has_room(FATES_MAX):
+        txn_status = self._txn_statuses.get(name)
+        if txn_status is None and not self._txn_statuses.has_room(TXN_STATUSES_MAX):
             return StepAnswer(StepStatus.FULL)
-        if fate is None:
-            fate = Fate(FateKind.ABORTED, index)
-            self._fates.set(name, fate)
-        is_over = fate.kind is FateKind.ABORTED
+        if txn_status is None:
+            txn_status = TxnStatus(TxnStatusKind.ABORTED, index)
+            self._txn_statuses.set(name, txn_status)
+        is_over = txn_status.kind is TxnStatusKind.ABORTED
         status = StepStatus.ABORTED if is_over else StepStatus.COMMITTED
-        return StepAnswer(status, fate.index, fate.writes, name, encode_fate(fate))
+        return StepAnswer(
+            status, txn_status.index, txn_status.writes, name, encode_txn_status(txn_status)
+        )
 
     def _rival(self, claims: Claims) -> StepAnswer | None:
-        key = self._holds.rival(claims)
+        key = self._intents.rival(claims)
         return None if key is None else StepAnswer(StepStatus.HELD, rest=key)

@@ -52,9 +52,9 @@ class Section(IntEnum):
     """Kept for the change stream, in order of revision."""
     FENCES = 7
     """One record per lock that writes were made under: the highest token seen."""
-    HOLDS = 8
+    INTENTS = 8
     """One record per transaction over several partitions that holds keys of this one."""
-    FATES = 9
+    TXN_STATUSES = 9
     """One record per such transaction that this partition has decided."""
 
 

@@ -27,13 +27,13 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import decode_change
 from kvstore.codec.command import CLIENT_KINDS, Command, OperationKind
 from kvstore.codec.steps import (
-    Fate,
-    FateKind,
     Prepare,
-    decode_fate,
+    TxnStatus,
+    TxnStatusKind,
     decode_prepare,
-    encode_fate,
+    decode_txn_status,
     encode_prepare,
+    encode_txn_status,
     keys_of,
     transaction_in,
 )
@@ -42,12 +42,12 @@ from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import Section
 from kvstore.storage.state.round_table import RoundTable
 
-HOLDS_MAX = 4096
+INTENTS_MAX = 4096
 """Transactions that may hold keys of one partition."""
-FATES_MAX = 1 << 16
+TXN_STATUSES_MAX = 1 << 16
 """Transactions that one partition remembers. It decides no more while it has so many."""
 _FLOOR: Final = b"floor"
-_HOLD: Final = Struct("<QQ")
+_INTENT: Final = Struct("<QQ")
 
 T = TypeVar("T")
 
@@ -74,7 +74,7 @@ class Claims:
 
 
 @dataclass(init=False, slots=True)  # as in cluster.raft.messages
-class Hold:
+class Intent:
     """See the module."""
 
     number: int
@@ -91,14 +91,14 @@ class Hold:
         self.claims = claims
 
 
-def meets_hold(holds: Holds, command: Command) -> bool:
+def meets_intent(intents: Intents, command: Command) -> bool:
     """Whether `command` comes from a client that does not know holds, and meets one."""
-    if command.knows_holds:
+    if command.knows_intents:
         return False
-    if any(key in holds for key in keys_of(command)):
+    if any(key in intents for key in keys_of(command)):
         return True
     return command.rules > 0 and any(
-        holds.has_other_token(lock, token)
+        intents.has_other_token(lock, token)
         for claims in claims_in(command)
         for lock, token in claims.fences
     )
@@ -140,43 +140,43 @@ def _claims(compared: Sequence[bytes], branches: Sequence[Operations]) -> Claims
     return Claims([key for key in read if key not in written], list(written), list(fences))
 
 
-class _HoldForm:
+class _IntentForm:
     """How holds are stored."""
 
-    def encode(self, value: Hold) -> bytes:
+    def encode(self, value: Intent) -> bytes:
         """See Form."""
-        return _HOLD.pack(value.number, value.clock_ms) + encode_prepare(value.step)
+        return _INTENT.pack(value.number, value.clock_ms) + encode_prepare(value.step)
 
-    def decode(self, data: bytes) -> Hold:
+    def decode(self, data: bytes) -> Intent:
         """See Form."""
-        if len(data) < _HOLD.size:
+        if len(data) < _INTENT.size:
             raise CodecError(f"a hold of {len(data)} bytes is cut short")
-        number, clock_ms = _HOLD.unpack_from(data)
-        step = decode_prepare(data[_HOLD.size :])
-        return Hold(number, clock_ms, step, claims_of(step.transaction))
+        number, clock_ms = _INTENT.unpack_from(data)
+        step = decode_prepare(data[_INTENT.size :])
+        return Intent(number, clock_ms, step, claims_of(step.transaction))
 
 
-class _FateForm:
+class _TxnStatusForm:
     """How fates are stored."""
 
-    def encode(self, value: Fate) -> bytes:
+    def encode(self, value: TxnStatus) -> bytes:
         """See Form."""
-        return encode_fate(value)
+        return encode_txn_status(value)
 
-    def decode(self, data: bytes) -> Fate:
+    def decode(self, data: bytes) -> TxnStatus:
         """See Form."""
-        return decode_fate(data)
+        return decode_txn_status(data)
 
 
-class Holds(RoundTable[Hold]):
+class Intents(RoundTable[Intent]):
     """The transactions that hold keys of one partition, by their ids, and who holds which key."""
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
-        self._writers: dict[bytes, Hold] = {}
-        self._readers: dict[bytes, dict[bytes, Hold]] = {}
+        self._writers: dict[bytes, Intent] = {}
+        self._readers: dict[bytes, dict[bytes, Intent]] = {}
         self._fenced: dict[bytes, dict[bytes, list[int]]] = {}
         """By lock and transaction: the tokens under which it is going to write."""
-        super().__init__(engine, group, generation, Section.HOLDS, _HoldForm())
+        super().__init__(engine, group, generation, Section.INTENTS, _IntentForm())
 
     def __contains__(self, key: object) -> bool:
         """Whether somebody holds `key`."""
@@ -186,7 +186,7 @@ class Holds(RoundTable[Hold]):
         """All that are held."""
         return frozenset([*self._writers, *self._readers])
 
-    def holder(self, key: bytes) -> Hold | None:
+    def holder(self, key: bytes) -> Intent | None:
         """One that holds `key`, so that nobody else may write it."""
         writer = self._writers.get(key)
         if writer is not None:
@@ -194,14 +194,14 @@ class Holds(RoundTable[Hold]):
         readers = self._readers.get(key)
         return None if readers is None else next(iter(readers.values()))
 
-    def writer(self, key: bytes) -> Hold | None:
+    def writer(self, key: bytes) -> Intent | None:
         """The one that is going to write `key`. Its home knows whether that has happened."""
         return self._writers.get(key)
 
     @property
     def first_writer(self) -> int:
         """The number of the oldest hold with something to write; 0: there is none."""
-        return min([hold.number for hold in self._writers.values()], default=0)
+        return min([intent.number for intent in self._writers.values()], default=0)
 
     def is_fenced(self, lock: bytes, token: int) -> bool:
         """Whether a transaction is going to write under an older token of `lock` than `token`.
@@ -230,16 +230,16 @@ class Holds(RoundTable[Hold]):
                 return lock
         return None
 
-    def written_between(self, start: bytes, end: bytes | None) -> list[Hold]:
+    def written_between(self, start: bytes, end: bytes | None) -> list[Intent]:
         """Those that are going to write a key with start ≤ key < end (None: the last)."""
         found = {
-            hold.step.id: hold
-            for key, hold in self._writers.items()
+            intent.step.id: intent
+            for key, intent in self._writers.items()
             if start <= key and (end is None or key < end)
         }
         return list(found.values())
 
-    def _put(self, name: bytes, value: Hold | None) -> None:
+    def _put(self, name: bytes, value: Intent | None) -> None:
         before = self._rows.get(name)
         super()._put(name, value)
         if before is not None:
@@ -268,23 +268,23 @@ def _drop(owners: dict[bytes, dict[bytes, T]], keys: Iterable[bytes], name: byte
                 del owners[key]
 
 
-class Fates(RoundTable[Fate]):
+class TxnStatuses(RoundTable[TxnStatus]):
     """How the transactions ended that one partition has decided, by their ids."""
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         self._aborts: list[tuple[int, bytes]] = []
         """A heap of all aborts by index and id. It may also have some that are forgotten."""
-        super().__init__(engine, group, generation, Section.FATES, _FateForm())
+        super().__init__(engine, group, generation, Section.TXN_STATUSES, _TxnStatusForm())
 
-    def transactions(self) -> list[tuple[bytes, Fate]]:
+    def transactions(self) -> list[tuple[bytes, TxnStatus]]:
         """Their ids and fates."""
-        return [(name, fate) for name, fate in self.items() if name != _FLOOR]
+        return [(name, txn_status) for name, txn_status in self.items() if name != _FLOOR]
 
     @property
     def floor(self) -> int:
         """See the module."""
-        fate = self.get(_FLOOR)
-        return 0 if fate is None else fate.index
+        txn_status = self.get(_FLOOR)
+        return 0 if txn_status is None else txn_status.index
 
     def has_room(self, most: int) -> bool:
         """Whether another one may come, with so many at `most`. The oldest aborts make way."""
@@ -299,20 +299,24 @@ class Fates(RoundTable[Fate]):
 
     def forget(self, name: bytes, index: int) -> None:
         """The fate that was decided at `index` is not needed any more."""
-        fate = self.get(name)
-        if fate is None or fate.index != index:
+        txn_status = self.get(name)
+        if txn_status is None or txn_status.index != index:
             return
         self.set(name, None)
-        if fate.kind is FateKind.ABORTED and index > self.floor:
-            self.set(_FLOOR, Fate(FateKind.ABORTED, index))
+        if txn_status.kind is TxnStatusKind.ABORTED and index > self.floor:
+            self.set(_FLOOR, TxnStatus(TxnStatusKind.ABORTED, index))
 
     def _is_abort(self, name: bytes, index: int) -> bool:
-        fate = self.get(name)
-        return fate is not None and fate.kind is FateKind.ABORTED and fate.index == index
+        txn_status = self.get(name)
+        return (
+            txn_status is not None
+            and txn_status.kind is TxnStatusKind.ABORTED
+            and txn_status.index == index
+        )
 
-    def _put(self, name: bytes, value: Fate | None) -> None:
+    def _put(self, name: bytes, value: TxnStatus | None) -> None:
         super()._put(name, value)
-        if value is not None and value.kind is FateKind.ABORTED and name != _FLOOR:
+        if value is not None and value.kind is TxnStatusKind.ABORTED and name != _FLOOR:
             heappush(self._aborts, (value.index, name))
         if len(self._aborts) > 2 * len(self):
             self._aborts = list({each for each in self._aborts if self._is_abort(each[1], each[0])})

@@ -10,13 +10,20 @@ from kvstore.cluster.ids import GroupId, Index
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash
 from kvstore.codec.scan import Page, Scan
-from kvstore.codec.steps import Fate, FateKind, Holder, encode_fate, encode_holder, shown_name
+from kvstore.codec.steps import (
+    Holder,
+    TxnStatus,
+    TxnStatusKind,
+    encode_holder,
+    encode_txn_status,
+    shown_name,
+)
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, WriteBatch
 from kvstore.storage.engine.keys import Section, section_end, section_prefix
 from kvstore.storage.state.expiry import ExpiryIndex, living_records
 from kvstore.storage.state.history import History
-from kvstore.storage.state.intents import Fates, Holds
+from kvstore.storage.state.intents import Intents, TxnStatuses
 from kvstore.storage.state.partition_view import PartitionView, read_page
 from kvstore.storage.state.position import load_position
 from kvstore.storage.state.sessions import SESSIONS_MAX, SessionTable
@@ -56,9 +63,9 @@ class PartitionState:
         self.expiries = ExpiryIndex(self.engine, group, position.generation)
         self.history = History(self.engine, group, position.generation)
         """The latest changes, for those who follow them."""
-        self.holds = Holds(self.engine, group, position.generation)
+        self.intents = Intents(self.engine, group, position.generation)
         """Transactions over several partitions that hold keys of this one."""
-        self.fates = Fates(self.engine, group, position.generation)
+        self.txn_statuses = TxnStatuses(self.engine, group, position.generation)
         """How those ended that this partition has decided."""
         self._fence_prefix = section_prefix(group, position.generation, Section.FENCES)
         self.state_key = section_prefix(group, position.generation, Section.STATE)
@@ -70,7 +77,7 @@ class PartitionState:
     def settled_index(self) -> Index:
         """The last applied entry, or an earlier one: after it, a transaction over several
         partitions may have committed whose writes are not here yet."""
-        first = self.holds.first_writer if len(self.holds) else 0
+        first = self.intents.first_writer if len(self.intents) else 0
         return min(self.applied_index, Index(first - 1)) if first else self.applied_index
 
     @property
@@ -101,22 +108,22 @@ class PartitionState:
         """Puts into `batch` what a round did to sessions, holds and fates."""
         if self._sessions is not None:
             self._sessions.write(batch)
-        self.holds.write(batch)
-        self.fates.write(batch)
+        self.intents.write(batch)
+        self.txn_statuses.write(batch)
 
     def commit_tables(self) -> None:
         """The engine took it."""
         if self._sessions is not None:
             self._sessions.commit()
-        self.holds.commit()
-        self.fates.commit()
+        self.intents.commit()
+        self.txn_statuses.commit()
 
     def roll_back(self) -> None:
         """It did not."""
         if self._sessions is not None:
             self._sessions.rollback()
-        self.holds.rollback()
-        self.fates.rollback()
+        self.intents.rollback()
+        self.txn_statuses.rollback()
 
     def fence_key(self, lock: bytes) -> bytes:
         """Where the highest token seen of `lock` is kept."""
@@ -129,30 +136,37 @@ class PartitionState:
             raise CorruptionError(f"a token of the locks {locks!r} is unreadable")
         return [None if token is None else _TOKEN.unpack(token)[0] for token in stored]
 
-    def fates_of(self, names: Sequence[bytes]) -> list[bytes | None]:
+    def txn_statuses_of(self, names: Sequence[bytes]) -> list[bytes | None]:
         """What is known of the transactions `names` (codec/steps.py); None: nothing."""
-        fates: list[Fate | None] = []
+        txn_statuses: list[TxnStatus | None] = []
         for name in names:
-            hold = self.holds.get(name)
-            fates.append(self.fates.get(name) if hold is None else Fate(FateKind.HELD, hold.number))
-        return [None if fate is None else encode_fate(fate) for fate in fates]
+            intent = self.intents.get(name)
+            txn_statuses.append(
+                self.txn_statuses.get(name)
+                if intent is None
+                else TxnStatus(TxnStatusKind.HELD, intent.number)
+            )
+        return [
+            None if txn_status is None else encode_txn_status(txn_status)
+            for txn_status in txn_statuses
+        ]
 
     def holders_of(
         self, keys: Sequence[bytes], clock_ms: int, partitions: int
     ) -> list[bytes | None]:
         """The transactions that hold `keys` at `clock_ms` (codec/steps.py); None: nobody does."""
-        found = [self.holds.holder(key) for key in keys]
+        found = [self.intents.holder(key) for key in keys]
         return [
             None
-            if hold is None
+            if intent is None
             else encode_holder(
                 Holder(
-                    shown_name(hold.step.id),
-                    clock_ms - hold.clock_ms,
-                    partition_of_hash(key_hash(hold.step.home), partitions),
+                    shown_name(intent.step.id),
+                    clock_ms - intent.clock_ms,
+                    partition_of_hash(key_hash(intent.step.home), partitions),
                 )
             )
-            for hold in found
+            for intent in found
         ]
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
@@ -164,7 +178,7 @@ class PartitionState:
         """The same, as readers find them: without those whose lifetime is over."""
         records = self.get_many(keys)
         if self.expiries.may_be_due(self.clock_ms):
-            return living_records(keys, records, self.clock_ms, self.holds)
+            return living_records(keys, records, self.clock_ms, self.intents)
         return records
 
     def scan(self, scan: Scan, passed_max: int | None = None) -> Page:
@@ -178,7 +192,7 @@ class PartitionState:
             end,
             scan,
             over_ms=self._over_ms(),
-            held=self.holds,
+            held=self.intents,
             passed_max=passed_max,
         )
 
@@ -194,7 +208,7 @@ class PartitionState:
             revision=self.revision,
             clock_ms=self.clock_ms,
             over_ms=self._over_ms(),
-            held=self.holds.held_keys(),
+            held=self.intents.held_keys(),
         )
 
     def _over_ms(self) -> int:

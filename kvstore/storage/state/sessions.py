@@ -27,7 +27,7 @@ from struct import Struct
 from typing import Final
 
 from kvstore.cluster.ids import GroupId, Index
-from kvstore.codec.command import CLIENT_ID_BYTES, Stamp
+from kvstore.codec.command import CLIENT_ID_BYTES, RequestId
 from kvstore.codec.results import CommandOutcome, encode_refusal, is_large
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, WriteBatch
@@ -117,7 +117,7 @@ class SessionTable:
         self.forgotten_through = self._undo_forgotten
         self.commit()
 
-    def answer(self, stamp: Stamp, applied: Index) -> bytes | None:
+    def answer(self, stamp: RequestId, applied: Index) -> bytes | None:
         """The result of a command that must not be applied (again); None: it must be.
 
         `applied` is the index before the command. Changes nothing: a command that is not applied
@@ -136,7 +136,7 @@ class SessionTable:
             return encode_refusal(CommandOutcome.WINDOW_FULL, applied)
         return None
 
-    def keep(self, stamp: Stamp, index: Index, result: bytes) -> None:
+    def keep(self, stamp: RequestId, index: Index, result: bytes) -> None:
         """Notes that the command at `index`, for which `answer` was None, came to `result`."""
         client = stamp.client
         session = self._sessions.pop(client, None)

@@ -78,7 +78,7 @@ def give_input(monkeypatch: pytest.MonkeyPatch, data: bytes) -> None:
 
 @process
 @pytest.mark.parametrize(("ttl", "seconds"), [("90", 90), ("15m", 900), ("7d", 604_800)])
-def test_a_put_takes_a_lifetime_and_standard_input(
+def test_a_put_takes_a_ttl_and_standard_input(
     at_cluster: Command, monkeypatch: pytest.MonkeyPatch, ttl: str, seconds: int
 ) -> None:
     with monkeypatch.context() as patch:
@@ -96,8 +96,8 @@ def test_a_write_whose_answer_is_lost_takes_effect_once(
 ) -> None:
     call = BlockingConnection.call
 
-    def lossy(self: Any, opening: bytes, message: bytes, patience_s: float) -> bytes:
-        answer = call(self, opening, message, patience_s)
+    def lossy(self: Any, opening: bytes, message: bytes, timeout_s: float) -> bytes:
+        answer = call(self, opening, message, timeout_s)
         if short_call._BATCH.encode() in opening:
             raise TimeoutError("lost")
         return answer
@@ -207,7 +207,7 @@ def test_formats_and_limits_are_those_of_the_client() -> None:
     for name in ("DONE", "CONDITION_FAILED", "ABSENT"):
         assert getattr(short_wire, name) == change.ChangeStatus[name]
     assert command._TIMED == short_wire.TIMED
-    assert command._KNOWS_HOLDS == short_wire.KNOWS_HOLDS
+    assert command._KNOWS_INTENTS == short_wire.KNOWS_INTENTS
     assert limits.KEY_BYTES_MAX == at_once._KEY_BYTES_MAX
     assert limits.VALUE_BYTES_MAX_DEFAULT == at_once._VALUE_BYTES_MAX
 
@@ -215,9 +215,9 @@ def test_formats_and_limits_are_those_of_the_client() -> None:
 @pytest.mark.parametrize(
     "options",
     [
-        {"if_absent": True, "lifetime_ms": 90_000},
+        {"if_absent": True, "ttl_ms": 90_000},
         {"if_revision": 0},
-        {"if_revision": 7, "if_value": b"old", "lifetime_ms": 1, "returns_previous": True},
+        {"if_revision": 7, "if_value": b"old", "ttl_ms": 1, "returns_previous": True},
     ],
 )
 def test_changes_are_encoded_as_the_client_does(options: dict[str, Any]) -> None:

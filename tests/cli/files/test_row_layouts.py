@@ -227,12 +227,12 @@ TRICKY = (
 
 
 def there_and_back(path: Path, rows: dict[bytes, bytes], layout: Layout) -> dict[bytes, bytes]:
-    lifetimes = [number % 2 if layout.header else 0 for number in range(len(rows))]
+    expirer = [number % 2 if layout.header else 0 for number in range(len(rows))]
     with row_writer(path, layout) as writer:
-        for row, ttl_ms in zip(rows.items(), lifetimes, strict=True):
+        for row, ttl_ms in zip(rows.items(), expirer, strict=True):
             writer.write(*row, ttl_ms)
     found = rows_of(path, layout)
-    assert [row.ttl_ms for row in found] == lifetimes
+    assert [row.ttl_ms for row in found] == expirer
     return {row.key: row.value for row in found}
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvstore import AsyncClient, Client, LocalCluster
-from kvstore.cli.files.transfer import Lifetimes
+from kvstore.cli.files.transfer import KeyExpirer
 from kvstore.errors import Unavailable
 from tests.conftest import Command
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.process
 HOUR_MS = 3_600_000
 
 
-def test_lifetimes_survive_export_and_import(
+def test_ttls_survive_export_and_import(
     at_cluster: Command, cluster: LocalCluster, tmp_path: Path
 ) -> None:
     file = tmp_path / "sessions.jsonl"
@@ -50,17 +50,17 @@ async def test_an_export_writes_what_a_key_is_by_now(cluster: LocalCluster) -> N
         record = await kv.get_record("left/a")
         assert record is not None
         partitions = (await kv.cluster_map()).settings.partitions
-        found = await Lifetimes(kv, partitions).living(b"left/a", record)
+        found = await KeyExpirer(kv, partitions).living(b"left/a", record)
         assert found is not None
         assert found[0] == b"1"
         assert HOUR_MS - 120_000 < found[1] <= HOUR_MS
         await kv.put("left/a", "2")
-        assert await Lifetimes(kv, partitions).living(b"left/a", record) == (b"2", 0)
+        assert await KeyExpirer(kv, partitions).living(b"left/a", record) == (b"2", 0)
         await kv.delete("left/a")
-        assert await Lifetimes(kv, partitions).living(b"left/a", record) is None
+        assert await KeyExpirer(kv, partitions).living(b"left/a", record) is None
 
 
-async def test_nodes_of_an_earlier_release_give_a_file_without_lifetimes(
+async def test_nodes_of_an_earlier_release_give_a_file_without_ttls(
     cluster: LocalCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     class ClientOfThem(AsyncClient):
@@ -71,9 +71,9 @@ async def test_nodes_of_an_earlier_release_give_a_file_without_lifetimes(
         await kv.put("left/a", "1", ttl=HOUR_MS / 1000)
         record = await kv.get_record("left/a")
         assert record is not None
-        lifetimes = Lifetimes(kv, 1)
+        expirer = KeyExpirer(kv, 1)
         for _ in range(2):
-            assert await lifetimes.living(b"left/a", record) == (b"1", 0)
+            assert await expirer.living(b"left/a", record) == (b"1", 0)
     said = "kvstore: the file has no lifetimes of partition 0: upgrade the nodes\n"
     assert capsys.readouterr().err == said
 
@@ -118,7 +118,7 @@ def test_a_key_that_is_too_long_is_named_shortly_with_its_line(
     assert len(finished.err) < 1000
 
 
-def test_a_backup_passes_through_a_pipe_with_its_lifetimes(
+def test_a_backup_passes_through_a_pipe_with_its_ttls(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:
     with (

@@ -28,7 +28,7 @@ def expiry_ms(background: Background, key: bytes) -> int:
     return decode_record(cluster.partitions[cluster.partition_of(key)].data[key]).expiry_ms
 
 
-def test_what_is_left_of_a_lifetime_is_printed(kvstore: Command) -> None:
+def test_what_is_left_of_a_ttl_is_printed(kvstore: Command) -> None:
     stdout(kvstore, "put", "mortal", "x", "--ttl", "2m")
     stdout(kvstore, "put", "immortal", "x")
     assert stdout(kvstore, "ttl", "mortal") == b"120.000\n"
@@ -75,7 +75,7 @@ def test_the_value_before_is_printed_where_that_is_asked_for(kvstore: Command) -
     assert as_json(kvstore, "put", "k", "1", "--if-absent").keys() == {"key", "revision"}
 
 
-def test_lifetimes_have_units(kvstore: Command, background: Background) -> None:
+def test_ttls_have_units(kvstore: Command, background: Background) -> None:
     stdout(kvstore, "put", "k", "1", "--ttl", "2h")
     assert expiry_ms(background, b"k") == 1_000_000 + 7_200_000
     stdout(kvstore, "touch", "k", "--ttl", "1.5")

@@ -231,9 +231,7 @@ async def test_keys_that_expire_are_not_kept(near: AsyncClient) -> None:
         assert not await is_hit(near, "key")
 
 
-async def test_what_is_asked_of_a_lifetime_is_no_value(
-    near: AsyncClient, cluster: FakeCluster
-) -> None:
+async def test_what_is_asked_of_a_ttl_is_no_value(near: AsyncClient, cluster: FakeCluster) -> None:
     await cached(near, "key")
     revision = await near.put("key", "value")
     partition = cluster.partition_of(b"key")

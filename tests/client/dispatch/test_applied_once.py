@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from kvstore.client import AsyncClient
 from kvstore.codec.command import decode_command
 from kvstore.errors import KVStoreError, Outcome
-from tests.client.memory_world import Fate, World
+from tests.client.memory_world import TxnStatus, World
 
 
 class Appending:
@@ -28,11 +28,13 @@ class Appending:
         self.not_done: set[bytes] = set()
         self.unknown: set[bytes] = set()
 
-    async def append(self, kv: AsyncClient, number: int, patience_s: float, cancels: bool) -> None:
+    async def append(
+        self, kv: AsyncClient, number: int, effective_timeout_s: float, cancels: bool
+    ) -> None:
         word = b"<%d>" % number
         try:
-            async with asyncio.timeout(patience_s if cancels else None):
-                timeout_s = 60 if cancels else patience_s
+            async with asyncio.timeout(effective_timeout_s if cancels else None):
+                timeout_s = 60 if cancels else effective_timeout_s
                 self.done[word] = await kv.append(self.key(number), word, timeout_s=timeout_s)
         except KVStoreError as error:
             group = self.unknown if error.outcome is Outcome.UNKNOWN else self.not_done
@@ -64,20 +66,22 @@ callers = st.tuples(
 )
 
 
-@example([Fate.REFUSED, Fate.TWICE, Fate.INVALID], [(0.0, 0.5, False)], 0)
+@example([TxnStatus.REFUSED, TxnStatus.TWICE, TxnStatus.INVALID], [(0.0, 0.5, False)], 0)
 @given(
-    st.lists(st.sampled_from(Fate), max_size=40), st.lists(callers, max_size=25), st.integers(0, 9)
+    st.lists(st.sampled_from(TxnStatus), max_size=40),
+    st.lists(callers, max_size=25),
+    st.integers(0, 9),
 )
 def test_each_acknowledged_write_is_applied_once_and_each_unknown_one_at_most_once(
-    fates: list[Fate], wanted: list[tuple[float, float, bool]], seed: int
+    txn_statuses: list[TxnStatus], wanted: list[tuple[float, float, bool]], seed: int
 ) -> None:
-    world = World(iter(fates), seed)
+    world = World(iter(txn_statuses), seed)
     appending = Appending(world)
 
     async def caller(kv: AsyncClient, number: int) -> None:
-        when_s, patience_s, cancels = wanted[number]
+        when_s, effective_timeout_s, cancels = wanted[number]
         await asyncio.sleep(when_s)
-        await appending.append(kv, number, patience_s, cancels)
+        await appending.append(kv, number, effective_timeout_s, cancels)
 
     async def main() -> None:
         async with world.client() as kv:
@@ -104,15 +108,26 @@ def check_stamps(world: World) -> None:
 @pytest.mark.parametrize(
     ("nodes", "forced", "fates"),
     [
-        (1, 3_000, (Fate.LOST, Fate.ANSWERED)),
-        (3, 2_000, (Fate.LOST, Fate.UNKNOWN, Fate.LATE, Fate.TWICE, Fate.REFUSED, Fate.MOVED)),
+        (1, 3_000, (TxnStatus.LOST, TxnStatus.ANSWERED)),
+        (
+            3,
+            2_000,
+            (
+                TxnStatus.LOST,
+                TxnStatus.UNKNOWN,
+                TxnStatus.LATE,
+                TxnStatus.TWICE,
+                TxnStatus.REFUSED,
+                TxnStatus.MOVED,
+            ),
+        ),
     ],
     ids=["lost", "mixed"],
 )
 def test_thousands_of_forced_retries_count_nothing_twice(
-    nodes: int, forced: int, fates: Iterable[Fate]
+    nodes: int, forced: int, txn_statuses: Iterable[TxnStatus]
 ) -> None:
-    world = World(cycle(fates), seed=1, nodes=nodes)
+    world = World(cycle(txn_statuses), seed=1, nodes=nodes)
     answers: dict[bytes, list[int]] = {b"key-%d" % number: [] for number in range(8)}
 
     async def count(kv: AsyncClient, key: bytes) -> None:
@@ -135,8 +150,10 @@ def test_thousands_of_forced_retries_count_nothing_twice(
 
 def test_the_state_machine_keeps_little_for_a_client_that_writes_much() -> None:
     random = Random(3)
-    fates = iter(random.choices([Fate.ANSWERED, Fate.LOST, Fate.REFUSED], [8, 1, 1], k=4000))
-    world = World(fates)
+    txn_statuses = iter(
+        random.choices([TxnStatus.ANSWERED, TxnStatus.LOST, TxnStatus.REFUSED], [8, 1, 1], k=4000)
+    )
+    world = World(txn_statuses)
     most = 0
 
     async def write(kv: AsyncClient, number: int) -> None:

@@ -65,7 +65,7 @@ async def test_nothing_asked_for_is_nothing_done(kv: AsyncClient, cluster: FakeC
     assert cluster.calls == 0
 
 
-async def test_they_may_have_a_lifetime(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_they_may_have_a_ttl(kv: AsyncClient, cluster: FakeCluster) -> None:
     revisions = await kv.put_many({"a": "1", "b": "2"}, ttl=5)
     record = await kv.get_record("a")
     assert record is not None

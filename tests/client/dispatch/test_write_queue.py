@@ -11,7 +11,7 @@ import pytest
 from kvstore.client.dispatch.outbox import Outbox, PartitionQueue
 from kvstore.client.dispatch.sections import OPERATION_COST_BYTES, WriteSection
 from kvstore.client.dispatch.write_queue import OPEN_SEQUENCES_MAX, Session, WriteQueue
-from kvstore.codec.command import Stamp, decode_command
+from kvstore.codec.command import RequestId, decode_command
 from kvstore.errors import ClientClosed, DeadlineExceeded, OutcomeUnknown
 
 ALL = (1 << 20, 1000)
@@ -42,7 +42,7 @@ class Writes:
                 box,
                 random=Random(1),
                 known_index=lambda _: self.known,
-                knows_holds=lambda: False,
+                knows_intents=lambda: False,
             ),
         )
         (queue,) = self.box.queues
@@ -90,7 +90,7 @@ async def writes() -> Writes:
     return Writes()
 
 
-def stamp_of(section: WriteSection) -> Stamp:
+def stamp_of(section: WriteSection) -> RequestId:
     stamp = decode_command(section.body()).stamp
     assert stamp is not None
     return stamp
@@ -184,7 +184,7 @@ async def test_what_nobody_waits_for_any_more_is_not_sent_and_its_sequence_is_se
     section.futures[0].cancel()
     assert writes.queue.take(*ALL) is None
     assert section.is_settled
-    assert stamp_of(writes.send(b"2")) == Stamp(writes.queue.session.client, 2, 2, 0)
+    assert stamp_of(writes.send(b"2")) == RequestId(writes.queue.session.client, 2, 2, 0)
 
 
 async def test_a_call_that_ends_when_nobody_waits_settles_its_sequence(writes: Writes) -> None:
@@ -382,16 +382,16 @@ async def test_a_new_session_takes_over_what_was_certainly_not_applied(writes: W
     writes.queue.renew(unknown, 77)
     writes.queue.give_back(unknown)
     assert writes.take() is refused
-    assert stamp_of(refused) == Stamp(writes.queue.session.client, 1, 1, 77)
+    assert stamp_of(refused) == RequestId(writes.queue.session.client, 1, 1, 77)
     assert stamp_of(refused).client != old
     assert writes.take() is lost
     assert lost.body() == lost_body
     assert writes.take() is unknown
-    assert stamp_of(unknown) == Stamp(writes.queue.session.client, 2, 1, 77)
+    assert stamp_of(unknown) == RequestId(writes.queue.session.client, 2, 1, 77)
     # What was under way meanwhile comes back with a stamp of the old one.
     writes.refuse(under_way)
     assert writes.take() is under_way
-    assert stamp_of(under_way) == Stamp(writes.queue.session.client, 3, 1, 77)
+    assert stamp_of(under_way) == RequestId(writes.queue.session.client, 3, 1, 77)
 
 
 async def test_one_forgotten_session_is_followed_by_one_new_one(writes: Writes) -> None:

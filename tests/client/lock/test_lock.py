@@ -112,9 +112,7 @@ async def test_a_key_that_holds_a_value_is_no_lock(kv: AsyncClient) -> None:
         await kv.lock(NAME, timeout_s=60).acquire()
 
 
-async def test_it_is_renewed_at_a_third_of_its_lifetime(
-    kv: AsyncClient, cluster: FakeCluster
-) -> None:
+async def test_it_is_renewed_at_a_third_of_its_ttl(kv: AsyncClient, cluster: FakeCluster) -> None:
     async with kv.lock("nightly", ttl=0.9) as lock:
         stored = cluster.partitions[cluster.partition_of(NAME)]
         touched = 0

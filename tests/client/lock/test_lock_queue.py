@@ -98,7 +98,7 @@ async def test_a_place_ends_with_its_waiter(
         assert places(cluster) == []
 
 
-async def test_a_waiter_that_died_holds_up_the_others_for_one_lifetime(
+async def test_a_waiter_that_died_holds_up_the_others_for_one_ttl(
     kv: AsyncClient, clients: list[AsyncClient], cluster: FakeCluster
 ) -> None:
     async with kv.lock(NAME):

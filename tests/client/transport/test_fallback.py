@@ -360,7 +360,7 @@ def test_an_endpoint_that_leads_to_another_cluster_by_now_is_passed_over(
     virtual_time.run(main())
 
 
-def test_a_detour_ends_when_its_node_has_moved(network: Network) -> None:
+def test_a_fallback_route_ends_when_its_node_has_moved(network: Network) -> None:
     """The address that the node had may be that of another one by now, or an endpoint itself."""
     network.publish()
     first, second, third = network.nodes
@@ -370,7 +370,7 @@ def test_a_detour_ends_when_its_node_has_moved(network: Network) -> None:
         connections = Connections(
             open_channel=lambda at: cast("Channel", NetworkChannel(network, at))
         )
-        connections.detours.follow(PUBLISHED, cluster_map)
+        connections.fallback_routes.follow(PUBLISHED, cluster_map)
         connection = connections.to(first.address)
         assert await connection.connected(5)
         assert connection.is_ready()
@@ -380,7 +380,7 @@ def test_a_detour_ends_when_its_node_has_moved(network: Network) -> None:
             for node, address in zip(cluster_map.nodes, places, strict=True)
         )
         network.behind[first.address] = [second]
-        connections.detours.follow(places, replace(cluster_map, nodes=nodes))
+        connections.fallback_routes.follow(places, replace(cluster_map, nodes=nodes))
         assert await connection.connected(5)
         assert connection.is_ready()
         answer = await connection.call(STATUS, admin_pb2.StatusRequest(), 5)

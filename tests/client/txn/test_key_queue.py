@@ -66,7 +66,7 @@ async def test_nobody_waits_for_ever() -> None:
 async def test_a_transaction_inside_another_one_is_not_held_up_for_ever(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(turns, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(turns, "TIMEOUT_S", 0.01)
     await kv.put("{t}n", "1")
     tries = 0
 

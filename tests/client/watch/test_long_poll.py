@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from kvstore.client.watch.long_poll import SETTLE_S_MAX, StandingQuestion
+from kvstore.client.watch.long_poll import SETTLE_S_MAX, LongPoll
 
 
 def test_it_is_asked_anew_at_once_and_then_later_each_time() -> None:
-    question = StandingQuestion()
+    question = LongPoll()
     graces: list[float] = []
     for number in range(30):
         question.partitions, question.ranges = [0], ((b"%03d" % number, None),)
@@ -22,7 +22,7 @@ def test_it_is_asked_anew_at_once_and_then_later_each_time() -> None:
 
 
 def test_an_answer_ends_the_waiting_and_so_does_time() -> None:
-    question = StandingQuestion()
+    question = LongPoll()
     for _ in range(3):
         question.ask([0], now_s=5.0)
         question.drop()
@@ -35,7 +35,7 @@ def test_an_answer_ends_the_waiting_and_so_does_time() -> None:
 
 
 def test_a_partition_more_is_something_that_it_lacks() -> None:
-    question = StandingQuestion()
+    question = LongPoll()
     question.partitions, question.ranges = [1], ((b"a", b"b"),)
     question.ask([1], now_s=0.0)
     question.partitions = [1, 2]

@@ -13,10 +13,10 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from kvstore.client.watch.key_index import KeyRange, are_within, united
 from kvstore.client.watch.subscribers import (
     RANGES_MAX,
-    Follower,
-    Followers,
     PartitionAnswer,
     PartitionProgress,
+    Subscriber,
+    Subscribers,
 )
 from kvstore.codec.command import OperationKind
 from kvstore.codec.events import Events, TransactionEvents, encode_events
@@ -36,7 +36,7 @@ class Reader:
         self.takes = takes
         """Every so many deliveries it is full."""
         self.deliveries = 0
-        self.who = Follower([(first, first + b"\0")], positions, self.deliver, events_only=False)
+        self.who = Subscriber([(first, first + b"\0")], positions, self.deliver, events_only=False)
 
     def deliver(self, news: PartitionProgress) -> bool:
         self.given[news.partition] += [each.revision for each in news.events]
@@ -46,12 +46,12 @@ class Reader:
         return self.deliveries % self.takes != 0
 
 
-class FollowersMachine(RuleBasedStateMachine):
+class SubscribersMachine(RuleBasedStateMachine):
     """Partitions write; nodes answer late, twice, and behind each other."""
 
     @initialize()
     def begin(self) -> None:
-        self.followers = Followers(keys_only=False)
+        self.subscribers = Subscribers(keys_only=False)
         self.keys: dict[int, list[bytes]] = {partition: [] for partition in PARTITIONS}
         self.readers: list[Reader] = []
         self.asked: list[tuple[int, int, int, int, Sequence[KeyRange]]] = []
@@ -85,21 +85,21 @@ class FollowersMachine(RuleBasedStateMachine):
         reader = Reader(first, positions, takes + 1)
         self.readers.append(reader)
         for partition in PARTITIONS:
-            if partition in self.followers.through:
-                self.followers.join(reader.who, partition)
+            if partition in self.subscribers.through:
+                self.subscribers.join(reader.who, partition)
 
     @rule(partition=st.sampled_from(PARTITIONS), most=st.integers(1, 5), lag=st.integers(0, 2))
     def ask_for_all(self, partition: int, most: int, lag: int) -> None:
-        after = self.followers.through.get(partition)
+        after = self.subscribers.through.get(partition)
         if after is not None:
-            self.asked.append((partition, after, most, lag, self.followers.ranges))
+            self.asked.append((partition, after, most, lag, self.subscribers.ranges))
 
     @rule()
     def tell_all(self) -> None:
         for question in self.asked:
-            self.followers.part_with_new(question[:1], question[-1])
-            self.followers.news(self.answer(*question))
-            self.followers.part_with_full()
+            self.subscribers.part_with_new(question[:1], question[-1])
+            self.subscribers.news(self.answer(*question))
+            self.subscribers.part_with_full()
         self.asked.clear()
 
     @rule(most=st.integers(1, 5), lag=st.integers(0, 2))
@@ -109,18 +109,18 @@ class FollowersMachine(RuleBasedStateMachine):
             who.is_full = False
             for partition in sorted(who.behind):
                 answer = self.answer(partition, who.seen[partition], most, lag, who.asked)
-                self.followers.past(who, answer)
-            self.followers.part_with_full()
+                self.subscribers.past(who, answer)
+            self.subscribers.part_with_full()
 
     @rule(which=st.integers(0, 9))
     def leave(self, which: int) -> None:
         if self.readers:
-            self.followers.leave(self.readers[which % len(self.readers)].who)
+            self.subscribers.leave(self.readers[which % len(self.readers)].who)
 
     @invariant()
     def each_has_its_events_up_to_its_progress(self) -> None:
         for reader in getattr(self, "readers", ()):
-            progress = self.followers.progress(reader.who)
+            progress = self.subscribers.progress(reader.who)
             for partition, since in reader.positions.items():
                 expected = [
                     revision
@@ -130,7 +130,7 @@ class FollowersMachine(RuleBasedStateMachine):
                 assert reader.given[partition] == expected
 
 
-TestFollowers = FollowersMachine.TestCase
+TestFollowers = SubscribersMachine.TestCase
 TestFollowers.settings = settings(max_examples=150, stateful_step_count=40)
 
 
@@ -141,8 +141,8 @@ def test_events_of_a_transaction_carry_its_id_and_size(keys_only: bool) -> None:
     events.transactions = [TransactionEvents(1, 2, 7, b"\x0f")]
     given: list[PartitionProgress] = []
     reader.who.deliver = lambda news: bool(given.append(news)) or True
-    followers = Followers(keys_only=keys_only)
-    followers.past(reader.who, PartitionAnswer(0, 0, [encode_events(events)], 2, 5))
+    subscribers = Subscribers(keys_only=keys_only)
+    subscribers.past(reader.who, PartitionAnswer(0, 0, [encode_events(events)], 2, 5))
     first, second = given[0].events
     assert (first.value, first.transaction) == (None if keys_only else b"v", None)
     assert (second.value, second.transaction, second.transaction_writes) == (None, "0f", 7)
@@ -150,31 +150,34 @@ def test_events_of_a_transaction_carry_its_id_and_size(keys_only: bool) -> None:
 
 def test_nothing_is_asked_for_between_the_keys_of_a_user_who_may_not_read_it() -> None:
     """Else all who follow would be refused, and ask for themselves again and again."""
-    followers, ranges = Followers(keys_only=False), [(b"%03d" % n, b"%03d!" % n) for n in range(99)]
+    subscribers, ranges = (
+        Subscribers(keys_only=False),
+        [(b"%03d" % n, b"%03d!" % n) for n in range(99)],
+    )
     readers = [
-        Follower([each], {0: 0}, lambda _news: True, events_only=True) for each in ranges[:98]
+        Subscriber([each], {0: 0}, lambda _news: True, events_only=True) for each in ranges[:98]
     ]
-    readers.append(Follower(ranges, {0: 0}, lambda _news: True, events_only=True))
+    readers.append(Subscriber(ranges, {0: 0}, lambda _news: True, events_only=True))
     for who in readers:
-        assert followers.join(who, 0)
-    assert len(followers.ranges) == len(readers[-1].asked) == RANGES_MAX
-    assert followers.narrow(readers)
-    assert followers.ranges == readers[-1].asked == tuple(ranges)
-    assert not followers.narrow(readers)
+        assert subscribers.join(who, 0)
+    assert len(subscribers.ranges) == len(readers[-1].asked) == RANGES_MAX
+    assert subscribers.narrow(readers)
+    assert subscribers.ranges == readers[-1].asked == tuple(ranges)
+    assert not subscribers.narrow(readers)
 
 
 def test_followers_come_and_go_without_a_look_at_all_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    followers = Followers(keys_only=False)
+    subscribers = Subscribers(keys_only=False)
     readers = [Reader(b"%04d" % number, {0: 0}, 1).who for number in range(2100)]
     for who in readers[:2000]:
-        followers.join(who, 0)
-    assert followers.ranges
+        subscribers.join(who, 0)
+    assert subscribers.ranges
     unite = Mock(wraps=united)
     monkeypatch.setattr("kvstore.client.watch.subscribers.united", unite)
     for leaving, coming in zip(readers, readers[2000:], strict=False):
-        followers.leave(leaving)
-        followers.join(coming, 0)
-        assert are_within(coming.ranges, followers.ranges)
+        subscribers.leave(leaving)
+        subscribers.join(coming, 0)
+        assert are_within(coming.ranges, subscribers.ranges)
     assert max(len(call.args[0]) for call in unite.call_args_list) <= RANGES_MAX + 1

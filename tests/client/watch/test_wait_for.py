@@ -65,6 +65,6 @@ async def test_a_moment_is_enough(kv: AsyncClient, cluster: FakeCluster, until: 
     assert (found and found.value) == (b"v" if until == "exists" else None)
 
 
-async def test_patience_ends(kv: AsyncClient) -> None:
+async def test_timeout_ends(kv: AsyncClient) -> None:
     with pytest.raises(DeadlineExceeded, match=r"key 'k' does not exist after 0\.1 s"):
         await kv.wait_for("k", timeout_s=0.1)

@@ -102,7 +102,7 @@ async def test_changes_have_the_record_before_and_no_value_if_asked(kv: AsyncCli
         assert (await anext(without_values)).value is None
 
 
-async def test_an_end_of_a_lifetime_is_a_change(kv: AsyncClient, cluster: FakeCluster) -> None:
+async def test_an_end_of_a_ttl_is_a_change(kv: AsyncClient, cluster: FakeCluster) -> None:
     async with kv.watch("k") as changes:
         await kv.put("k", "v", ttl=1)
         partition = cluster.partitions[cluster.partition_of(b"k")]

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 import pytest
 
 from kvstore.cluster.ids import GroupId, ReplicaId, group_of
-from kvstore.codec.host_messages import PointAnswer, PointQuestion
+from kvstore.codec.host_messages import ReadIndexRequest, ReadIndexResponse
 from kvstore.replica.requests import Status
 from kvstore.system.environment import GroupMessage
 from tests.replica.world import (
@@ -69,7 +69,7 @@ class Questions(Wire):
 
     @property
     def asked(self) -> int:
-        return len(self.heard_of(PointQuestion))
+        return len(self.heard_of(ReadIndexRequest))
 
 
 # --- receipts
@@ -277,7 +277,7 @@ def test_lost_questions_and_answers_are_asked_again(world: World) -> None:
     put(world, b"one")
     questions = Questions(world)
     follower = followers(world)[0]
-    for lost in (PointQuestion, PointAnswer):
+    for lost in (ReadIndexRequest, ReadIndexResponse):
         questions.lose = lambda message, lost=lost: isinstance(message, lost)  # type: ignore[misc]
         read = world.stale_get(KEY, follower, 0.0)
         world.tick()
@@ -294,7 +294,7 @@ def test_an_answer_to_a_question_of_an_earlier_life_is_not_taken(world: World) -
     deliver = world.deliver
 
     def keep(sender: ReplicaId, to: ReplicaId, messages: tuple[GroupMessage, ...]) -> None:
-        answers = tuple(each for each in messages if isinstance(each[1], PointAnswer))
+        answers = tuple(each for each in messages if isinstance(each[1], ReadIndexResponse))
         if answers and not kept:
             kept.append((sender, to, answers))
             return

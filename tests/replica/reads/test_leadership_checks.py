@@ -8,8 +8,8 @@ from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, group_of
 from kvstore.cluster.raft.messages import HeartbeatRequest
 from kvstore.codec.host_messages import (
     ROW,
-    LeadershipAnswer,
-    LeadershipQuestion,
+    LeadershipRequest,
+    LeadershipResponse,
 )
 from kvstore.proof.simulation.checkers.checker import rows_of
 from kvstore.replica.requests import Status
@@ -47,24 +47,24 @@ def test_reads_of_all_groups_that_came_in_together_share_a_question_to_each_peer
     reads = [world.get(key) for key in KEYS]
     world.run()
     assert statuses(reads) == {Status.OK}
-    asked = {(each.sender, each.to) for each in wire.heard_of(LeadershipQuestion)}
+    asked = {(each.sender, each.to) for each in wire.heard_of(LeadershipRequest)}
     leaders = [me for me in world.members_ids if led_by(world, me)]
     assert asked == {(me, peer) for me in leaders for peer in world.members_ids if peer != me}
-    assert len(wire.heard_of(LeadershipQuestion)) == len(asked)
-    for question in wire.heard_of(LeadershipQuestion):
+    assert len(wire.heard_of(LeadershipRequest)) == len(asked)
+    for question in wire.heard_of(LeadershipRequest):
         groups = [group for group, _term, _sender in rows_of(question)]
         assert sorted(groups) == led_by(world, question.sender)
 
 
 def test_no_read_is_answered_before_a_peer_has_confirmed(world: World, wire: Wire) -> None:
-    wire.lose = lambda message: isinstance(message, LeadershipAnswer)
+    wire.lose = lambda message: isinstance(message, LeadershipResponse)
     reads = [world.get(key) for key in KEYS]
     world.run()
-    assert wire.heard_of(LeadershipAnswer)
+    assert wire.heard_of(LeadershipResponse)
     assert statuses(reads) == {None}
 
 
-@pytest.mark.parametrize("lost", [LeadershipQuestion, LeadershipAnswer])
+@pytest.mark.parametrize("lost", [LeadershipRequest, LeadershipResponse])
 def test_what_was_lost_a_heartbeat_asks_again(
     world: World, wire: Wire, lost: type[PeerMessage]
 ) -> None:
@@ -99,9 +99,9 @@ def test_a_peer_confirms_only_what_is_so(world: World, wire: Wire) -> None:
         (999, 1, 11, 0),
     ]
     numbers = [number for row in rows for number in row]
-    host.receive(leader, [(META_GROUP, LeadershipQuestion(leader, follower, numbers))])
+    host.receive(leader, [(META_GROUP, LeadershipRequest(leader, follower, numbers))])
     world.run()
-    (answer,) = wire.heard_of(LeadershipAnswer)
+    (answer,) = wire.heard_of(LeadershipResponse)
     assert (answer.sender, answer.to) == (follower, leader)
     assert answer.numbers == [right, term_of[right], 7, 0]
     assert len(answer.numbers) == ROW
@@ -110,9 +110,9 @@ def test_a_peer_confirms_only_what_is_so(world: World, wire: Wire) -> None:
 def test_where_nothing_is_so_nothing_is_said(world: World, wire: Wire) -> None:
     one, other = world.members_ids[:2]
     numbers = [999, 1, 1, 0]
-    world.members[one].host.receive(other, [(META_GROUP, LeadershipQuestion(other, one, numbers))])
+    world.members[one].host.receive(other, [(META_GROUP, LeadershipRequest(other, one, numbers))])
     world.run()
-    assert wire.heard_of(LeadershipAnswer) == []
+    assert wire.heard_of(LeadershipResponse) == []
 
 
 def test_an_answer_for_a_group_that_is_not_here_or_led_elsewhere_changes_nothing(
@@ -122,7 +122,7 @@ def test_an_answer_for_a_group_that_is_not_here_or_led_elsewhere_changes_nothing
     (group, *_) = led_by(world, other) or led_by(world, world.members_ids[2])
     term = world.members[one].host.replicas[group].core.term
     numbers = [999, 1, 1, 0, group, term, 5, 0]
-    world.members[one].host.receive(other, [(META_GROUP, LeadershipAnswer(other, one, numbers))])
+    world.members[one].host.receive(other, [(META_GROUP, LeadershipResponse(other, one, numbers))])
     world.run()
     assert not world.problems()
     reads = [world.get(key) for key in KEYS]

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
-from kvstore.codec.command import OperationKind, Stamp, encode_command
+from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.host_messages import StateAck, StateChunk
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.errors import ResourceExhausted
@@ -392,7 +392,7 @@ def test_an_engine_that_does_not_keep_up_delays_a_state_and_does_not_end_it(
 def test_a_write_that_is_sent_again_after_a_transfer_is_known_to_the_new_replica() -> None:
     scene = Scene(partitions=1)
     world, group = scene.world, GroupId(1)
-    stamp = Stamp(b"a client of 16 b", 1, 1, 0)
+    stamp = RequestId(b"a client of 16 b", 1, 1, 0)
     leader = world.leader_of(group)
     assert leader is not None
     world.write(group, encode_command(bytes([OperationKind.PUT]), [b"k"], [b"v"], stamp), leader)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvstore.replica.snapshot.throttle import CHUNKS_MAX, PATIENCE_TICKS, PROMPT_S, Window
+from kvstore.replica.snapshot.throttle import CHUNKS_MAX, PROMPT_S, TIMEOUT_TICKS, Window
 
 QUICK_S = 0.001
 LATE_S = QUICK_S + 2 * PROMPT_S
@@ -40,7 +40,7 @@ def test_a_stream_never_stops_however_busy_the_nodes_are() -> None:
 
 def test_a_large_state_is_sent_faster_with_each_minute() -> None:
     window = window_after(QUICK_S)
-    for _ in range(3 * PATIENCE_TICKS):
+    for _ in range(3 * TIMEOUT_TICKS):
         window.tick()
     window.on_ack(LATE_S)
     window.tick()

@@ -169,8 +169,8 @@ async def test_a_backup_is_the_state_at_its_revision_while_writes_go_on(
     assert caller.data(0, stage.world.partitions) == states[caller.position.revision]
 
 
-async def test_a_key_that_expires_is_given_with_what_is_left_of_its_lifetime(stage: Stage) -> None:
-    change = encode_change(Change(Action.PUT, b"value", lifetime_ms=60_000))
+async def test_a_key_that_expires_is_given_with_what_is_left_of_its_ttl(stage: Stage) -> None:
+    change = encode_change(Change(Action.PUT, b"value", ttl_ms=60_000))
     kinds = bytes([OperationKind.CHANGE])
     command = encode_command(kinds, stage.keys[:1], [change], timed=True)
     written = stage.world.write(stage.group, command, stage.leader)

@@ -16,9 +16,9 @@ from kvstore.security.access import Access
 from kvstore.security.caller import Caller
 from kvstore.security.login import new_token
 from kvstore.service.auth import audit
-from kvstore.service.auth.caller_context import Visit
+from kvstore.service.auth.caller_context import CallerContext
 
-ADA = Visit(Caller("host:1", user="ada"), Access(), None, None)
+ADA = CallerContext(Caller("host:1", user="ada"), Access(), None, None)
 
 
 @pytest.fixture(autouse=True)
@@ -61,7 +61,7 @@ def test_every_refusal_is_counted_in_one_line_a_minute(clock: SimpleNamespace) -
 def test_strangers_of_one_host_do_not_hide_those_of_another() -> None:
     with capture_logs() as logs:
         for peer in ("a:1", "a:2", "b:1"):
-            audit.refused(Visit(Caller(peer), Access(), None, None), "Get", "show a token")
+            audit.refused(CallerContext(Caller(peer), Access(), None, None), "Get", "show a token")
     assert [each["peer"] for each in logs] == ["a:1", "b:1"]
 
 

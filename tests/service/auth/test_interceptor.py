@@ -15,9 +15,9 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import Access, Role, TokenHash, User, hash_of
 from kvstore.security.caller import Caller
 from kvstore.security.login import Headers, new_token, passed_on_for, with_token
-from kvstore.service.auth import interceptor as doorkeeper
-from kvstore.service.auth.caller_context import VISIT, Visit, require_ranges
-from kvstore.service.auth.interceptor import Doorkeeper
+from kvstore.service.auth import interceptor as auth_interceptor
+from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext, require_ranges
+from kvstore.service.auth.interceptor import AuthInterceptor
 from kvstore.service.rpc.handlers import Context, as_status
 from kvstore.storage.apply.meta_machine import MetaMachine
 from tests.partition.maps import map_of
@@ -70,7 +70,7 @@ class Door:
         self.now_s = 10.0
         self.news_s = news_s
         """All changes of users up to then are known here."""
-        self.keeper = Doorkeeper(
+        self.keeper = AuthInterceptor(
             cast("MetaMachine", self.meta),
             lambda: self.now_s,
             lambda since_s: self.news_s >= since_s,
@@ -78,11 +78,11 @@ class Door:
         )
         self.keeper.tick()
 
-    async def __call__(self, path: str, call: Call) -> Visit | None:
-        async def answer(_request: object, _context: object) -> Visit | None:
-            return VISIT.get()
+    async def __call__(self, path: str, call: Call) -> CallerContext | None:
+        async def answer(_request: object, _context: object) -> CallerContext | None:
+            return CALLER_CONTEXT.get()
 
-        return cast("Visit | None", await self.run(path, call, answer))
+        return cast("CallerContext | None", await self.run(path, call, answer))
 
     async def run(self, path: str, call: Call, answer: Any) -> object:
         handler = Handler(answer, bytes, bytes, writes_many=path == BACKUP)
@@ -98,7 +98,7 @@ class Door:
 
 @pytest.fixture
 def door(monkeypatch: pytest.MonkeyPatch) -> Door:
-    monkeypatch.setattr(doorkeeper, "delay_s", lambda _count: 0.0)
+    monkeypatch.setattr(auth_interceptor, "delay_s", lambda _count: 0.0)
     return Door()
 
 
@@ -112,15 +112,15 @@ async def test_a_method_that_is_missing_in_the_table_stops_the_start(door: Door)
 
 
 async def test_whom_a_token_names_is_known_by_its_rights(door: Door) -> None:
-    visit = await door(GET, with_her_token())
-    assert visit is not None
-    assert visit.caller.user == "alice"
-    assert visit.limits is not None
-    assert visit.limits.reads.has(b"app/1")
+    caller_context = await door(GET, with_her_token())
+    assert caller_context is not None
+    assert caller_context.caller.user == "alice"
+    assert caller_context.limits is not None
+    assert caller_context.limits.reads.has(b"app/1")
     door.meta.give("alice", "all")
-    visit = await door(GET, with_her_token())
-    assert visit is not None
-    assert visit.limits is None  # no key has to be looked at
+    caller_context = await door(GET, with_her_token())
+    assert caller_context is not None
+    assert caller_context.limits is None  # no key has to be looked at
 
 
 async def test_who_shows_nothing_or_a_wrong_token_is_a_stranger(door: Door) -> None:
@@ -163,9 +163,9 @@ async def test_calls_that_manage_the_cluster_are_for_admins_and_nodes(door: Door
 
 async def test_a_node_that_passes_a_call_on_may_only_do_what_the_user_may(door: Door) -> None:
     node = Caller("a", node="n1")
-    visit = await door(GET, Call(node, passed_on_for("alice").headers))
-    assert visit is not None
-    assert visit.caller == Caller("a", user="alice")
+    caller_context = await door(GET, Call(node, passed_on_for("alice").headers))
+    assert caller_context is not None
+    assert caller_context.caller == Caller("a", user="alice")
     call = Call(node, passed_on_for("alice").headers)
     assert await door.refused(RESHAPE, call) is Code.PERMISSION_DENIED
     assert await door.refused(JOIN, call) is Code.PERMISSION_DENIED
@@ -189,16 +189,16 @@ async def test_a_node_that_was_removed_manages_nothing_any_more(door: Door) -> N
 
 async def test_nodes_may_end_the_transactions_of_others_and_read_nothing(door: Door) -> None:
     call = Call(Caller("a", node="n3"))
-    visit = await door(GET, call)
-    assert visit is not None
-    assert visit.limits is not None
-    assert visit.limits.may_end
-    assert not visit.limits.reads.has(b"app/1")
+    caller_context = await door(GET, call)
+    assert caller_context is not None
+    assert caller_context.limits is not None
+    assert caller_context.limits.may_end
+    assert not caller_context.limits.reads.has(b"app/1")
     door.meta.map = map_of(2)
-    visit = await door(GET, call)
-    assert visit is not None
-    assert visit.limits is not None
-    assert not visit.limits.may_end
+    caller_context = await door(GET, call)
+    assert caller_context is not None
+    assert caller_context.limits is not None
+    assert not caller_context.limits.may_end
 
 
 async def test_a_long_call_ends_when_its_keys_may_not_be_read_any_more(door: Door) -> None:
@@ -244,10 +244,10 @@ async def test_where_permissions_are_off_everybody_may_do_everything() -> None:
     """And a node still says for whom it passes a call on: others may ask."""
     door = Door(is_on=False)
     for call in (Call(Caller("a")), with_her_token()):
-        visit = await door(GET, call)
-        assert visit is not None
-        assert visit.limits is None
-        assert visit.caller.user == ("alice" if call.headers else None)
+        caller_context = await door(GET, call)
+        assert caller_context is not None
+        assert caller_context.limits is None
+        assert caller_context.caller.user == ("alice" if call.headers else None)
         assert await door(RESHAPE, call)
 
 
@@ -261,7 +261,7 @@ async def test_a_token_that_this_node_learns_of_only_now_counts(
         door.meta.access = known
         return 0.0
 
-    monkeypatch.setattr(doorkeeper, "delay_s", learn)
+    monkeypatch.setattr(auth_interceptor, "delay_s", learn)
     assert await door(GET, with_her_token())
 
 
@@ -314,6 +314,8 @@ async def test_a_node_that_finds_no_others_goes_on_with_the_users_that_it_knows(
 
 
 async def test_the_scheme_of_a_token_may_be_in_lower_case(door: Door) -> None:
-    visit = await door(GET, Call(Caller("host:1"), (("authorization", f"bearer {TOKEN}"),)))
-    assert visit is not None
-    assert visit.caller.user == "alice"
+    caller_context = await door(
+        GET, Call(Caller("host:1"), (("authorization", f"bearer {TOKEN}"),))
+    )
+    assert caller_context is not None
+    assert caller_context.caller.user == "alice"

@@ -10,7 +10,7 @@ import pytest
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import decode_optional_list, encode_list
 from kvstore.codec.change import Action, Change, encode_change
-from kvstore.codec.command import OperationKind, Stamp, encode_command
+from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.codec.read_level import encode_level_read
 from kvstore.codec.record import decode_record
@@ -139,7 +139,7 @@ async def test_a_write_whose_answer_has_no_room_is_applied_and_answered_under_it
             bytes((OperationKind.CHANGE,)) * 2,
             keys,
             [change] * 2,
-            Stamp(random.randbytes(16), 1, 1, 0),
+            RequestId(random.randbytes(16), 1, 1, 0),
         )
         sections.append((partition, pb.SECTION_KIND_WRITE, command))
     before = await ask(world, *sections)
@@ -155,10 +155,10 @@ async def test_a_write_whose_answer_has_no_room_is_applied_and_answered_under_it
         assert again.revisions == [4], "two puts of before, and each change once"
 
 
-async def test_lifetimes_are_told_as_what_is_left_of_them_without_values(world: World) -> None:
+async def test_ttls_are_told_as_what_is_left_of_them_without_values(world: World) -> None:
     mortal, lasting, absent = keys_of(world, 0, 3)
     put(world, lasting)
-    change = encode_change(Change(Action.PUT, b"value", lifetime_ms=60_000))
+    change = encode_change(Change(Action.PUT, b"value", ttl_ms=60_000))
     command = encode_command(bytes((OperationKind.CHANGE,)), [mortal], [change], timed=True)
     await ask(world, (0, pb.SECTION_KIND_WRITE, command))
     world.tick(100)

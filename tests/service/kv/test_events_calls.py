@@ -19,7 +19,7 @@ from kvstore.replica.watch.history import HistoryLimits
 from kvstore.security.access import Access, Rights
 from kvstore.security.caller import Caller
 from kvstore.security.spans import Spans
-from kvstore.service.auth.caller_context import VISIT, Visit
+from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 from kvstore.service.kv import events
 from kvstore.service.kv.kv_service import KVService
 from kvstore.service.rpc.handlers import Context
@@ -131,7 +131,9 @@ async def test_a_user_leaves_room_for_other_users_however_many_connections_it_ha
 
     async def ask(user: str, port: int) -> pb.EventsResponse:
         peer = f"[::1]:{port}"
-        VISIT.set(Visit(Caller(peer, user=user), Access(), None, Rights(Spans([b""]), Spans([]))))
+        CALLER_CONTEXT.set(
+            CallerContext(Caller(peer, user=user), Access(), None, Rights(Spans([b""]), Spans([])))
+        )
         return await node.ask(wait_ms=20_000, caller=peer)
 
     calls = [asyncio.create_task(ask("ada", port)) for port in (1, 2)]

@@ -13,7 +13,7 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv import gateway as plain_calls
-from kvstore.service.kv.gateway import PlainCalls
+from kvstore.service.kv.gateway import GatewayCalls
 from kvstore.service.kv.quotas import AnswerRoom
 from kvstore.service.rpc.handlers import KV, service
 from tests.client.fake_cluster import FakeCluster, running
@@ -64,7 +64,7 @@ class Plain:
 async def plain() -> AsyncIterator[Plain]:
     async with running() as cluster, AsyncClient(cluster.endpoints, random=Random(1)) as router:
         server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
-        server.add_generic_rpc_handlers((generic(service(KV, PlainCalls(router, AnswerRoom()))),))
+        server.add_generic_rpc_handlers((generic(service(KV, GatewayCalls(router, AnswerRoom()))),))
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()
         try:

@@ -142,7 +142,7 @@ async def test_a_cursor_that_is_ahead_of_the_cluster_is_out_of_range(node: Node)
 async def test_one_that_does_not_read_holds_nothing_and_misses_nothing(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(plain_watch, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(plain_watch, "TIMEOUT_S", 0.01)
     stream = await node.watch()
     keys = [b"%03d" % number for number in range(100)]
     for key in keys:

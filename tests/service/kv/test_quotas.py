@@ -16,7 +16,7 @@ from kvstore.replica.requests import Answer, Status
 from kvstore.security.access import Access, Rights
 from kvstore.security.caller import Caller
 from kvstore.security.spans import Spans
-from kvstore.service.auth.caller_context import VISIT, Visit
+from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 from kvstore.service.kv.batch import BatchReply
 from kvstore.service.kv.quotas import AnswerRoom
 from kvstore.service.rpc.handlers import Context, with_status
@@ -213,7 +213,9 @@ async def test_all_connections_of_a_user_have_one_share() -> None:
     room = AnswerRoom(10 * MIB)
 
     def take(user: str, peer: str) -> bool:
-        VISIT.set(Visit(Caller(peer, user=user), Access(), None, Rights(Spans([b""]), Spans([]))))
+        CALLER_CONTEXT.set(
+            CallerContext(Caller(peer, user=user), Access(), None, Rights(Spans([b""]), Spans([])))
+        )
         return room.take(Call(peer).context, MIB)
 
     assert sum(take("ada", f"host:{port}") for port in range(10)) == 5

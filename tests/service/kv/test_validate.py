@@ -18,7 +18,7 @@ from kvstore.codec.change import (
     encode_change,
     increment_operand,
 )
-from kvstore.codec.command import OperationKind, Stamp, encode_command, with_clock, with_rules
+from kvstore.codec.command import OperationKind, RequestId, encode_command, with_clock, with_rules
 from kvstore.codec.limits import Limits
 from kvstore.codec.routing import key_hash
 from kvstore.codec.transaction import (
@@ -46,13 +46,13 @@ FAR = next(
 TOO_LARGE = bytes(1001)
 LONG_NAME = bytes(101)
 ANYWHERE = Change(Action.PUT, b"value")
-SOON = Change(Action.TOUCH, lifetime_ms=5)
+SOON = Change(Action.TOUCH, ttl_ms=5)
 NOTHING = Operations()
 
 
 def change(some: Change) -> bytes:
     return encode_command(
-        bytes((CHANGE,)), [KEY], [encode_change(some)], timed=some.lifetime_ms is not None
+        bytes((CHANGE,)), [KEY], [encode_change(some)], timed=some.ttl_ms is not None
     )
 
 
@@ -82,7 +82,7 @@ def value(operand: bytes, key: bytes = KEY) -> Comparison:
 TAKEN = {
     "a put": encode_command(b"\1", [KEY], [bytes(1000)]),
     "a delete": encode_command(b"\2", [KEY], [b""]),
-    "a stamp": encode_command(b"\2", [KEY], [b""], Stamp(b"c" * 16, 7, 5, 3)),
+    "a stamp": encode_command(b"\2", [KEY], [b""], RequestId(b"c" * 16, 7, 5, 3)),
     "a put over a value": change(replace(ANYWHERE, if_value=bytes(1000))),
     "a lifetime": change(SOON),
     "an increment": change(Change(Action.INCREMENT, increment_operand(1, 0))),

@@ -24,7 +24,7 @@ from kvstore.service.admin.move_ends import MoveEnds
 from kvstore.service.admin.rejoin import RejoinService
 from kvstore.service.admin.reshaping import ReshapeService
 from kvstore.service.kv.events import EventCalls
-from kvstore.service.kv.gateway import PlainCalls
+from kvstore.service.kv.gateway import GatewayCalls
 from kvstore.service.kv.gateway_watch import WatchCalls
 from kvstore.service.kv.kv_service import KVService
 from kvstore.service.peer.peer_service import PeerService
@@ -36,7 +36,7 @@ from tests.service.door import Door, link_of
 @pytest.mark.parametrize(
     ("service", "rooms"),
     [
-        (KV, (KVService, EventCalls, PlainCalls, WatchCalls)),
+        (KV, (KVService, EventCalls, GatewayCalls, WatchCalls)),
         (
             ADMIN,
             (

@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.cluster.ids import Index
 from kvstore.cluster.raft.ready import Role
-from kvstore.codec.command import CLIENT_ID_BYTES, Stamp
+from kvstore.codec.command import CLIENT_ID_BYTES, RequestId
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.bounds import BoundedHosts, BoundedReplicas, BoundedSessions
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
@@ -152,7 +152,7 @@ def serve(sessions: int, sequences: int, sessions_max: int) -> None:
     table = SessionTable(engine, GROUP, 0, Index(0))
     for client in range(sessions):
         for sequence in range(1, sequences + 1):
-            stamp = Stamp(client.to_bytes(CLIENT_ID_BYTES, "big"), sequence, 1, 0)
+            stamp = RequestId(client.to_bytes(CLIENT_ID_BYTES, "big"), sequence, 1, 0)
             table.keep(stamp, Index(sequence), b"")
     seen.replica.state = FakeState(sessions_max=sessions_max, sessions_read=table)
     BoundedSessions().on_change(seen.change(applied=1, commit=1, log=LOG))

@@ -165,11 +165,11 @@ def with_value(value: bytes | None) -> Partition:
     ],
 )
 def test_a_put_is_done_only_where_its_conditions_hold(
-    there: bytes | None, conditions: dict[str, Any], holds: bool
+    there: bytes | None, conditions: dict[str, Any], intents: bool
 ) -> None:
     partition = with_value(there)
     answer = partition.answer(change(K, Action.PUT, b"new", **conditions))
-    if holds:
+    if intents:
         assert (answer.status, partition.value()) == (STATUS.DONE, b"new")
     else:
         present = 0 if there is None else 2
@@ -298,7 +298,7 @@ def test_a_comparison_of_numbers_holds_as_numbers_do(subject: Subject, number: i
         partition.do(put(b"other", b""))
     partition.do(put(K, b"v"))
     for operand in (0, 1, 2, 3, 256, 257, 258, 1 << 40):
-        for relation, holds in (
+        for relation, intents in (
             (Relation.EQUAL, number == operand),
             (Relation.NOT_EQUAL, number != operand),
             (Relation.LESS, number < operand),
@@ -306,7 +306,7 @@ def test_a_comparison_of_numbers_holds_as_numbers_do(subject: Subject, number: i
         ):
             comparison = Comparison(K, subject, relation, number_operand(operand))
             answer = partition.decide(transaction([comparison], []))
-            assert answer.branch is (Branch.THEN if holds else Branch.ELSE), comparison
+            assert answer.branch is (Branch.THEN if intents else Branch.ELSE), comparison
 
 
 ABSENT = Comparison(K, Subject.VERSION, Relation.EQUAL, number_operand(0))
@@ -347,7 +347,7 @@ def test_a_transaction_with_a_change_that_is_refused_changes_nothing(
     partition = with_value(b"v")
     partition.do(put(b"text", b"abc"), change(b"f", Action.PUT, b"", fence=Fence(b"lock", 2)))
     before = (fingerprint(partition.state), partition.state.revision)
-    fenced = change(K, Action.PUT, b"x", fence=Fence(b"lock", 7), lifetime_ms=5)
+    fenced = change(K, Action.PUT, b"x", fence=Fence(b"lock", 7), ttl_ms=5)
     if status is STATUS.FENCED:
         fenced = put(K, b"x")
     steps = [bad, fenced, delete(b"text")] if bad_comes_first else [fenced, delete(b"f"), bad]
@@ -362,9 +362,9 @@ def test_a_transaction_with_a_change_that_is_refused_changes_nothing(
 # --- lifetimes
 
 
-def test_a_key_with_a_lifetime_ends_with_the_entry_that_says_so() -> None:
+def test_a_key_with_a_ttl_ends_with_the_entry_that_says_so() -> None:
     partition = Partition()
-    partition.do(change(K, Action.PUT, b"v", lifetime_ms=50), clock_ms=1000)
+    partition.do(change(K, Action.PUT, b"v", ttl_ms=50), clock_ms=1000)
     record = partition.record()
     assert record is not None
     assert record.expiry_ms == 1050
@@ -381,17 +381,17 @@ def test_a_key_with_a_lifetime_ends_with_the_entry_that_says_so() -> None:
     [
         pytest.param(put(K, b"w"), 0, id="a plain put ends the lifetime"),
         pytest.param(change(K, Action.PUT, b"w"), 0, id="so does one with conditions"),
-        pytest.param(change(K, Action.PUT, b"w", lifetime_ms=9), 2009, id="or begins another"),
+        pytest.param(change(K, Action.PUT, b"w", ttl_ms=9), 2009, id="or begins another"),
         pytest.param(increment(K, 1), 1050, id="an increment keeps it"),
-        pytest.param(increment(K, 1, lifetime_ms=9), 2009, id="or begins another"),
+        pytest.param(increment(K, 1, ttl_ms=9), 2009, id="or begins another"),
         pytest.param(append(K, b"1"), 1050, id="an append keeps it"),
         pytest.param(change(K, Action.TOUCH), 0, id="a touch without one ends it"),
-        pytest.param(change(K, Action.TOUCH, lifetime_ms=9), 2009, id="and with one begins it"),
+        pytest.param(change(K, Action.TOUCH, ttl_ms=9), 2009, id="and with one begins it"),
     ],
 )
-def test_what_becomes_of_a_lifetime(step: Step, expiry_ms: int) -> None:
+def test_what_becomes_of_a_ttl(step: Step, expiry_ms: int) -> None:
     partition = Partition()
-    partition.do(change(K, Action.PUT, b"1", lifetime_ms=50), clock_ms=1000)
+    partition.do(change(K, Action.PUT, b"1", ttl_ms=50), clock_ms=1000)
     partition.do(step, clock_ms=2000)
     record = partition.record()
     assert record is not None
@@ -404,8 +404,8 @@ def test_what_becomes_of_a_lifetime(step: Step, expiry_ms: int) -> None:
 
 def test_the_clock_of_a_partition_never_goes_back() -> None:
     partition = Partition()
-    partition.do(put(K, b""), change(K, Action.TOUCH, lifetime_ms=1), clock_ms=1000)
-    partition.do(change(K, Action.TOUCH, lifetime_ms=1), clock_ms=10)
+    partition.do(put(K, b""), change(K, Action.TOUCH, ttl_ms=1), clock_ms=1000)
+    partition.do(change(K, Action.TOUCH, ttl_ms=1), clock_ms=10)
     record = partition.record()
     assert record is not None
     assert (record.expiry_ms, partition.state.clock_ms) == (1001, 1000)
@@ -415,7 +415,7 @@ def test_the_clock_of_a_partition_never_goes_back() -> None:
 def test_keys_are_due_in_the_order_in_which_they_end() -> None:
     partition = Partition()
     for number in (3, 1, 2):
-        step = change(b"%d" % number, Action.PUT, b"", lifetime_ms=number * 1000)
+        step = change(b"%d" % number, Action.PUT, b"", ttl_ms=number * 1000)
         partition.do(step, clock_ms=7)
     expiries = partition.state.expiries
     assert expiries.due(2500, 10) == [(b"1", 1007), (b"2", 2007)]

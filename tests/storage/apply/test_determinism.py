@@ -17,7 +17,7 @@ from kvstore.codec.change import (
     encode_change,
     increment_operand,
 )
-from kvstore.codec.command import OperationKind, Stamp, encode_command, with_clock
+from kvstore.codec.command import OperationKind, RequestId, encode_command, with_clock
 from kvstore.codec.history import HistoryOrder, encode_order
 from kvstore.codec.transaction import (
     Comparison,
@@ -42,7 +42,7 @@ Step = tuple[OperationKind, bytes, bytes]
 
 keys = st.sampled_from([b"a", b"b", b"c"])
 values = st.sampled_from([b"", b"1", b"-9", b"x"])
-lifetimes = st.none() | st.integers(1, 30)
+expirer = st.none() | st.integers(1, 30)
 fences = st.none() | st.builds(Fence, st.just(b"lock"), st.integers(1, 4))
 
 
@@ -61,7 +61,7 @@ def changes(draw: st.DrawFn) -> bytes:
             draw(st.sampled_from([False, False, False, True])),
             draw(st.none() | st.integers(0, 5)),
             draw(st.none() | values),
-            draw(lifetimes) if action is not Action.DELETE else None,
+            draw(expirer) if action is not Action.DELETE else None,
             draw(st.booleans()),
             draw(fences),
         )
@@ -116,7 +116,7 @@ def commands(draw: st.DrawFn) -> bytes:
     kinds = draw(st.sampled_from([simple, [*simple, expired], others]))
     steps = draw(st.lists(st.one_of(*kinds), min_size=1, max_size=4))
     sequence = draw(st.integers(1, 6))
-    stamp = Stamp(
+    stamp = RequestId(
         bytes(15) + bytes([draw(st.integers(1, 4))]),
         sequence,
         draw(st.integers(1, sequence)),

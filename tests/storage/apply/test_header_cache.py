@@ -33,7 +33,7 @@ def test_a_head_has_the_parts_that_it_was_made_of(version: int, created: int, ex
 @example(2**24 - 2, 5, 0, 7)
 @example(2**24 - 1, 5, 0, 7)
 @example(0, 0, 0, 7)
-def test_a_put_counts_versions_on_and_ends_a_lifetime(
+def test_a_put_counts_versions_on_and_ends_a_ttl(
     version: int, created: int, expiry: int, revision: int
 ) -> None:
     created, expiry = (created, expiry) if version else (0, 0)

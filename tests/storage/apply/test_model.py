@@ -16,7 +16,7 @@ from kvstore.codec.change import ChangeStatus
 from kvstore.codec.command import (
     RULES,
     OperationKind,
-    Stamp,
+    RequestId,
     encode_command,
     with_clock,
     with_rules,
@@ -66,18 +66,18 @@ class Twins:
         order = encode_order(HistoryOrder(keeps=True, previous=self.random.random() < 0.5))
         self.append(encode_command(bytes([OperationKind.HISTORY]), [b""], [order]))
 
-    def command(self, drawn, *, in_session=True, knows_holds=True):
+    def command(self, drawn, *, in_session=True, knows_intents=True):
         self.model.clock_ms += self.random.choice([0, 1, 5])
         parts = operations(*map(encoded, drawn))
-        stamp = Stamp(b"C" * 16, len(self.applied) + 1, 1, 0) if in_session else None
+        stamp = RequestId(b"C" * 16, len(self.applied) + 1, 1, 0) if in_session else None
         data = encode_command(
-            parts.kinds, parts.keys, parts.arguments, stamp, timed=True, knows_holds=knows_holds
+            parts.kinds, parts.keys, parts.arguments, stamp, timed=True, knows_intents=knows_intents
         )
         data = with_clock(data, self.model.clock_ms)
         data = with_rules(data) if self.model.rules else data
         result = self.append(data)
         found = decode_results(result)
-        if not knows_holds and any(map(self.model.is_in_the_way, drawn)):
+        if not knows_intents and any(map(self.model.is_in_the_way, drawn)):
             assert found.outcome is CommandOutcome.WINDOW_FULL
             return
         for place, operation in enumerate(drawn):
@@ -95,9 +95,9 @@ class Twins:
         else:
             assert extra[0] == status, operation
         if isinstance(operation, model.Prepare) and status is StepStatus.DONE:
-            hold, answer = self.model.holds[operation.name], decode_step_answer(extra)
-            writes = sum(key is not None for key, *_ in hold.promised)
-            assert (answer.number, answer.writes) == (hold.number, writes)
+            intent, answer = self.model.intents[operation.name], decode_step_answer(extra)
+            writes = sum(key is not None for key, *_ in intent.promised)
+            assert (answer.number, answer.writes) == (intent.number, writes)
 
     def next_entry(self):
         random, chance = self.random, self.random.random()
@@ -110,7 +110,7 @@ class Twins:
         elif chance < 0.23:
             self.order_history()
         elif chance < 0.3:
-            self.command([self.draws.of_any_client()], knows_holds=False)
+            self.command([self.draws.of_any_client()], knows_intents=False)
         else:
             self.command([self.draws.operation() for _ in range(random.choice([1, 1, 2, 3]))])
         if random.random() < 0.1:
@@ -122,9 +122,11 @@ class Twins:
         stored = zip(KEYS, state.get_many(KEYS), strict=True)
         assert {key: decode_record(each) for key, each in stored if each} == expected.records
         assert state.fence_tokens(LOCKS) == [expected.fences.get(lock) for lock in LOCKS]
-        assert {name for name, _ in state.holds.items()} == expected.holds.keys()
-        assert {name for name, _ in state.fates.transactions()} == expected.fates.keys()
-        assert (state.revision, state.fates.floor) == (expected.revision, expected.floor)
+        assert {name for name, _ in state.intents.items()} == expected.intents.keys()
+        assert {
+            name for name, _ in state.txn_statuses.transactions()
+        } == expected.txn_statuses.keys()
+        assert (state.revision, state.txn_statuses.floor) == (expected.revision, expected.floor)
         expiring = {(key, each.expiry_ms) for key, each in expected.records.items()}
         assert set(state.expiries.due(1 << 40, 100)) == {each for each in expiring if each[1]}
 
@@ -135,8 +137,8 @@ def played(seed, features, marked_from):
     for place in range(ENTRIES):
         twins.model.rules = RULES if place >= marked_from else 0
         twins.next_entry()
-    for name, hold in list(twins.model.holds.items()):
-        twins.command([model.Resolve(name, hold.number, 1)])
+    for name, intent in list(twins.model.intents.items()):
+        twins.command([model.Resolve(name, intent.number, 1)])
     return twins
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.codec.change import Action, ChangeStatus, Fence, decode_answer
-from kvstore.codec.command import OperationKind, Stamp, encode_command, with_rules
+from kvstore.codec.command import OperationKind, RequestId, encode_command, with_rules
 from kvstore.codec.results import CommandOutcome, Refusal, decode_results
 from kvstore.codec.steps import (
     WRITES_MAX,
@@ -19,7 +19,7 @@ from kvstore.codec.steps import (
 from kvstore.codec.transaction import Operations, Transaction
 from kvstore.storage.apply import changes
 from kvstore.storage.apply import two_phase as steps
-from kvstore.storage.state.intents import Fates
+from kvstore.storage.state.intents import TxnStatuses
 from tests.storage.apply.test_changes import K, Step, change, get, operations, put
 from tests.storage.apply.test_two_phase import Participant, T, U
 from tests.storage.commands import apply_commands
@@ -53,21 +53,21 @@ def either(request: pytest.FixtureRequest) -> Participant:
 def test_prepares_under_two_tokens_are_both_resolved_and_the_fence_never_falls(
     old: Participant, order: tuple[bytes, bytes], is_marked: bool
 ) -> None:
-    holds = {
+    intents = {
         T: old.prepare(fenced(b"present", 2)).number,
         U: old.prepare(fenced(b"former", 1), name=U).number,
     }
     old.marks_rules = is_marked
     for name in order:
-        assert old.resolve(holds[name], 1, name).status is StepStatus.DONE
+        assert old.resolve(intents[name], 1, name).status is StepStatus.DONE
     assert (old.value(b"present"), old.value(b"former")) == (b"v", b"v")
     assert old.state.fence_tokens([LOCK]) == [2]
 
 
 def test_a_part_with_two_tokens_is_resolved_after_the_fence_has_risen(old: Participant) -> None:
-    hold = old.prepare(fenced(b"a", 1), fenced(b"b", 2)).number
+    intent = old.prepare(fenced(b"a", 1), fenced(b"b", 2)).number
     assert old.status(fenced(b"c", 2)) == [ChangeStatus.DONE]
-    old.resolve(hold, 2)
+    old.resolve(intent, 2)
     assert (old.value(b"a"), old.value(b"b")) == (b"v", b"v")
 
 
@@ -75,9 +75,9 @@ def test_a_condition_on_a_part_s_own_write_is_checked_only_by_the_prepare(
     either: Participant,
 ) -> None:
     revision = either.state.revision + 1
-    hold = either.prepare(put(K, b"1"), change(K, Action.PUT, b"2", if_revision=revision)).number
+    intent = either.prepare(put(K, b"1"), change(K, Action.PUT, b"2", if_revision=revision)).number
     either.do(put(b"other", b"takes that revision"))
-    either.resolve(hold, 2)
+    either.resolve(intent, 2)
     assert either.value() == b"2"
 
 
@@ -87,12 +87,12 @@ def test_a_commit_may_claim_any_number_of_writes(either: Participant) -> None:
 
 
 def test_a_former_holder_waits_for_a_transaction_of_the_present_one(new: Participant) -> None:
-    hold = new.prepare(fenced(b"present", 2)).number
+    intent = new.prepare(fenced(b"present", 2)).number
     assert new.status(fenced(b"former", 1)) == [ChangeStatus.HELD]
     for refused in (new.prepare(fenced(b"former", 1), name=U), new.commit(fenced(b"former", 1))):
         assert decode_answer(refused.rest).status is ChangeStatus.HELD
     assert new.status(fenced(b"same holder", 2)) == [ChangeStatus.DONE]
-    new.resolve(hold, 1)
+    new.resolve(intent, 1)
     assert new.status(fenced(b"former", 1)) == [ChangeStatus.FENCED]
 
 
@@ -122,7 +122,7 @@ def test_a_fenced_write_that_finds_no_key_fences_its_partition(
 def test_a_client_of_0_1_0_repeats_a_fenced_write_that_has_to_wait(new: Participant) -> None:
     new.prepare(fenced(b"present", 2))
     kind, key, argument = fenced(b"former", 1)
-    command = encode_command(bytes([kind]), [key], [argument], Stamp(b"C" * 16, 1, 1, 0))
+    command = encode_command(bytes([kind]), [key], [argument], RequestId(b"C" * 16, 1, 1, 0))
     index = new.state.applied_index + 1
     [[result]] = apply_commands(new.engine, [(new.state, [(index, with_rules(command))])])
     assert decode_results(result) == Refusal(CommandOutcome.WINDOW_FULL, index - 1)
@@ -132,11 +132,11 @@ def test_a_client_of_0_1_0_repeats_a_fenced_write_that_has_to_wait(new: Particip
 def test_a_repeated_prepare_keeps_its_hold_by_the_new_rules_only(
     old: Participant, is_marked: bool, value: bytes | None
 ) -> None:
-    hold = old.prepare(fenced(b"present", 2)).number
+    intent = old.prepare(fenced(b"present", 2)).number
     old.prepare(fenced(b"former", 1), name=U)
     old.marks_rules = is_marked
     old.prepare(fenced(b"present", 2))
-    old.resolve(hold, 1)
+    old.resolve(intent, 1)
     assert old.value(b"present") == value
 
 
@@ -149,32 +149,34 @@ def test_commits_and_resolves_do_not_renew_what_a_command_may_return(
     monkeypatch.setattr(changes, "WORK_BYTES_MAX", 1500)
     old.marks_rules = is_marked
     old.do(put(K, bytes(1000)))
-    hold = old.prepare(get(K), put(b"prepared", b"v")).number
+    intent = old.prepare(get(K), put(b"prepared", b"v")).number
 
     def commit(name: bytes) -> Step:
         part = Transaction([], operations(get(K)), Operations())
         return OperationKind.COMMIT, K, encode_commit(Commit(name, 1 << 40, 0, [], [], part))
 
-    resolve = OperationKind.RESOLVE, K, encode_resolve(Resolve(T, hold, 1))
+    resolve = OperationKind.RESOLVE, K, encode_resolve(Resolve(T, intent, 1))
     extras = old.do(commit(b"A" * 16), resolve, commit(b"B" * 16), clock_ms=1000).extras
     statuses = [decode_step_answer(each).status for each in extras]
     assert statuses == [StepStatus.DONE, StepStatus.DONE, second]
     assert old.value(b"prepared") == b"v"
 
 
-def test_an_abort_in_a_full_table_does_not_look_at_every_fate(
+def test_an_abort_in_a_full_table_does_not_look_at_every_txn_status(
     either: Participant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(steps, "FATES_MAX", 200)
+    monkeypatch.setattr(steps, "TXN_STATUSES_MAX", 200)
     for number in range(200):
         either.abort(number.to_bytes(16))
     looks = []
-    get_fate = Fates.get
-    monkeypatch.setattr(Fates, "get", lambda *args: looks.append(args) or get_fate(*args))
-    monkeypatch.setattr(Fates, "items", None)
+    get_txn_status = TxnStatuses.get
+    monkeypatch.setattr(
+        TxnStatuses, "get", lambda *args: looks.append(args) or get_txn_status(*args)
+    )
+    monkeypatch.setattr(TxnStatuses, "items", None)
     assert either.abort(T).status is StepStatus.ABORTED
     assert len(looks) < 10
-    assert either.state.fates.get(bytes(16)) is None
+    assert either.state.txn_statuses.get(bytes(16)) is None
 
 
 def test_a_value_is_decoded_once_however_often_a_command_looks_at_it(

@@ -7,21 +7,21 @@ from typing import Any
 import pytest
 
 from kvstore.codec.change import Action, ChangeStatus, Fence, decode_answer
-from kvstore.codec.command import OperationKind, Stamp, encode_command
+from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.events import decode_events
 from kvstore.codec.history import HistoryOrder, encode_order
 from kvstore.codec.record import decode_record
 from kvstore.codec.results import CommandOutcome, Refusal, decode_results
 from kvstore.codec.steps import (
     Commit,
-    Fate,
-    FateKind,
     Prepare,
     Resolve,
     StepAnswer,
     StepStatus,
-    decode_fate,
+    TxnStatus,
+    TxnStatusKind,
     decode_step_answer,
+    decode_txn_status,
     encode_abort,
     encode_commit,
     encode_forget,
@@ -99,8 +99,8 @@ class Participant(Partition):
         step = Commit(name, ticket, writes, [7], [b"elsewhere"], transaction)
         return self.step(OperationKind.COMMIT, encode_commit(step), 1000)
 
-    def resolve(self, hold: int, writes: int, name: bytes = T) -> StepAnswer:
-        return self.step(OperationKind.RESOLVE, encode_resolve(Resolve(name, hold, writes)))
+    def resolve(self, intent: int, writes: int, name: bytes = T) -> StepAnswer:
+        return self.step(OperationKind.RESOLVE, encode_resolve(Resolve(name, intent, writes)))
 
     def abort(self, name: bytes = T) -> StepAnswer:
         return self.step(OperationKind.ABORT, encode_abort(name))
@@ -124,7 +124,7 @@ def test_what_is_prepared_is_seen_when_the_transaction_has_committed(
     assert partition.value() == b"old"
     assert partition.resolve(answer.number, 2).status is STATUS.DONE
     assert (partition.value(), partition.value(b"n")) == (b"new", b"5")
-    assert len(partition.state.holds) == 0
+    assert len(partition.state.intents) == 0
 
 
 def test_what_is_prepared_is_forgotten_when_it_has_not(partition: Participant) -> None:
@@ -151,7 +151,7 @@ def test_a_late_prepare_does_not_commit_with_an_earlier_decision(partition: Part
     assert late.number > first.number
     partition.resolve(first.number, 1)  # whoever asks the home about the late one comes to this
     assert partition.value() == b"later"
-    assert len(partition.state.holds) == 0
+    assert len(partition.state.intents) == 0
 
 
 @pytest.mark.parametrize(
@@ -197,33 +197,33 @@ def test_two_transactions_do_not_hold_what_one_writes(
 def test_a_client_that_does_not_know_holds_is_to_send_its_command_again(
     partition: Participant,
 ) -> None:
-    hold = partition.prepare(put(K, b"new")).number
+    intent = partition.prepare(put(K, b"new")).number
 
-    def send(key: bytes, *, knows_holds: bool, sequence: int) -> Any:
-        stamp = Stamp(b"C" * 16, sequence, 1, partition.state.applied_index)
+    def send(key: bytes, *, knows_intents: bool, sequence: int) -> Any:
+        stamp = RequestId(b"C" * 16, sequence, 1, partition.state.applied_index)
         kinds = bytes([OperationKind.PUT] * 2)
         command = encode_command(
-            kinds, [b"free", key], [b"x", b"x"], stamp, knows_holds=knows_holds
+            kinds, [b"free", key], [b"x", b"x"], stamp, knows_intents=knows_intents
         )
         index = partition.state.applied_index + 1
         [[result]] = apply_commands(partition.engine, [(partition.state, [(index, command)])])
         return decode_results(result)
 
-    refused = send(K, knows_holds=False, sequence=1)
+    refused = send(K, knows_intents=False, sequence=1)
     assert isinstance(refused, Refusal)
     assert refused.outcome is CommandOutcome.WINDOW_FULL
     assert partition.value(b"free") is None
-    assert send(K, knows_holds=True, sequence=2).revisions[0] > 0
-    assert send(b"other", knows_holds=False, sequence=3).revisions[1] > 0
-    partition.resolve(hold, 1)
-    assert send(K, knows_holds=False, sequence=1).revisions[1] > 0
+    assert send(K, knows_intents=True, sequence=2).revisions[0] > 0
+    assert send(b"other", knows_intents=False, sequence=3).revisions[1] > 0
+    partition.resolve(intent, 1)
+    assert send(K, knows_intents=False, sequence=1).revisions[1] > 0
     assert partition.value() == b"x"
 
 
-def test_a_lifetime_does_not_end_while_a_transaction_holds_the_key(
+def test_a_ttl_does_not_end_while_a_transaction_holds_the_key(
     partition: Participant,
 ) -> None:
-    partition.do(change(K, Action.PUT, b"short", lifetime_ms=500), clock_ms=1000)
+    partition.do(change(K, Action.PUT, b"short", ttl_ms=500), clock_ms=1000)
     partition.prepare(reads=(read(K, 2),), clock_ms=1400)
     partition.do(expire(K, 1500), clock_ms=2000)
     assert partition.state.living_many([K]) != [None]
@@ -233,10 +233,10 @@ def test_a_lifetime_does_not_end_while_a_transaction_holds_the_key(
     assert partition.record() is None
 
 
-def test_a_lifetime_begins_when_the_transaction_is_prepared(partition: Participant) -> None:
-    hold = partition.prepare(change(K, Action.PUT, b"v", lifetime_ms=500), clock_ms=1000).number
-    partition.do(change(b"other", Action.PUT, b"v", lifetime_ms=500), clock_ms=9000)
-    partition.resolve(hold, 1)
+def test_a_ttl_begins_when_the_transaction_is_prepared(partition: Participant) -> None:
+    intent = partition.prepare(change(K, Action.PUT, b"v", ttl_ms=500), clock_ms=1000).number
+    partition.do(change(b"other", Action.PUT, b"v", ttl_ms=500), clock_ms=9000)
+    partition.resolve(intent, 1)
     record = partition.record()
     assert record is not None
     assert record.expiry_ms == 1500
@@ -248,11 +248,11 @@ def test_a_later_holder_of_a_lock_waits_for_the_writes_of_an_earlier_one(
     def fenced(token: int) -> Step:
         return change(b"a%d" % token, Action.PUT, b"v", fence=Fence(b"lock", token))
 
-    hold = partition.prepare(fenced(5)).number
+    intent = partition.prepare(fenced(5)).number
     assert partition.status(fenced(6)) == [ChangeStatus.HELD]
     assert partition.status(fenced(5)) == [ChangeStatus.HELD]  # the key
     assert partition.status(fenced(4)) == [ChangeStatus.DONE]
-    partition.resolve(hold, 1)
+    partition.resolve(intent, 1)
     assert partition.status(fenced(6), fenced(4)) == [ChangeStatus.DONE, ChangeStatus.FENCED]
 
 
@@ -262,7 +262,9 @@ def test_the_home_decides_once(partition: Participant) -> None:
     assert partition.value() == b"new"
     late = partition.abort()
     assert late.status is STATUS.COMMITTED
-    assert decode_fate(late.rest) == Fate(FateKind.COMMITTED, done.number, 2, (7,), [b"elsewhere"])
+    assert decode_txn_status(late.rest) == TxnStatus(
+        TxnStatusKind.COMMITTED, done.number, 2, (7,), [b"elsewhere"]
+    )
     assert partition.commit(put(K, b"again")).status is STATUS.COMMITTED
     assert partition.value() == b"new"
 
@@ -290,12 +292,12 @@ def test_what_cannot_be_done_holds_nothing(
 ) -> None:
     assert partition.prepare(*steps, reads=reads).status is status
     assert partition.commit(*steps, reads=reads).status is status
-    assert len(partition.state.holds) == 0
+    assert len(partition.state.intents) == 0
     assert partition.value() == b"old"
 
 
-def test_holds_and_fates_survive_a_restart(partition: Participant) -> None:
-    hold = partition.prepare(put(K, b"new")).number
+def test_holds_and_txn_statuses_survive_a_restart(partition: Participant) -> None:
+    intent = partition.prepare(put(K, b"new")).number
     partition.commit(put(b"home's", b"x"), name=U)
     again = Participant.__new__(Participant)
     again.engine, again.state = (
@@ -304,7 +306,7 @@ def test_holds_and_fates_survive_a_restart(partition: Participant) -> None:
     )
     assert again.status(put(K, b"x")) == [ChangeStatus.HELD]
     assert again.abort(U).status is STATUS.COMMITTED
-    again.resolve(hold, 1)
+    again.resolve(intent, 1)
     (stored,) = again.state.get_many([K])
     assert stored is not None
     assert decode_record(stored).value == b"new"
@@ -315,9 +317,9 @@ def test_those_who_watch_are_told_of_transactions_when_they_take_effect(
 ) -> None:
     order = encode_order(HistoryOrder(keeps=True))
     partition.do((OperationKind.HISTORY, b"", order), clock_ms=1000)
-    hold = partition.prepare(put(K, b"new")).number
+    intent = partition.prepare(put(K, b"new")).number
     partition.do(put(K, b"held"), put(b"free", b"x"))
-    partition.resolve(hold, 5)
+    partition.resolve(intent, 5)
     page = partition.state.history.read(1, 1 << 20)
     free, new = [decode_events(each) for each in page.records]
     assert (free.keys, list(free.revisions)) == ([b"free"], [2])
@@ -329,7 +331,7 @@ def test_those_who_watch_are_told_of_transactions_when_they_take_effect(
 def test_the_oldest_aborts_make_way_where_too_much_is_remembered(
     partition: Participant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(steps, "FATES_MAX", 3)
+    monkeypatch.setattr(steps, "TXN_STATUSES_MAX", 3)
     ticket = partition.state.applied_index
     assert partition.commit(put(K, b"new"), name=b"C" * 16).status is STATUS.DONE
     for number in range(4):
@@ -342,15 +344,15 @@ def test_a_round_that_the_engine_refuses_leaves_the_holds_as_they_were(
     partition: Participant,
 ) -> None:
     partition.prepare(put(K, b"new"))
-    holds = partition.state.holds
-    (before,) = [hold for _name, hold in holds.items()]
-    holds.set(T, None)
-    holds.set(U, before)
-    holds.rollback()
-    assert holds.holder(K) is before
-    assert holds.get(U) is None
-    holds.set(T, None)
-    assert holds.holder(K) is None
+    intents = partition.state.intents
+    (before,) = [intent for _name, intent in intents.items()]
+    intents.set(T, None)
+    intents.set(U, before)
+    intents.rollback()
+    assert intents.holder(K) is before
+    assert intents.get(U) is None
+    intents.set(T, None)
+    assert intents.holder(K) is None
 
 
 def test_replicas_answer_alike_whoever_of_several_they_know_first(partition: Participant) -> None:

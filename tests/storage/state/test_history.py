@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.change import Action, Change, encode_change
-from kvstore.codec.command import OperationKind, Stamp, encode_command
+from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.events import Events, decode_events
 from kvstore.codec.history import HistoryOrder, encode_order
 from kvstore.codec.record import record_value
@@ -106,7 +106,7 @@ def test_what_was_just_applied_is_read_without_the_engine(partition: Partition) 
 
 
 def test_a_command_that_is_sent_again_makes_no_events(partition: Partition) -> None:
-    again = encode_command(bytes([PUT]), [b"a"], [b"1"], Stamp(b"c" * 16, 1, 1, 0))
+    again = encode_command(bytes([PUT]), [b"a"], [b"1"], RequestId(b"c" * 16, 1, 1, 0))
     partition.apply(ordered(KEEP), again, again)
     partition.apply(again)
     assert len(partition.events(after=0)) == 1
@@ -115,7 +115,7 @@ def test_a_command_that_is_sent_again_makes_no_events(partition: Partition) -> N
 def test_changes_are_kept_as_what_came_of_them(partition: Partition) -> None:
     partition.apply(
         ordered(KEEP),
-        changed(b"a", Change(Action.PUT, b"1", lifetime_ms=5)),
+        changed(b"a", Change(Action.PUT, b"1", ttl_ms=5)),
         changed(b"a", Change(Action.PUT, b"2", if_absent=True)),
         changed(b"a", Change(Action.DELETE)),
     )

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.cluster.ids import GroupId, Index
-from kvstore.codec.command import OperationKind, Stamp, encode_command
+from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.results import CommandOutcome, Refusal, Results, decode_results
 from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.fingerprint import fingerprint
@@ -30,8 +30,8 @@ def client(number: int) -> bytes:
     return number.to_bytes(16, "big")
 
 
-def stamp(number: int, sequence: int, lowest: int = 1, opened_after: int = 0) -> Stamp:
-    return Stamp(client(number), sequence, lowest, opened_after)
+def stamp(number: int, sequence: int, lowest: int = 1, opened_after: int = 0) -> RequestId:
+    return RequestId(client(number), sequence, lowest, opened_after)
 
 
 class Partition:
@@ -44,7 +44,7 @@ class Partition:
         self.sessions_max = sessions_max
         self.restart()
 
-    def put(self, stamp: Stamp, value: bytes = b"v") -> int | CommandOutcome:
+    def put(self, stamp: RequestId, value: bytes = b"v") -> int | CommandOutcome:
         """The revision of a put, or why it was not applied."""
         data = encode_command(bytes([OperationKind.PUT]), [KEY], [value], stamp)
         [[result]] = apply_commands(self.engine, [(self.state, [(self.index + 1, data)])])

@@ -11,10 +11,10 @@ from kvstore.cluster.ids import GroupId, Index, MemberId, ReplicaId, Term, repli
 from kvstore.cluster.raft.messages import AppendResponse, VoteRequest, VoteResponse
 from kvstore.cluster.raft.ready import HardState
 from kvstore.codec.host_messages import (
-    LeadershipAnswer,
-    LeadershipQuestion,
-    PointAnswer,
-    PointQuestion,
+    LeadershipRequest,
+    LeadershipResponse,
+    ReadIndexRequest,
+    ReadIndexResponse,
     UnfitToLead,
 )
 from kvstore.commitlog.commit_log import CommitLog, Position, Record
@@ -40,8 +40,8 @@ _decode: Final = lru_cache(1024)(decode_hard_state)
 
 _INVARIANT: Final = "persisted before sent"
 _UNCHECKED: Final = (
-    *(UnfitToLead, PointQuestion, PointAnswer),  # without a term
-    *(LeadershipQuestion, LeadershipAnswer),  # with many
+    *(UnfitToLead, ReadIndexRequest, ReadIndexResponse),  # without a term
+    *(LeadershipRequest, LeadershipResponse),  # with many
 )
 
 
@@ -235,9 +235,9 @@ class PersistedBeforeSent(Checker):
     | VoteRequest; VoteResponse, granted; not of a pre-vote | the term, and the vote in it |
     | AppendResponse, accepted | the term, and the entries up to `index` as they are in its log |
     | VoteRequest, VoteResponse granted, of a pre-vote | nothing: nobody is in that term yet |
-    | LeadershipQuestion, LeadershipAnswer | the term of each group |
+    | LeadershipRequest, LeadershipResponse | the term of each group |
     | UnfitToLead | nothing: it is of the node |
-    | PointQuestion, PointAnswer | nothing of the disk: what is committed is on others, too |
+    | ReadIndexRequest, ReadIndexResponse | nothing: what is committed is on other disks, too |
     | all others | the term |
     """
 
@@ -249,7 +249,7 @@ class PersistedBeforeSent(Checker):
         commit_log = node.commit_log
         states: dict[GroupId, HardState] = {}
         for group, message in messages:
-            if isinstance(message, (LeadershipQuestion, LeadershipAnswer)):
+            if isinstance(message, (LeadershipRequest, LeadershipResponse)):
                 for each, term, _ in rows_of(message):
                     on_disk = hard_state_on_disk(commit_log, each)
                     self._require_term(node, each, message, term, on_disk)

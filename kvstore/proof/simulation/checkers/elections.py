@@ -14,7 +14,7 @@ from kvstore.cluster.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from kvstore.codec.host_messages import LeadershipQuestion
+from kvstore.codec.host_messages import LeadershipRequest
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.checker import (
     Change,
@@ -51,7 +51,7 @@ class ElectionSafety(ReplicaChecker):
         for group, message in messages:
             if isinstance(message, _ONLY_A_LEADER_SENDS):
                 self._claim(group, message.term, message.sender)
-            elif isinstance(message, LeadershipQuestion):
+            elif isinstance(message, LeadershipRequest):
                 for each, term, leader in rows_of(message):
                     self._claim(each, term, leader)
 

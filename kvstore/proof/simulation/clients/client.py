@@ -121,12 +121,12 @@ class SimulatedClient(Machine):
 
     async def _limited(self, operation: Coroutine[Any, Any, object]) -> None:
         """Runs an operation; some callers lose patience, and cancel it."""
-        patience_s = None
+        timeout_s = None
         if self._random.random() < _GIVE_UP:
-            patience_s = self._random.expovariate(1 / 0.005)
+            timeout_s = self._random.expovariate(1 / 0.005)
         self._under_way += 1
         with contextlib.suppress(KVStoreError, TimeoutError):
-            async with asyncio.timeout(patience_s):
+            async with asyncio.timeout(timeout_s):
                 await operation
         self._under_way -= 1
 

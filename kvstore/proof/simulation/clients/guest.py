@@ -119,10 +119,10 @@ class Guest(Machine):
                 return
             workload = random.choice(visits.workloads)
             gives_up = random.random() < _GIVE_UP and not visits.is_steady
-            patience_s = random.expovariate(1 / 0.005) if gives_up else None
+            timeout_s = random.expovariate(1 / 0.005) if gives_up else None
             self.doing[session.number] = workload.name
             with contextlib.suppress(KVStoreError, TimeoutError):
-                async with asyncio.timeout(patience_s):
+                async with asyncio.timeout(timeout_s):
                     await workload.step(session, random)
             del self.doing[session.number]
 

@@ -23,7 +23,7 @@ _INVARIANT: Final = "levels of reads"
 _ROUNDING_NS: Final = 2_000_000
 """The partition's clock counts milliseconds."""
 
-Lifetime = tuple[Operation, float]
+Ttl = tuple[Operation, float]
 """A write with the seconds that it gives its key: a put, or a `cas` that leaves the value."""
 Jumps = Sequence[tuple[int, float]]
 """When clocks went ahead, in the order of time, and by how many seconds."""
@@ -78,7 +78,7 @@ class RunJournal(Journal):
         self._observers = observers
         self._levels = levels
         self._under_way: dict[int, Operation] = {}
-        self._lifetimes: list[Lifetime] = []
+        self._expirer: list[Ttl] = []
         self._mortals: set[bytes] = set()
         """Keys with a lifetime."""
 
@@ -92,7 +92,7 @@ class RunJournal(Journal):
         self.operations.append(operation)
         self._under_way[id(operation)] = operation
         if ttl_s is not None:
-            self._lifetimes.append((operation, ttl_s))
+            self._expirer.append((operation, ttl_s))
             self._mortals.add(operation.key)
         self._note("invoke", operation, operation.input)
 
@@ -117,7 +117,7 @@ class RunJournal(Journal):
 
     def history(self, fastest: float, jumps: Jumps) -> History:
         """All of it for the judge. `fastest` is the rate of the fastest clock."""
-        return History([*self.operations, *ends_of(self._lifetimes, fastest, jumps)])
+        return History([*self.operations, *ends_of(self._expirer, fastest, jumps)])
 
     def _note(self, kind: str, operation: Operation, value: bytes | None, *more: str) -> None:
         text = None if value is None else value[:16].decode()
@@ -125,13 +125,13 @@ class RunJournal(Journal):
         self._kernel.note(kind, name, operation.op.value, key, *more, text)
 
 
-def ends_of(lifetimes: Sequence[Lifetime], fastest: float, jumps: Jumps) -> list[Operation]:
+def ends_of(expirer: Sequence[Ttl], fastest: float, jumps: Jumps) -> list[Operation]:
     """The ends of all values with a lifetime, as deletes that may happen once from then on, or not.
 
     The judge of registers then finds a key that ended too early, and one that came back.
     """
-    writes: dict[tuple[bytes, bytes | None], list[Lifetime]] = {}
-    for operation, ttl_s in lifetimes:
+    writes: dict[tuple[bytes, bytes | None], list[Ttl]] = {}
+    for operation, ttl_s in expirer:
         if operation.outcome is not Ending.FAIL and operation.applied is not False:
             writes.setdefault((operation.key, operation.input), []).append((operation, ttl_s))
     return [
@@ -148,13 +148,13 @@ def ends_of(lifetimes: Sequence[Lifetime], fastest: float, jumps: Jumps) -> list
     ]
 
 
-def _may_be_last(lifetimes: Sequence[Lifetime]) -> list[Lifetime]:
+def _may_be_last(expirer: Sequence[Ttl]) -> list[Ttl]:
     """Those which may be the one that holds: none is known to have come after them. A new lifetime
     for a value comes after its put."""
-    renewals = [each for each, _ttl_s in lifetimes if each.op is Kind.CAS and each.applied]
+    renewals = [each for each, _ttl_s in expirer if each.op is Kind.CAS and each.applied]
     return [
         (each, ttl_s)
-        for each, ttl_s in lifetimes
+        for each, ttl_s in expirer
         if not (each.op is Kind.PUT and renewals)
         and not any(
             each.returned_ns is not None and renewal.invoked_ns > each.returned_ns

@@ -12,7 +12,7 @@ from kvstore.client.transport.channel import CONNECT_TIMEOUT_S
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed, Code
 from kvstore.proof.simulation.runtime.kernel import Callback
-from kvstore.proof.simulation.runtime.network import STREAM_PATIENCE_S, Network
+from kvstore.proof.simulation.runtime.network import STREAM_TIMEOUT_S, Network
 from kvstore.proof.simulation.runtime.peers import Directory
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import Answered, Shown, SimulatedServer
@@ -224,7 +224,7 @@ class SimulatedChannel:
                 # Another life of the node: its system does not know the connection.
                 self._send_back(partial(self._lose, connection, "connection reset"))
             else:
-                self._loop.call_later(STREAM_PATIENCE_S, lose)
+                self._loop.call_later(STREAM_TIMEOUT_S, lose)
 
         self._network.send_on_stream(
             self._machine, self._target, arrive, lambda: self._loop.call_soon(lose)

@@ -478,10 +478,10 @@ def _apply_torn(change: _Change, content: bytearray, random: Random) -> None:
     """A change that waited when the power went: all of it, nothing, or some of its pieces,
     each of which may itself end early.
     """
-    fate = random.random()
-    if fate < 0.3:
+    txn_status = random.random()
+    if txn_status < 0.3:
         return
-    if fate < 0.5 or change.size is not None:
+    if txn_status < 0.5 or change.size is not None:
         change.apply(content)
         return
     data = change.data

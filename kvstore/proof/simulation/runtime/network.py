@@ -19,14 +19,14 @@ Deliver = Callback
 Link = tuple[str, str]
 """From one machine to another; the way back is another link."""
 
-STREAM_PATIENCE_S: Final = 5.0
+STREAM_TIMEOUT_S: Final = 5.0
 """A stream breaks when something sent on it has not arrived for so long (TCP_USER_TIMEOUT)."""
 _RESEND_S_MIN: Final = 0.2
 _RESEND_S_MAX: Final = 1.0
 """How much later a packet of a stream arrives that was lost on its first way."""
 DELAY_S_MAX: Final = 3.0
 """Of one packet, however slow its link is."""
-_LONG_DETOURS: Final = 0.2
+_LONG_FALLBACK_ROUTES: Final = 0.2
 _LOOPBACK_S: Final = 0.00002
 _NO_LOSS: Final = 1e-6
 """Losses are added and taken away again, and leave less than that."""
@@ -140,21 +140,21 @@ class Network:
         loss = conditions.loss + state.loss
         if loss and random.random() < loss:
             return "lost"
-        fate = ""
+        txn_status = ""
         now_s = self._kernel.now_ns / NS_PER_S
         arrival_s = now_s + self._delay_s(state)
         if conditions.overtake and random.random() < conditions.overtake:
-            arrival_s += self._detour_s(state)
-            fate = "held back"
+            arrival_s += self._fallback_route_s(state)
+            txn_status = "held back"
         else:
             # In the order of sending, as on the connection that there is between real nodes.
             arrival_s = max(arrival_s, state.last_arrival_s)
             state.last_arrival_s = arrival_s
         self._kernel.after(arrival_s - now_s, deliver)
         if conditions.repeat and random.random() < conditions.repeat:
-            self._kernel.after(arrival_s - now_s + self._detour_s(state), deliver)
-            fate = "repeated"
-        return fate
+            self._kernel.after(arrival_s - now_s + self._fallback_route_s(state), deliver)
+            txn_status = "repeated"
+        return txn_status
 
     def send_on_stream(
         self, source: str, target: str, deliver: Deliver, give_up: Deliver | None = None
@@ -190,7 +190,7 @@ class Network:
                 deliver()
 
         waiting.deliver = deliver_in_time
-        self._kernel.after(STREAM_PATIENCE_S, run_out)
+        self._kernel.after(STREAM_TIMEOUT_S, run_out)
 
     def _arrive(self, state: LinkState, waiting: _Waiting) -> None:
         if state.cuts:
@@ -198,9 +198,9 @@ class Network:
         else:
             waiting.deliver()
 
-    def _detour_s(self, state: LinkState) -> float:
+    def _fallback_route_s(self, state: LinkState) -> float:
         """How much later than usual: a little, or so much that others have gone on since."""
-        if self._random.random() < _LONG_DETOURS:
+        if self._random.random() < _LONG_FALLBACK_ROUTES:
             return self._random.uniform(0, DELAY_S_MAX)
         return self._delay_s(state) * 10
 

@@ -19,7 +19,7 @@ _OPERATIONS_PER_WRITE: Final = 8
 """More than a write with a new segment has."""
 LATENCY_S_MAX: Final = 3.0
 """Of one write, however slow its disk is, unless it hangs."""
-PATIENCE_S: Final = 1.5
+TIMEOUT_S: Final = 1.5
 """A disk that takes longer for a write does not answer."""
 _HANGS_S: Final = 0.1
 """How often a write on a disk that hangs looks whether it still does."""
@@ -93,7 +93,7 @@ class LogWorker:
 
     def has_kept_waiting(self, since_s: float) -> bool:
         """Whether a write took longer than a disk that answers needs, at that time or later."""
-        if self._jobs and self._loop.time() - self._begun_s > PATIENCE_S:
+        if self._jobs and self._loop.time() - self._begun_s > TIMEOUT_S:
             return True
         return self._late_s >= since_s
 
@@ -125,7 +125,7 @@ class LogWorker:
         if not job.has_run or self._speed.hangs:
             self._loop.call_later(_HANGS_S, self._end, job)
             return
-        if self._loop.time() - self._begun_s > PATIENCE_S:
+        if self._loop.time() - self._begun_s > TIMEOUT_S:
             self._late_s = self._loop.time()
         job.done(job.outcome)
         self._on_done()
