@@ -80,6 +80,9 @@ class OperationKind(IntEnum):
     DROP_RESULTS = 14
     """argument: u64 index; the key is empty. Drops the large results of the sessions that have not
     written after that entry (storage/state/sessions.py). Leaders only, from rules 1 on."""
+    POSTPONE = 15
+    """argument: the kind of a transaction, prepare or commit; the key is empty. Replaces such an
+    operation in a command that is too heavy, and does nothing. Leaders only, from rules 1 on."""
 
 
 CLIENT_KINDS: Final = bytes(
@@ -104,7 +107,7 @@ HEAD_KINDS: Final = SIMPLE_KINDS + bytes((OperationKind.EXPIRE,))
 """Operations that need only the head of the record that they replace."""
 _BLIND_KINDS: Final = bytes((OperationKind.PUT,))
 _LEADER_KINDS: Final = bytes(
-    (OperationKind.EXPIRE, OperationKind.YIELD, OperationKind.DROP_RESULTS)
+    (OperationKind.EXPIRE, OperationKind.YIELD, OperationKind.DROP_RESULTS, OperationKind.POSTPONE)
 )
 _KINDS: Final = CLIENT_KINDS + STEP_KINDS + _LEADER_KINDS
 ORDER: Final = bytes((OperationKind.HISTORY,))

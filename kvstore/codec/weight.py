@@ -1,7 +1,8 @@
 """The weight of a command: its operations, plus the comparisons and operations in its transactions.
 
 Replicas apply a command without a pause, and the time grows with its weight rather than its size.
-So nodes refuse a command above SECTION_OPERATIONS_MAX, and clients fill commands up to that limit.
+So clients fill commands up to SECTION_OPERATIONS_MAX. Clients before release 0.3.0 count only the
+operations. Nodes postpone their transactions beyond the limit, and the client sends these again.
 """
 
 from __future__ import annotations
@@ -9,10 +10,22 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from kvstore.codec.command import OperationKind
+from kvstore.codec.change import ChangeAnswer, ChangeStatus, encode_answer
+from kvstore.codec.command import Command, OperationKind
 from kvstore.codec.limits import SECTION_OPERATIONS_MAX
-from kvstore.codec.steps import decode_commit, decode_prepare
-from kvstore.codec.transaction import decode_transaction
+from kvstore.codec.steps import (
+    StepAnswer,
+    StepStatus,
+    decode_commit,
+    decode_prepare,
+    encode_step_answer,
+)
+from kvstore.codec.transaction import (
+    Branch,
+    TransactionAnswer,
+    decode_transaction,
+    encode_transaction_answer,
+)
 
 _WITH_TRANSACTION: Final = bytes(
     (OperationKind.TRANSACTION, OperationKind.PREPARE, OperationKind.COMMIT)
@@ -53,3 +66,26 @@ def count_that_fits(kinds: bytes, arguments: Sequence[bytes]) -> int:
             if weight > SECTION_OPERATIONS_MAX:
                 return count
     return len(kinds)
+
+
+def postpone_transactions(command: Command, first: int) -> list[int]:
+    """Replaces each operation with a transaction by a POSTPONE, from the place `first` of `command`
+    on. Returns the places of all operations that stay."""
+    kinds = bytearray(command.kinds)
+    staying = list(range(first))
+    for place in range(first, len(kinds)):
+        if kinds[place] in _WITH_TRANSACTION:
+            command.keys[place], command.arguments[place] = b"", bytes((kinds[place],))
+            kinds[place] = OperationKind.POSTPONE
+        else:
+            staying.append(place)
+    command.kinds = bytes(kinds)
+    return staying
+
+
+def postponed_answer(argument: bytes) -> bytes:
+    """Returns the answer to a POSTPONE: BUSY for a transaction, and FULL for a step."""
+    busy = encode_answer(ChangeAnswer(ChangeStatus.BUSY))
+    if argument[0] == OperationKind.TRANSACTION:
+        return encode_transaction_answer(TransactionAnswer(Branch.FAILED, 0, busy))
+    return encode_step_answer(StepAnswer(StepStatus.FULL))

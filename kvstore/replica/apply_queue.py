@@ -222,8 +222,9 @@ class ApplyQueue:
             )
         except ResourceExhausted as problem:
             raise EngineRefused from problem
-        self._budget.spend(size)
-        for place, (replica, entries) in enumerate(work):
+        # Fewer results than partitions: the first ones were heavier than their commands.
+        self._budget.spend(size if len(results) == len(work) else TURN_BYTES_MAX)
+        for place, (replica, entries) in enumerate(work[: len(results)]):
             self.entries_applied += len(entries)
             of_replica = results[place]
             for position, entry in enumerate(entries):

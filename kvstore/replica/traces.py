@@ -218,7 +218,7 @@ class Traces:
             began_s = self._monotonic_s()
             results = apply_round(work)
             if self._proposed:
-                self._on_applied(work, began_s)
+                self._on_applied(work[: len(results)], began_s)
             return results
 
         return apply

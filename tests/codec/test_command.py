@@ -114,6 +114,7 @@ def test_the_numbers_of_operations_are_forever() -> None:
         "FORGET": 12,
         "YIELD": 13,
         "DROP_RESULTS": 14,
+        "POSTPONE": 15,
     }
 
 

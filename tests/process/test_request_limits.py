@@ -23,7 +23,7 @@ from hypothesis import strategies as st
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.byteslist import encode_list
-from kvstore.codec.change import Action, Change, encode_change
+from kvstore.codec.change import Action, Change, ChangeStatus, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.limits import (
     KEY_BYTES_MAX,
@@ -32,10 +32,17 @@ from kvstore.codec.limits import (
     Limits,
 )
 from kvstore.codec.read_level import encode_level_read
+from kvstore.codec.results import decode_results
 from kvstore.codec.routing import key_hash
 from kvstore.codec.scan import Scan, ViewAction, encode_scan
 from kvstore.codec.tokens import CURSOR_CHARACTERS_MAX
-from kvstore.codec.transaction import OPERATIONS_MAX, Operations, Transaction, encode_transaction
+from kvstore.codec.transaction import (
+    OPERATIONS_MAX,
+    Operations,
+    Transaction,
+    encode_transaction,
+    why_repeat,
+)
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.operations import Put
 from kvstore.replica.reads.read_server import VIEWS_MAX
@@ -67,6 +74,7 @@ METHODS: Final = {
     f"/{service.full_name}/{method.name}": method
     for service in SERVICES
     for method in service.methods
+    if method.full_name != "grpc.health.v1.Health.List"  # of newer grpcio; nodes do not have it
 }
 BATCH: Final = "/kvstore.v1.KV/Batch"
 TRANSACTION: Final = "/kvstore.v1.KV/Transaction"
@@ -348,10 +356,18 @@ def test_a_section_at_its_limit_is_denied_without_a_stall_or_done(nodes: Nodes) 
 
 
 def test_a_section_past_its_limit_is_refused_without_a_stall(nodes: Nodes) -> None:
-    response = nodes.batch(list(sections(1).values()))
+    past = [each for name, each in sections(1).items() if "transactions" not in name]
+    response = nodes.batch(past)
     assert set(response.statuses) == {pb.SECTION_STATUS_INVALID}
     limits = (str(SECTION_OPERATIONS_MAX), str(RANGE_BOUND_BYTES_MAX))
     assert all(any(limit in details for limit in limits) for details in response.details)
+
+
+def test_transactions_past_the_limit_of_a_section_are_postponed(nodes: Nodes) -> None:
+    call = batch_of([sections(1)["large transactions"]])
+    (result,) = pb.BatchResponse.FromString(nodes.call(BATCH, call).response).results
+    reasons = [why_repeat(OperationKind.TRANSACTION, e) for e in decode_results(result).extras]
+    assert (set(reasons[:-1]), reasons[-1]) == ({None}, ChangeStatus.BUSY)
 
 
 def test_a_list_of_a_million_entries_is_refused_by_its_count(nodes: Nodes) -> None:

@@ -7,11 +7,14 @@ from itertools import count, pairwise
 import pytest
 
 from kvstore.cluster.ids import ReplicaId, group_of
+from kvstore.codec.change import Action, Change, encode_change
+from kvstore.codec.command import OperationKind, encode_command
 from kvstore.replica.apply_queue import LEFT_TICKS, TURN_BYTES_MAX
 from kvstore.replica.host import Host
 from kvstore.replica.reads.read_server import TURN_READ_BYTES_MAX
 from kvstore.replica.requests import Status
 from kvstore.replica.turn_budget import PAUSE_ROUNDS
+from kvstore.storage.apply import applier
 from tests.replica.world import World, value_of
 
 HEAVY = bytes(TURN_BYTES_MAX)
@@ -92,4 +95,26 @@ def test_one_heavy_read_is_answered_per_turn(world: World) -> None:
     while step(world):
         rounds += [host.rounds] * (sum(get.status is not None for get in gets) - len(rounds))
     assert [value_of(get) == value for get in gets] == [True] * len(keys)
+    assert are_apart(rounds)
+
+
+def test_small_commands_that_rewrite_large_values_take_several_turns(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(applier, "ROUND_WORK_BYTES", 1000)
+    keys, host = keys_of(world), world.members[LEADER].host
+    for key in keys:
+        world.put(key, bytes(1000), LEADER)
+    world.run()
+    touch, kinds = encode_change(Change(Action.TOUCH)), bytes([OperationKind.CHANGE])
+    touches = [
+        world.write(
+            group_of(world.partition_of(key)), encode_command(kinds, [key], [touch]), LEADER
+        )
+        for key in keys
+    ]
+    rounds: list[int] = []
+    while step(world):
+        rounds += [host.rounds] * (sum(each.status is Status.OK for each in touches) - len(rounds))
+    assert len(rounds) == len(keys)
     assert are_apart(rounds)

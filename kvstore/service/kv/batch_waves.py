@@ -8,14 +8,15 @@ slices, and other tasks run between them.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from kvstore.cluster.ids import PartitionId, group_of
+from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.command import SIMPLE_KINDS, Command
+from kvstore.codec.command import SIMPLE_KINDS, Command, with_operations
 from kvstore.codec.limits import SECTION_OPERATIONS_MAX
-from kvstore.codec.weight import weight_bound, weight_of
+from kvstore.codec.weight import postpone_transactions, weight_bound, weight_of
 from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.requests import (
@@ -77,6 +78,7 @@ class Waves:
         rights: Rights | None,
     ) -> None:
         """`ticks_left` returns the time until the call expires. `rights` of None allow all keys."""
+        self._view = view
         self._host = view.host
         self._limits = view.limits
         self._partition_count = view.partitions
@@ -160,7 +162,13 @@ class Waves:
 
     async def _write(self, slot: int, partition: PartitionId, body: bytes) -> WriteRequest:
         command = command_in(body, self._limits)
-        weight = await self._check(command, partition)
+        weight, fitting = await self._weigh(command)
+        places: Sequence[int] = range(len(command.kinds))
+        # Older nodes could not read a POSTPONE, and would take the whole command themselves.
+        if fitting < len(places) and self._view.cluster_level >= VERSIONED_RULES:
+            places = postpone_transactions(command, fitting)
+            body = with_operations(body, command)
+        await self._check(command, places, partition)
         if self._weight + weight > _WAVE_WEIGHT_MAX or partition in self._in_wave:
             await self._end_wave(still_open=1)
         self._weight += weight
@@ -169,30 +177,44 @@ class Waves:
         self._host.write(group_of(partition), write, self._ticks_left())
         return write
 
-    async def _check(self, command: Command, partition: PartitionId) -> int:
-        """Returns the weight of `command`. Raises InvalidArgument, CodecError or Denied."""
-        weight, timed = 0, False
-        denied: list[int] = []
+    async def _weigh(self, command: Command) -> tuple[int, int]:
+        """Returns the weight of the first operations of `command` that fit the limit, and their
+        number. Raises CodecError."""
+        weight = 0
         for first, part in _slices(command):
-            bound = weight_bound(part.kinds, part.arguments)
-            is_exact = bound == len(part.kinds)
-            weight += bound if is_exact else sum(map(weight_of, part.kinds, part.arguments))
-            if weight > SECTION_OPERATIONS_MAX:
-                raise InvalidArgument(
-                    f"a section has more than {SECTION_OPERATIONS_MAX} operations, counting those"
-                    " within its transactions; send fewer at once"
-                )
-            cost = (
-                bound if part.kinds.translate(None, SIMPLE_KINDS) else bound // _SIMPLE_PER_WEIGHT
-            )
+            more = weight_bound(part.kinds, part.arguments)
+            if more != len(part.kinds):
+                await self._pause(more)
+                more = sum(map(weight_of, part.kinds, part.arguments))
+            if weight + more > SECTION_OPERATIONS_MAX:
+                return weight, first
+            weight += more
+        return weight, len(command.kinds)
+
+    async def _check(self, command: Command, places: Sequence[int], partition: PartitionId) -> None:
+        """Checks the operations at `places`. Raises InvalidArgument, CodecError or Denied."""
+        is_whole = len(places) == len(command.kinds)
+        timed = command.is_timed and not is_whole
+        denied: list[int] = []
+        for first, part in _slices(command if is_whole else _operations_at(command, places)):
+            cost = weight_bound(part.kinds, part.arguments)
+            if not part.kinds.translate(None, SIMPLE_KINDS):
+                cost //= _SIMPLE_PER_WEIGHT
             timed |= check_slice(part, partition, self._partition_count, self._limits)
             await self._pause(cost)
             if self._rights is not None:
-                denied += [first + place for place in denied_places(part, self._rights)]
+                denied += [places[first + place] for place in denied_places(part, self._rights)]
                 await self._pause(cost)
         check_timed(command, timed)
         deny_writes(command, denied)
-        return weight
+
+
+def _operations_at(command: Command, places: Sequence[int]) -> Command:
+    return Command(
+        bytes([command.kinds[place] for place in places]),
+        [command.keys[place] for place in places],
+        [command.arguments[place] for place in places],
+    )
 
 
 def _slices(command: Command) -> Iterator[tuple[int, Command]]:

@@ -36,6 +36,9 @@ RoundWork = Sequence[tuple[PartitionState, Sequence[Entry]]]
 
 READ_AT_ONCE: Final = 256
 """Records in one read: their values come along, and may be large."""
+ROUND_WORK_BYTES = 8 << 20
+"""After its commands have rewritten or returned so many stored bytes, a round takes no further
+partition. A small command can do that to large values."""
 
 
 class _Way(Protocol):
@@ -86,6 +89,8 @@ def apply_round(
 ) -> list[list[bytes]]:
     """Applies `work` with one write; returns the results, entry by entry.
 
+    If the first partitions reach ROUND_WORK_BYTES, the others are not applied and have no results.
+
     A result is encoded as codec/results.py says. It is empty for an empty command, a change of
     membership or a mark, which change no data. `heads` saves reads: hand in one cache per engine
     with every call, or with none.
@@ -111,7 +116,10 @@ def _apply(engine: Engine, parts: list[_Part], heads: HeadCache) -> list[list[by
     results: list[list[bytes]] = []
     done: list[tuple[_Part, _Way, HistoryChanges | None]] = []
     changed: list[bytes] = []
+    work_bytes = 0
     for part in parts:
+        if work_bytes >= ROUND_WORK_BYTES:
+            break
         state = part.state
         history: HistoryChanges | None = None
         way: _Way
@@ -130,6 +138,8 @@ def _apply(engine: Engine, parts: list[_Part], heads: HeadCache) -> list[list[by
         if configuration is not None:
             batch.put(state.configuration_key, configuration)
         done.append((part, way, history))
+        if isinstance(way, PartitionChanges):
+            work_bytes += way.work_bytes
     engine.write(batch)
     heads.forget(changed)
     heads.trim()

@@ -47,6 +47,7 @@ from kvstore.codec.transaction import (
     decode_transaction,
     encode_transaction_answer,
 )
+from kvstore.codec.weight import postponed_answer
 from kvstore.storage.apply.journal import Journal
 from kvstore.storage.apply.overlay import Overlay
 from kvstore.storage.apply.two_phase import Pass, Steps
@@ -83,6 +84,7 @@ class PartitionChanges:
         "_steps",
         "clock_ms",
         "revision",
+        "work_bytes",
     )
 
     def __init__(self, state: PartitionState, history: HistoryChanges) -> None:
@@ -100,6 +102,8 @@ class PartitionChanges:
         """The operations under way were checked by a prepare, and hold their keys."""
         self._decoded: dict[bytes, tuple[bytes, Record]] = {}
         """The last record that was decoded for each key: decoding copies the value."""
+        self.work_bytes = 0
+        """The stored bytes that the commands so far have rewritten or returned."""
         self.revision = state.revision
         self.clock_ms = state.clock_ms
 
@@ -113,6 +117,7 @@ class PartitionChanges:
         self._journal.clear()
         operations = Operations(command.kinds, command.keys, command.arguments)
         revisions, extras, _ = self._do_all(operations)
+        self.work_bytes += WORK_BYTES_MAX - self._budget
         return encode_results(revisions, extras if any(extras) else None)
 
     def events(self, command: Command, data: bytes, result: bytes) -> bytes:
@@ -179,6 +184,7 @@ class PartitionChanges:
             return encode_step_answer(step), None
         if len(self._intents) and not self._is_prepared and self._is_held(kind, key):
             return encode_answer(_HELD), _HELD
+        extra: bytes | None = None
         if kind == OperationKind.PUT:
             self._put(key, argument, 0)
         elif kind == OperationKind.DELETE:
@@ -188,7 +194,9 @@ class PartitionChanges:
             is_done = answer.status in (ChangeStatus.DONE, ChangeStatus.ABSENT)
             return encode_answer(answer), None if is_done else answer
         elif kind == OperationKind.TRANSACTION:
-            return self._transaction(argument), None
+            extra = self._transaction(argument)
+        elif kind == OperationKind.POSTPONE:
+            extra = postponed_answer(argument)
         elif kind == OperationKind.GET:
             stored = self._records.get(key)
             self._budget -= len(stored or b"")
@@ -199,7 +207,7 @@ class PartitionChanges:
             self._state.sessions.drop_large_results(Index(_U64.unpack(argument)[0]))
         else:
             self._history.follow(decode_order(argument), self.revision, self.clock_ms)
-        return None, None
+        return extra, None
 
     def _is_held(self, kind: int, key: bytes) -> bool:
         """Whether a transaction over several partitions stands in the way of an operation."""

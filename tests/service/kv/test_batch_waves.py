@@ -9,12 +9,14 @@ from typing import cast
 import pytest
 
 from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.levels import ELASTIC, VERSIONED_RULES
+from kvstore.cluster.partition.meta import RaiseLevel
 from kvstore.codec.byteslist import decode_places, encode_list
-from kvstore.codec.change import Action, Change, encode_change
+from kvstore.codec.change import Action, Change, ChangeStatus, encode_change
 from kvstore.codec.command import OperationKind, encode_command
-from kvstore.codec.limits import SECTION_OPERATIONS_MAX
+from kvstore.codec.results import decode_results
 from kvstore.codec.scan import Scan, encode_scan
-from kvstore.codec.transaction import Operations, Transaction, encode_transaction
+from kvstore.codec.transaction import Operations, Transaction, encode_transaction, why_repeat
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica import rounds
 from kvstore.replica.requests import Answer, Request, Status
@@ -98,14 +100,25 @@ async def test_a_denial_names_its_places_in_the_whole_command(world: World) -> N
     assert len(turns) > 5, "other tasks ran between the slices"
 
 
-async def test_the_parts_of_transactions_count_as_operations(world: World) -> None:
+@pytest.mark.parametrize(("level", "done"), [(VERSIONED_RULES, 15), (ELASTIC, 20)])
+async def test_transactions_beyond_the_weight_of_a_command_are_to_be_sent_again(
+    world: World, level: int, done: int
+) -> None:
+    """Clients of 0.2.0 send such commands, and repeat what is BUSY."""
+    host = world.members[ME].host
+    for each in range(level):
+        host.propose_meta(RaiseLevel(each + 1))
+    world.until(lambda: host.meta.map.level == level)
     keys = keys_of(world, 0, 1)
     then = Operations(bytes([OperationKind.DELETE]) * 1024, keys * 1024, [b""] * 1024)
     argument = encode_transaction(Transaction([], then, Operations()))
-    body = command(OperationKind.TRANSACTION, keys * (SECTION_OPERATIONS_MAX // 1024), argument)
+    kinds = bytes([OperationKind.TRANSACTION] * 20 + [OperationKind.PUT])
+    body = encode_command(kinds, keys * 21, [argument] * 20 + [b"v"])
     (answer,), _turns = await answered(world, WRITE, [body])
-    assert answer.status is Status.INVALID
-    assert f"more than {SECTION_OPERATIONS_MAX} operations" in answer.detail
+    results = decode_results(answer.result)
+    reasons = [why_repeat(OperationKind.TRANSACTION, each) for each in results.extras[:20]]
+    assert reasons == [None] * done + [ChangeStatus.BUSY] * (20 - done)
+    assert results.revisions[20] == 1
 
 
 async def test_large_reads_of_one_partition_take_several_rounds(world: World) -> None:
