@@ -4,8 +4,8 @@
 from kvstore import AsyncClient, Client
 ```
 
-Names are loaded when they are first used, so that a node does not load the client, nor a program
-that only catches errors gRPC.
+Start with `AsyncClient` for asyncio, or `Client` for threads. Names are imported on first use, so a
+node does not load the client, and a program that only catches errors does not load gRPC.
 """
 
 from __future__ import annotations
@@ -171,13 +171,13 @@ _HOMES: Final = {
     " TransactionResult",
     "kvstore.security.tls": "Tls",
 }
-"""By module: the names in __all__ that it has; all others are errors."""
+"""The public names that each module defines. The rest of __all__ is in kvstore.errors."""
 
 
 def __getattr__(name: str) -> Any:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module  # noqa: PLC0415 - short commands do without
+    from importlib import import_module  # noqa: PLC0415 - keeps CLI startup fast
 
     homes = (home for home, names in _HOMES.items() if name in names.split())
     value = getattr(import_module(next(homes, "kvstore.errors")), name)

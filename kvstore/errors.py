@@ -1,33 +1,33 @@
-"""One tree of errors. Every error that a client sees says whether the write may have been applied.
+"""The exception hierarchy. Every client error says whether the write may have been applied.
 
 ```
 KVStoreError
 ├── InvalidArgument        the call breaks a rule or a limit            exit 5 / usage 2
-├── Unauthenticated        the cluster does not know who calls          exit 5
-├── PermissionDenied       the user may not do that                     exit 5
+├── Unauthenticated        credentials are missing or invalid           exit 5
+├── PermissionDenied       the user's roles do not allow the call       exit 5
 ├── Unavailable            no majority, no leader, no connection        exit 3
-│   ├── DeadlineExceeded   the time ran out, nothing was applied        exit 3
+│   ├── DeadlineExceeded   the call timed out, nothing was applied      exit 3
 │   └── ClusterReplaced    another cluster answers at the addresses     exit 3
 ├── OutcomeUnknown         the write may have been applied              exit 4
-│   └── SessionExpired     and can no longer be tried again             exit 4
+│   └── SessionExpired     and can no longer be retried safely          exit 4
 ├── ResourceExhausted      a queue or the disk is full: try later       exit 5
 ├── ConditionFailed        the condition of a write does not hold       exit 6
-├── Fenced                 a later holder of the lock is known here     exit 6
-├── NotANumber             the value cannot be counted up               exit 5
+├── Fenced                 the partition has seen a later lock holder   exit 6
+├── NotANumber             the value cannot be incremented              exit 5
 ├── CounterOverflow        the sum does not fit in 64 bits              exit 5
-├── TransactionConflict    others were faster, or hold a key        exit 6
-├── BatchFailed            some keys of many were not written           exit 4 or 3
-├── LockTimeout            another held the lock all the time
-├── LockLost               the lock is held no more
-├── ScanExpired            a consistent scan lost the view it read from  exit 3
-├── HistoryGone            a watch was away for longer than changes are kept  exit 3
+├── TransactionConflict    a key has changed, or is locked              exit 6
+├── BatchFailed            some keys of a batch were not written        exit 4 or 3
+├── LockTimeout            the lock was not acquired in time
+├── LockLost               the lock is no longer held
+├── ScanExpired            a consistent scan lost its snapshot          exit 3
+├── HistoryGone            the changes that a watch needs are gone      exit 3
 ├── ClientClosed           the client was closed
-├── ConfigurationError     the node cannot start as it was asked to     exit 2
-├── LifeOver               the cluster knows the node by other data     exit 70
+├── ConfigurationError     the node cannot start as configured          exit 2
+├── LifeOver               the node's data was lost or replaced         exit 70
 └── CorruptionError        bytes on disk are not what was written       exit 2
 ```
 
-A broken invariant is no operating error: `InvariantViolation` stops the node.
+A broken invariant is a bug, not an operational error: `InvariantViolation` stops the node.
 """
 
 from __future__ import annotations
@@ -68,31 +68,30 @@ __all__ = [
 
 @unique
 class Outcome(Enum):
-    """What an error says of the write that failed."""
+    """Whether a failed write may have been applied."""
 
     DEFINITE = "definite"
     """Nothing was applied, and nothing will be."""
     UNKNOWN = "unknown"
-    """It may have been applied, or may yet be."""
+    """The write may have been applied, or may still be applied later."""
 
 
 class KVStoreError(Exception):
-    """The root of all operating errors."""
+    """The base class of all operational errors. `outcome` says if a write may have been applied."""
 
     outcome: Outcome = Outcome.DEFINITE
 
 
 class InvalidArgument(KVStoreError, ValueError):
-    """An argument breaks a rule or a limit; the message names it, its value and the limit."""
+    """An argument breaks a rule or a limit. The message names the argument, value and limit."""
 
 
 class Unauthenticated(KVStoreError):
-    """The cluster does not know who calls: no token or certificate was shown, or it does not count
-    (any more). Nothing was applied."""
+    """The caller's token or certificate is missing, invalid or revoked. Nothing was applied."""
 
 
 class PermissionDenied(KVStoreError):
-    """None of the user's roles allows that. Nothing was applied."""
+    """None of the user's roles allows the call. Nothing was applied."""
 
 
 class Unavailable(KVStoreError):
@@ -100,24 +99,29 @@ class Unavailable(KVStoreError):
 
 
 class DeadlineExceeded(Unavailable):
-    """The caller's time ran out. Nothing was applied."""
+    """The call timed out. Nothing was applied."""
 
 
 class ClusterReplaced(Unavailable):
-    """Another cluster answers at the client's addresses, for example after a restore, so a watch or
-    a wait can never continue. Make a new client, and begin again without old cursors and tokens."""
+    """Another cluster answers at the client's addresses, for example after a restore.
+
+    Watches and waits cannot continue. Create a new client, and discard old cursors and session
+    tokens.
+    """
 
 
 class OutcomeUnknown(KVStoreError):
-    """The write was sent and no answer settled it before the deadline: it may have been applied,
-    once."""
+    """The write was sent, but no result arrived in time. It may have been applied, at most once."""
 
     outcome = Outcome.UNKNOWN
 
 
 class SessionExpired(OutcomeUnknown):
-    """The partition has forgotten this client's writes while the outcome of one was open: it may
-    have been applied, once, and could not be sent again without a risk of twice."""
+    """The partition dropped this client's session while a write was in flight.
+
+    The write may have been applied, at most once. The client stopped retrying, because a retry
+    could have applied it twice.
+    """
 
 
 class ResourceExhausted(KVStoreError):
@@ -125,16 +129,16 @@ class ResourceExhausted(KVStoreError):
 
 
 class ConditionFailed(KVStoreError):
-    """The condition of a write does not hold: nothing was applied."""
+    """The condition of a write does not hold. Nothing was applied."""
 
     def __init__(self, message: str, revision: int = 0) -> None:
         super().__init__(message)
         self.revision = revision
-        """Of the key now; 0: there is no such key."""
+        """The key's current revision, or 0 if the key does not exist."""
 
 
 def condition_failed(what: str, revision: int) -> ConditionFailed:
-    """The error for a write of `what`, whose key has `revision`."""
+    """Returns the error for a failed condition on `what`, whose key is at `revision`."""
     now = f"has revision {revision}" if revision else "does not exist"
     return ConditionFailed(
         f"{what}: the condition does not hold, the key {now}; nothing was changed", revision
@@ -142,8 +146,10 @@ def condition_failed(what: str, revision: int) -> ConditionFailed:
 
 
 class Fenced(KVStoreError):
-    """The partition knows a later holder of the lock: that holder has acquired the lock here, or
-    written here with its fence. Nothing was applied, nor will it be."""
+    """The write's fencing token is outdated. Nothing was applied, and retrying will not help.
+
+    A later holder has acquired the lock in this partition, or has written to it with its own fence.
+    """
 
     def __init__(self, message: str, token: int = 0) -> None:
         super().__init__(message)
@@ -152,7 +158,7 @@ class Fenced(KVStoreError):
 
 
 class NotANumber(KVStoreError):
-    """The value is no decimal number of 64 bits, and cannot be added to. Nothing was applied."""
+    """The value to increment is not a decimal 64-bit integer. Nothing was applied."""
 
 
 class CounterOverflow(KVStoreError):
@@ -161,21 +167,23 @@ class CounterOverflow(KVStoreError):
     def __init__(self, message: str, number: int = 0) -> None:
         super().__init__(message)
         self.number = number
-        """What is there."""
+        """The counter's current value."""
 
 
 class TransactionConflict(KVStoreError):
-    """Others have changed what the transaction had read, or hold a key that it needs. Nothing was
-    applied: try again as a whole, as `run` does."""
+    """A key that the transaction read has changed, or another transaction holds a key it needs.
+
+    Nothing was applied. Retry the whole transaction, as `run` does automatically.
+    """
 
     def __init__(self, message: str, key: bytes | None = None) -> None:
         super().__init__(message)
         self.key = key
-        """One that stood in the way; None: it is not known."""
+        """A conflicting key, or None if unknown."""
 
 
 class BatchFailed(KVStoreError):
-    """Some of many keys were not written. `outcome` says whether one of those may have been."""
+    """Some keys of a batch failed. `outcome` says whether any of them may have been written."""
 
     def __init__(
         self,
@@ -187,28 +195,32 @@ class BatchFailed(KVStoreError):
         self.done = dict(done or {})
         """The keys that were written, with their revisions."""
         self.failed = dict(failed or {})
-        """The others; each error says whether that key may have been written."""
+        """The error of each failed key, which says whether that key may have been written."""
         if any(each.outcome is Outcome.UNKNOWN for each in self.failed.values()):
             self.outcome = Outcome.UNKNOWN
 
 
 class LockTimeout(KVStoreError):
-    """Another held the lock until the time ran out."""
+    """The lock could not be acquired before the timeout, because another holder had it."""
 
 
 class LockLost(KVStoreError):
-    """The lock is held no more: it could not be kept alive in time, or its key was changed."""
+    """The lock is no longer held: it could not be renewed in time, or its key was changed."""
 
 
 class ScanExpired(KVStoreError):
-    """A consistent scan cannot go on as of the moment at which it began: a node let go of what it
-    read from, or another one leads. What it gave so far holds; begin it anew for the rest."""
+    """A consistent scan lost its snapshot, because the snapshot expired or the leader changed.
+
+    The entries returned so far are valid. Start a new scan for the rest.
+    """
 
 
 class HistoryGone(KVStoreError):
-    """The cluster no longer keeps the changes with which a watch would go on: its reader was away
-    for too long, or the cluster's data were rolled back to before the watch's position. Begin again
-    with `snapshot_and_watch`."""
+    """The cluster no longer has the changes that a watch needs to continue.
+
+    Either the watch fell too far behind, or the cluster's data was rolled back to before the
+    watch's position. Start over with `snapshot_and_watch`.
+    """
 
 
 class ClientClosed(KVStoreError):
@@ -216,13 +228,16 @@ class ClientClosed(KVStoreError):
 
 
 class ConfigurationError(KVStoreError):
-    """The node cannot start as it was asked to; one sentence says why and what to do."""
+    """The node cannot start as configured. The message says why, and what to do."""
 
 
 class LifeOver(KVStoreError):
-    """The node's data are not those by which the cluster knows it, and never will be: they were
-    lost, or others have taken their place. The message says what to do."""
+    """The node's incarnation (`life`) has ended for good: its data was lost or replaced.
+
+    The cluster will never accept the node's current data as that incarnation. The message says what
+    to do.
+    """
 
 
 class CorruptionError(KVStoreError):
-    """Bytes on disk are not what was written; the message names the file and the place."""
+    """Bytes on disk are not what was written. The message names the file and the position."""

@@ -1,12 +1,9 @@
-"""The client library: `AsyncClient` for asyncio, `Client` for threads, one vocabulary.
+"""The client library: `AsyncClient` for asyncio and `Client` for threads, with the same methods.
 
-Read in this order: `async_reader` and `async_client` are the face; `sync_client` is written from
-them. `core` connects. `dispatch` takes operations and brings them to the lane of the node to ask,
-which `routing` says: `outbox` queues them by partition, `operations` and `reads` have those that
-travel together, `lane` carries them, and `answers` decides what each answer means.
-
-Changes take another way. `watch` is their face, `watch_run` and `snapshot` do the work behind it,
-and `feed` asks the nodes for all of a client's watches. `subscribers` says which change is whose.
+Start with `async_reader` and `async_client`, which define the public API. `dispatch` batches
+operations by partition and routes them to nodes, over the connections in `transport`. `scan`,
+`txn`, `watch`, `cache`, `lock` and `admin` each implement one feature on top of that. `sync`
+contains `Client`, which is generated from `AsyncClient`.
 """
 
 from __future__ import annotations
@@ -31,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def __getattr__(name: str) -> Any:
-    """All that `kvstore` exports is loaded when it is first used, also from here."""
+    """Exposes every public name of `kvstore` here too, importing it on first use."""
     if name not in kvstore.__all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(kvstore, name)

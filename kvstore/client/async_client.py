@@ -52,14 +52,14 @@ if TYPE_CHECKING:
 R = TypeVar("R")
 T = TypeVar("T")
 
-# Plain numbers, because they are read for every operation.
+# Plain ints are faster than enum members, and every operation reads them.
 _PUT: Final = int(OperationKind.PUT)
 _DELETE: Final = int(OperationKind.DELETE)
 _TRANSACTION: Final = int(OperationKind.TRANSACTION)
 
 
 class AsyncClient(AsyncReader[V]):
-    """A kvstore cluster, for one event loop.
+    """An asyncio client for a kvstore cluster. Use it from one event loop.
 
     ```python
     async with AsyncClient("127.0.0.1:7001,127.0.0.1:7002") as kv:
@@ -67,45 +67,45 @@ class AsyncClient(AsyncReader[V]):
         value = await kv.get("greeting")  # b"hello"
     ```
 
-    Share one client between many tasks: it sends simultaneous operations together. Keys and values
-    are bytes, and str is encoded as UTF-8.
+    Share one client between many tasks: it batches concurrent operations. Keys and values are
+    bytes, and str is encoded as UTF-8.
 
-    `endpoints` are the addresses of one or more nodes, "host:port"; the client learns the others
-    from them. `timeout_s` applies to every call that names no other.
+    `endpoints` lists one or more nodes as "host:port"; the client discovers the rest. `timeout_s`
+    is the default timeout of every call.
 
-    If an answer is lost, the client repeats the write until the deadline, and the cluster applies
-    it once (docs/exactly-once.md).
+    If a response is lost, the client retries the write until the deadline, and the cluster applies
+    it only once (docs/exactly-once.md).
 
-    Every call may raise InvalidArgument, Unavailable or its kind DeadlineExceeded,
-    ResourceExhausted and ClientClosed. After these nothing was applied. Writes may also raise
-    OutcomeUnknown or its kind SessionExpired: the client sent the write and does not know the
-    outcome. A task that is cancelled while it writes does not know it either.
+    Every call may raise InvalidArgument, Unavailable (or its subclass DeadlineExceeded),
+    ResourceExhausted and ClientClosed. These errors mean that nothing was applied. Writes may also
+    raise OutcomeUnknown (or its subclass SessionExpired): the write was sent and may have been
+    applied. The outcome is also unknown if a task is cancelled during a write.
 
-    With `near_cache_bytes`, the client keeps what it reads, in about so much memory. Session reads
-    and stale reads of the same keys then need no node (docs/consistency.md).
+    `near_cache_bytes` enables a client-side cache of about that size. Session reads and stale reads
+    of cached keys then need no request to a node (docs/consistency.md).
 
-    `tls` names the files by which an encrypted connection begins: `Tls(ca="certs/ca.pem")`. Without
+    `tls` gives the certificate files for encrypted connections: `Tls(ca="certs/ca.pem")`. Without
     it, nothing is encrypted (docs/security.md).
 
-    `metrics` measures the client's calls (ClientMetrics), and `traces` makes spans of them for
-    OpenTelemetry (ClientTraces).
+    `metrics` measures the client's calls (ClientMetrics), and `traces` records them as
+    OpenTelemetry spans (ClientTraces).
 
-    Where nodes run with --auth on, `token` says who calls: the token itself, or the Path of a file
-    that has it. The client notices when the file changes. Calls may raise Unauthenticated and
-    PermissionDenied then.
+    If nodes run with --auth on, `token` authenticates the caller. Pass the token itself, or the
+    Path of a file that contains it; the client reloads the file when it changes. Calls may then
+    raise Unauthenticated and PermissionDenied.
 
-    Four arguments serve special programs. `suspects` tells which addresses to avoid, for programs
-    that watch the nodes themselves. `open_channel` replaces the network, and `boot_time` the clock
-    under locks, which must also count while the machine sleeps. `random` draws the client's
-    identity: never give two clients the same stream.
+    Four arguments are for advanced use. `suspects` reports which addresses to avoid, for programs
+    that monitor the nodes themselves. `open_channel` replaces the network transport. `boot_time`
+    replaces the clock that locks use, which must keep running while the machine is suspended.
+    `random` generates the client's id: never give two clients the same random sequence.
     """
 
     def with_codec(self, codec: Codec[T]) -> AsyncClient[T]:
-        """Returns this client with values of another type: `Codec.JSON`, `Codec.TEXT` or your own.
+        """Returns a client that converts values with `Codec.JSON`, `Codec.TEXT` or your own codec.
 
-        The codec applies to all values that calls take and return. Records and operations in
-        transactions keep the stored bytes, and `append` adds bytes. Closing the new client closes
-        nothing.
+        The codec applies to all values that calls take and return. Records and the operations of
+        `transaction` still use the stored bytes, and `append` adds bytes. The new client shares
+        this client's connections, and closing it does not close them.
         """
         if not isinstance(codec, Codec):
             raise InvalidArgument(f"codec must be a Codec, not {type(codec).__name__}")
@@ -187,14 +187,17 @@ class AsyncClient(AsyncReader[V]):
     ) -> int | PutResult:
         """Stores `value` under `key`, and returns the revision of the write.
 
-        When the call returns, the write is on the disks of a majority of the partition's replicas.
+        When the call returns, the write is on disk on a majority of the partition's replicas.
 
-        `ttl` is a lifetime: seconds or a timedelta, up to a hundred years. Without it the key does
-        not expire, even if it did before. The call raises ConditionFailed if the key exists
-        (`if_absent`), has another revision (`if_revision`; 0 means absent) or another value
-        (`if_value`). With `return_previous` it returns a PutResult with the replaced record. With
-        `fence`, it raises Fenced if the partition knows a later holder of the lock (see Lock). It
-        appends a receipt to `receipts`, also if the partition refuses the write.
+        `ttl` is the time to live: seconds or a timedelta, up to 100 years. Without it the key does
+        not expire, even if it had a TTL before.
+
+        The call raises ConditionFailed if the key exists (`if_absent`), has a different revision
+        (`if_revision`; 0 means absent) or has a different value (`if_value`). With `fence`, it
+        raises Fenced if the partition has seen a later holder of the lock.
+
+        With `return_previous`, it returns a PutResult with the replaced record. It appends a
+        receipt to `receipts`, even if the partition rejects the write.
         """
         if (
             ttl is None
@@ -280,11 +283,11 @@ class AsyncClient(AsyncReader[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> bool | DeleteResult:
-        """Removes `key`. Returns False if there was no such key.
+        """Deletes `key`. Returns False if the key did not exist.
 
-        The call raises ConditionFailed if the key has another revision (`if_revision`) or another
-        value (`if_value`), or does not exist and you named one of them. With `return_previous` it
-        returns a DeleteResult with the removed record. `fence` and `receipts` work as in `put`.
+        With `if_revision` or `if_value`, the call raises ConditionFailed if the key has a different
+        revision or value, or does not exist. With `return_previous`, it returns a DeleteResult with
+        the deleted record. `fence` and `receipts` work as in `put`.
         """
         operation = Delete(
             key,
@@ -305,12 +308,12 @@ class AsyncClient(AsyncReader[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> int:
-        """Adds `by` to the number under `key`, and returns the sum.
+        """Atomically adds `by` to the number under `key`, and returns the new value.
 
         An absent key counts as `initial`. Numbers are signed 64-bit integers, stored as decimal
         digits. The call raises NotANumber if the key holds something else, and CounterOverflow if
-        the sum does not fit. `ttl` starts a new lifetime; without it the key keeps its own. `fence`
-        and `receipts` work as in `put`.
+        the sum does not fit. `ttl` resets the key's TTL on every call; without it the expiry is
+        unchanged. `fence` and `receipts` work as in `put`.
         """
         operation = Increment(key, by, initial, ttl)
         return await self.apply(operation, fence=fence, receipts=receipts, timeout_s=timeout_s)
@@ -325,11 +328,11 @@ class AsyncClient(AsyncReader[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> int:
-        """Adds `suffix` to the end of the value under `key`, and returns the new length in bytes.
+        """Appends `suffix` to the value under `key`, and returns the new length in bytes.
 
         An absent key counts as empty. The call raises InvalidArgument if the value would exceed the
-        cluster's limit. `ttl` starts a new lifetime; without it the key keeps its own. `fence` and
-        `receipts` work as in `put`.
+        cluster's size limit. `ttl` resets the key's TTL; without it the expiry is unchanged.
+        `fence` and `receipts` work as in `put`.
         """
         operation = Append(key, suffix, ttl)
         return await self.apply(operation, fence=fence, receipts=receipts, timeout_s=timeout_s)
@@ -345,10 +348,10 @@ class AsyncClient(AsyncReader[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> bool:
-        """Gives `key` a new lifetime, or none with None. Returns False if there is no such key.
+        """Sets the TTL of `key`, or removes it if `ttl` is None. Returns False for an absent key.
 
-        The value stays as it is. The call raises ConditionFailed if the key has another revision
-        (`if_revision`) or another value (`if_value`). `fence` and `receipts` work as in `put`.
+        The value is unchanged. The call raises ConditionFailed if the key has a different revision
+        (`if_revision`) or value (`if_value`). `fence` and `receipts` work as in `put`.
         """
         operation = Touch(key, ttl, if_revision=if_revision, if_value=self._condition(if_value))
         return await self.apply(operation, fence=fence, receipts=receipts, timeout_s=timeout_s)
@@ -361,9 +364,10 @@ class AsyncClient(AsyncReader[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> R:
-        """Does one operation (Put, Delete, Increment, Append or Touch) and returns its result.
+        """Executes one Put, Delete, Increment, Append or Touch, and returns its result.
 
-        It is the same as calling the method of that name. `fence` and `receipts` work as in `put`.
+        This is equivalent to calling the method of the same name. `fence` and `receipts` work as in
+        `put`.
         """
         if not isinstance(operation, Write):
             raise InvalidArgument(
@@ -390,12 +394,12 @@ class AsyncClient(AsyncReader[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> ByKey[int]:
-        """Stores all `items`, and returns the revision of each by key.
+        """Stores all `items`, and returns each key's revision.
 
-        Each key is written by itself, so others may see some of them first. Use a `transaction` of
-        Put for all or none. If writes fail, the call raises BatchFailed, which says what became of
-        each key. `ttl` works as in `put`. The call appends one or more receipts to `receipts` for
-        each partition.
+        The call is not atomic, so readers may see some keys before others. Use a `transaction` of
+        Put operations for all or nothing. If any write fails, the call raises BatchFailed, which
+        has the outcome of each key. `ttl` works as in `put`. The call appends one or more receipts
+        per partition to `receipts`.
         """
         if self._codec is not None and isinstance(items, Mapping):
             items = {key: self._data("value", value) for key, value in items.items()}  # type: ignore[assignment]
@@ -411,18 +415,19 @@ class AsyncClient(AsyncReader[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> TransactionResult:
-        """Does `then` if all of `compare` hold, otherwise `otherwise`: all of it, or nothing.
+        """Atomically executes `then` if every comparison in `compare` holds, or else `otherwise`.
 
-        The operations are Put, Delete, Get, Increment, Append and Touch. Later ones see the results
-        of earlier ones, and nobody sees a part of them. If an operation is refused, the call raises
-        its error and changes nothing. `fence` applies to every write.
+        The operations are Put, Delete, Get, Increment, Append and Touch. Each sees the effects of
+        earlier ones, and readers never see a partial result. If an operation is rejected, the call
+        raises its error and changes nothing. `fence` applies to every write.
 
-        A transaction is cheapest if all keys are in one partition. Keys with the same part in
-        braces always are, such as `{user:7}/name` and `{user:7}/mail`. If they are in several, the
-        result of a Put is None, as its revision is not known yet. A Get after a write of its key
-        waits for that revision, and has 0 if the client could not learn it. The call raises
-        TransactionConflict if others were faster until the end of its time. It appends a receipt of
-        each partition to `receipts`.
+        A transaction is cheapest if all keys are in one partition. Keys with the same hash tag
+        always are, such as `{user:7}/name` and `{user:7}/mail`. Across partitions, the result of a
+        Put is None, because its revision is not known yet. A Get that follows a write of the same
+        key waits for that revision, and reports 0 if the client could not learn it.
+
+        The call raises TransactionConflict if conflicts persist until the timeout. It appends one
+        receipt per partition to `receipts`.
         """
         fence = checked_fence(fence)
         receipts = checked_receipts(receipts)
@@ -430,7 +435,7 @@ class AsyncClient(AsyncReader[V]):
         limits = dispatcher.routing.limits
         transaction = checked_transaction(self._prefix, compare, then, otherwise, fence, limits)
         branches = (tuple(then), tuple(otherwise))
-        partitions = {dispatcher.partition_of(key) for key in transaction.keys()}  # noqa: SIM118 - no mapping
+        partitions = {dispatcher.partition_of(key) for key in transaction.keys()}  # noqa: SIM118 - not a dict
         if len(partitions) > 1:
             return await transact(
                 self._core, self._prefix, transaction, branches, deadline_s, receipts
@@ -447,7 +452,7 @@ class AsyncClient(AsyncReader[V]):
         fence: Fence | None = None,
         timeout_s: float | None = None,
     ) -> T:
-        """Runs `function` as a transaction over any keys, and returns what it returns.
+        """Runs `function` as a transaction over any keys, and returns its result.
 
         ```python
         async def move(txn):
@@ -460,11 +465,11 @@ class AsyncClient(AsyncReader[V]):
         left = await kv.run(move)
         ```
 
-        All that it reads and writes happens at one moment, or nothing does (docs/transactions.md).
-        `function` runs again if others change what it has read, so it should do nothing else that
-        counts. Such a try may see reads that do not fit together. If `function` raises an error,
-        nothing is written. The call raises TransactionConflict if others were faster until
-        `timeout_s` was over. `fence` applies to every write.
+        All reads and writes take effect at a single point in time, or not at all
+        (docs/transactions.md). If a key that `function` read changes before the commit, `function`
+        runs again, so it should have no side effects. An attempt that is retried may have seen
+        inconsistent reads. If `function` raises an error, nothing is written. The call raises
+        TransactionConflict if conflicts persist for `timeout_s`. `fence` applies to every write.
         """
         if not callable(function):
             raise InvalidArgument(f"function is {function!r}; it must be an async function")
@@ -473,22 +478,23 @@ class AsyncClient(AsyncReader[V]):
     def begin(
         self, *, fence: Fence | None = None, timeout_s: float | None = None
     ) -> AsyncTransaction[V]:
-        """Returns one try of a transaction: `async with kv.begin() as txn: …`.
+        """Returns a transaction that is attempted once: `async with kv.begin() as txn: …`.
 
-        It takes effect at the end of the block, which raises TransactionConflict if others have
-        changed what it had read. An error in the block ends it without effect. `run` tries again by
-        itself.
+        The transaction commits at the end of the block, which raises TransactionConflict if a key
+        that it read has changed. An exception in the block aborts it. Use `run` to retry conflicts
+        automatically.
         """
         return AsyncTransaction(self, checked_fence(fence), timeout_s)
 
     def lock(
         self, name: bytes | str, *, ttl: Ttl = LOCK_TTL_S, timeout_s: float | None = None
     ) -> Lock:
-        """Returns a lock for one holder at a time: `async with kv.lock("nightly") as lock: …`.
+        """Returns a distributed mutex: `async with kv.lock("nightly") as lock: …`.
 
-        The lock is the key `name`. The client keeps it alive, and it ends `ttl` after its holder
-        has died. Acquiring it raises LockTimeout after `timeout_s`, or after the client's timeout.
-        Lock explains how to stay safe when a holder is slow.
+        The lock is stored under the key `name`. The client renews it in the background, and it
+        expires within `ttl` if its holder dies. Acquiring it raises LockTimeout after `timeout_s`,
+        which defaults to the client's timeout. Pass `Lock.fence` to writes to stay safe if a holder
+        stalls.
         """
         core = self._core
         return Lock(
@@ -511,12 +517,13 @@ class AsyncClient(AsyncReader[V]):
         timeout_s: float | None = None,
         progress: DeleteProgress = lambda _deleted: None,
     ) -> int:
-        """Deletes the keys with start ≤ key < end that begin with `prefix`; returns their number.
+        """Deletes the keys with start ≤ key < end that begin with `prefix`; returns the count.
 
-        You must name at least one bound. The deletion is not atomic: it goes page by page in order,
-        and calls `progress` with the count after each. If it fails, those keys stay deleted, and
-        you can repeat the call. A key that is put meanwhile may stay or go. `timeout_s` applies to
-        each page, and the call appends the receipts of the deletes to `receipts`.
+        At least one of `prefix`, `start` and `end` is required. The deletion is not atomic: it
+        proceeds page by page in key order, and calls `progress` with the running count after each
+        page. After a failure, the keys deleted so far stay deleted, and you can repeat the call. A
+        key that is written concurrently may or may not be deleted. `timeout_s` applies to each
+        page. The call appends the receipts of the deletes to `receipts`.
         """
         if prefix is None and start is None and end is None:
             raise InvalidArgument(
@@ -534,12 +541,12 @@ class AsyncClient(AsyncReader[V]):
         timeout_s: float | None = None,
         progress: ScrubProgress = lambda _done, _of: None,
     ) -> tuple[GroupScrub, ...]:
-        """Compares the replicas of `partitions`, or of all partitions and the meta group.
+        """Compares the replicas of `partitions`; by default, of all partitions and the meta group.
 
-        The replicas hash all that they hold as of one log entry, which takes as long as reading it.
-        `timeout_s` bounds how long a partition may lack a leader that works on it. The answer also
-        names what could not be compared. The call raises InvalidArgument if there is no such
-        partition.
+        Each replica hashes all its data as of the same log index, which takes as long as reading
+        the data. `timeout_s` limits how long a partition may be without a leader that runs the
+        scrub. The result also lists the groups that could not be compared. The call raises
+        InvalidArgument if a partition does not exist.
         """
         from kvstore.client.admin.scrub import ScrubRun  # noqa: PLC0415 - loaded when it is called
 
@@ -558,19 +565,19 @@ class AsyncClient(AsyncReader[V]):
     async def gather_leaders(
         self, node_id: str, *, timeout_s: float | None = None
     ) -> LeaderPlacement:
-        """Makes `node_id` lead every partition that it holds, and waits until it does.
+        """Makes `node_id` the leader of every partition that it holds, and waits until it is.
 
-        The choice stands in the cluster map, so it survives restarts until you call
-        `spread_leaders`. While the node is down or its disk is full or stuck, others lead. The
-        answer lists as `unsettled` what did not follow within `timeout_s`. The call raises
-        InvalidArgument if there is no such node.
+        The preference is stored in the cluster map, so it survives restarts until you call
+        `spread_leaders`. Other nodes lead while this node is down, or its disk is full or stuck.
+        The result lists as `unsettled` the partitions whose leader did not move within `timeout_s`.
+        The call raises InvalidArgument if the node does not exist.
         """
         if not node_id:
             raise InvalidArgument("node_id is empty; it must be the name of a node")
         return await self._place_leaders(node_id, timeout_s)
 
     async def spread_leaders(self, *, timeout_s: float | None = None) -> LeaderPlacement:
-        """Makes all nodes lead about the same number of partitions, as at the first start."""
+        """Spreads the partition leaders evenly over all nodes, as in a new cluster."""
         return await self._place_leaders("", timeout_s)
 
     async def reshape(
@@ -581,16 +588,16 @@ class AsyncClient(AsyncReader[V]):
         dry_run: bool = False,
         timeout_s: float | None = None,
     ) -> bool:
-        """Changes which nodes are to hold partitions.
+        """Drains or removes a node, or pauses rebalancing.
 
-        "drain" gives all that the node holds to others, and "undrain" takes that back. "remove"
-        forgets a node that holds nothing, and "remove-dead" one that will not come back. "pause"
-        ends moves for mere balance until "resume".
+        "drain" moves all of the node's partitions to other nodes, and "undrain" cancels that.
+        "remove" removes a node that holds nothing, and "remove-dead" a node that will not come
+        back. "pause" stops moves that only improve balance, until "resume".
 
-        The call returns when the cluster has taken the change. Partitions move after that: see
-        `status().shape`. It returns False while others take over what a dead node held; call it
-        again then. With `dry_run` nothing changes. It raises InvalidArgument if that cannot be
-        done.
+        The call returns once the cluster has accepted the change. Partitions move afterwards, and
+        `status().shape` shows the progress. The call returns False while other nodes are still
+        taking over a dead node's partitions; in that case, call it again. With `dry_run`, nothing
+        changes. The call raises InvalidArgument if the change is not possible.
         """
         from kvstore.client.admin.reshaping import ReshapeRun  # noqa: PLC0415 - loaded when it is called
 

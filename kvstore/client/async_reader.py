@@ -1,4 +1,4 @@
-"""The part of AsyncClient that changes nothing: reads of keys, ranges and the cluster."""
+"""The read-only part of AsyncClient: gets, scans, watches and cluster status."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _LINEARIZABLE: Final = Consistency.LINEARIZABLE
 
 
 class AsyncReader(Generic[V]):
-    """Reads from a kvstore cluster, for one event loop; see AsyncClient, which also writes."""
+    """The read-only methods of AsyncClient, its subclass. Use it from one event loop."""
 
     def __init__(
         self,
@@ -77,29 +77,29 @@ class AsyncReader(Generic[V]):
             traces,
         )
         if near_cache_bytes != 0:
-            from kvstore.client.cache.near_cache import NearCache  # noqa: PLC0415 - for those who want it
+            from kvstore.client.cache.near_cache import NearCache  # noqa: PLC0415 - only if enabled
 
             self._core.near_cache = NearCache(self._core, near_cache_bytes)
         self._prefix = b""
-        """Of all keys; see `prefixed`."""
+        """Prepended to every key. Set by `prefixed`."""
         self._exact: type | None = bytes
-        """Keys of this type travel as they are."""
+        """Keys of this type are sent without conversion. None if the client has a prefix."""
         self._codec: Codec[V] | None = None
-        """None: values are bytes."""
-        # Of a client without a codec, V is bytes.
+        """Converts values. None if values are plain bytes."""
+        # Without a codec, V is bytes.
         self._value_of: Callable[[bytes | str, bytes], V] = value_of  # type: ignore[assignment]
         self._owner: AsyncReader[Any] | None = None
-        """Whose connections are used; None: they are its own."""
+        """The client whose connections this one shares, or None if it owns them."""
         if traces is not None:
             traces._follow(self)
 
     def prefixed(self, prefix: bytes | str) -> Self:
-        """Returns a client for the keys that begin with `prefix`, which names them without it.
+        """Returns a client that prepends `prefix` to every key.
 
-        `kv.prefixed("app/").get("name")` reads "app/name". Scans, locks and errors also omit the
-        prefix. The new client uses the connections of this one, and does not close them. Cursors
-        continue in clients with the same prefix or without one. With "{app}/" all keys share one
-        partition.
+        `kv.prefixed("app/").get("name")` reads "app/name". Scans, locks and errors omit the prefix
+        too. The new client shares this client's connections, and does not close them. Its cursors
+        work in clients with the same prefix or with none. With a hash tag such as "{app}/", all
+        keys are in one partition.
         """
         view = copy(self)
         view._prefix = self._prefix + as_bytes("prefix", prefix)
@@ -125,9 +125,9 @@ class AsyncReader(Generic[V]):
         await self.aclose()
 
     async def aclose(self) -> None:
-        """Closes all connections. You may call it twice.
+        """Closes all connections. Calling it again is harmless.
 
-        Waiting calls raise ClientClosed, or OutcomeUnknown if they had sent a write.
+        Pending calls raise ClientClosed, or OutcomeUnknown if they have already sent a write.
         """
         if self._owner is None:
             await self._core.close()
@@ -144,13 +144,13 @@ class AsyncReader(Generic[V]):
         consistency: Level = Consistency.LINEARIZABLE,
         timeout_s: float | None = None,
     ) -> V | None:
-        """Returns the value of `key`, or None.
+        """Returns the value of `key`, or None if the key does not exist.
 
-        The read sees every write that was acknowledged before it, unless `consistency` asks for
-        less.
+        By default the read is linearizable: it sees every write that was acknowledged before it
+        began. `consistency` selects a weaker level.
         """
         if consistency is _LINEARIZABLE:
-            # As in `_read`, without another coroutine: nothing is asked for as often.
+            # Inlines `_read` to save a coroutine, because this is the most frequent call.
             full: bytes = key if type(key) is self._exact else self._full(key)  # type: ignore[assignment]
             core = self._core
             dispatcher, deadline_s = core.begun(timeout_s) or await core.begin(timeout_s)
@@ -169,7 +169,7 @@ class AsyncReader(Generic[V]):
         return None if record is None else self._value_of(key, record)
 
     def _as_value(self, key: bytes | str, data: bytes | None) -> V | None:
-        """A stored value, as callers have it; None: there is none."""
+        """Decodes a stored value with the client's codec, if any. None stays None."""
         codec = self._codec
         return data if codec is None or data is None else codec.decoded(key, data)  # type: ignore[return-value]
 
@@ -207,7 +207,7 @@ class AsyncReader(Generic[V]):
         dispatcher.routing.limits.check_key(key)
         asked = dispatcher.ask(kind, dispatcher.partition_of(key), key, deadline_s, bound)
         found: tuple[bytes | None, Receipt]
-        # What is asked of lifetimes has no values.
+        # TTL reads return no values, so they bypass the near cache.
         near = None if kind is TtlReads else core.near_cache
         found = await (asked if near is None else near.read(dispatcher, key, asked))
         return found
@@ -220,12 +220,13 @@ class AsyncReader(Generic[V]):
         min_index: int | None = None,
         timeout_s: float | None = None,
     ) -> Answer:
-        """Returns the record of `key` or None, and a receipt: who answered, and from which state.
+        """Returns the record of `key` or None, with a receipt that names the node and log index.
 
-        `consistency` is "linearizable" (the leader answers), "session" or Stale(max_staleness_s)
-        (any replica that can). A session covers what this client did, and the tokens that it
-        merged. Programs that track indexes themselves pass `min_index`: the index that the replica
-        must have applied. `Seen` does the same for several partitions.
+        `consistency` is "linearizable" (served by the leader), "session" or Stale(max_staleness_s)
+        (served by any replica that is recent enough). A session covers this client's reads and
+        writes, and the tokens that it has merged. Programs that track log indexes themselves pass
+        `min_index`, the index that the replica must have applied. `Seen` does the same for several
+        partitions.
         """
         full, level = self._full(key), kind_of_reads(consistency, min_index)
         near = self._core.near_cache
@@ -234,10 +235,10 @@ class AsyncReader(Generic[V]):
         return Answer(None if record is None else record_of(key, record), receipt)
 
     async def ttl(self, key: bytes | str, *, timeout_s: float | None = None) -> float | None:
-        """Returns the seconds that `key` has left to live; None if it does not expire.
+        """Returns the remaining TTL of `key` in seconds, or None if the key does not expire.
 
-        Returns 0.0 if there is no such key. Raises Unavailable if the partition's leader runs an
-        earlier release, which does not tell lifetimes.
+        Returns 0.0 if the key does not exist. Raises Unavailable if the partition's leader runs an
+        older release that cannot report TTLs.
         """
         full = self._full(key)
         try:
@@ -259,12 +260,12 @@ class AsyncReader(Generic[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> ByKey[V]:
-        """Returns the values of `keys` by key, in their order, without those that do not exist.
+        """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted.
 
-        Each read is linearizable, unless `consistency` asks for less. Different keys may be read at
-        different moments; use a `transaction` of Get for one moment. If one key cannot be read, the
-        call raises that error. The call appends a receipt to `receipts` for each request to a
-        partition.
+        Each read is linearizable, unless `consistency` selects a weaker level. Different keys may
+        be read at different times; use a `transaction` of Get operations for an atomic read. If any
+        key cannot be read, the call raises that error. The call appends a receipt to `receipts` for
+        each request to a partition.
         """
         found = await get_each(self._core, self._prefix, keys, consistency, receipts, timeout_s)
         return ByKey({key: self._value_of(key, record) for key, record in found.items()})
@@ -277,28 +278,28 @@ class AsyncReader(Generic[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> ByKey[Record]:
-        """Like `get_many`, with each value's version, revisions and expiry."""
+        """Returns records (value, version, revisions and expiry); otherwise like `get_many`."""
         found = await get_each(self._core, self._prefix, keys, consistency, receipts, timeout_s)
         return ByKey({key: record_of(key, record) for key, record in found.items()})
 
     def near_cache_status(self) -> NearCacheStatus | None:
-        """Returns how often the near cache answered, and what it holds; None if there is none."""
+        """Returns the near cache's hit counts and size, or None if the cache is disabled."""
         near = self._core.near_cache
         return None if near is None else near.status
 
     def token(self) -> str:
-        """Returns what this client has seen, as text for another client's `merge_token`.
+        """Returns a session token: what this client has seen, for another client's `merge_token`.
 
-        Session reads of that client then see everything that this one's would. A token is no
-        secret.
+        After the merge, that client's session reads see everything that this client's would. A
+        session token is not a secret.
         """
         return token_of(self._core.dispatcher)
 
     async def merge_token(self, token: str, *, timeout_s: float | None = None) -> None:
-        """Continues from `token`, which another client of the same cluster gave.
+        """Merges a session token from `token()` of another client of the same cluster.
 
-        If the token claims more than this client has seen, the client asks the partitions whether
-        that can be true. If it cannot, the call raises InvalidArgument and changes nothing.
+        If the token is ahead of what this client has seen, the client verifies it with the
+        partitions. If the token is invalid, the call raises InvalidArgument and changes nothing.
         """
         await merge_token(*await self._core.begin(timeout_s), token)
 
@@ -325,20 +326,21 @@ class AsyncReader(Generic[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> AsyncScan[tuple[bytes, V]]:
-        """Returns keys and values in byte order: start ≤ key < end, and beginning with `prefix`.
+        """Iterates in byte order over keys and values with start ≤ key < end and the `prefix`.
 
-        `limit` bounds their number, and `reverse` starts from the last key. The client fetches
-        pages, and `timeout_s` applies to each. You may pause between entries.
+        `limit` caps the number of entries, and `reverse` starts from the last key. The client
+        fetches pages, and `timeout_s` applies to each page. You may pause between entries.
 
-        Each page is linearizable, or has the level that `consistency` names, but pages are read at
-        different moments. With `consistent`, each partition is read at one moment after the call,
-        and `revisions` of the scan names it. Such a scan raises ScanExpired if a partition changes
-        its leader, after a pause of ten minutes, or if the program blocks the event loop for 30 s.
+        Each page is linearizable, unless `consistency` selects a weaker level, but pages are read
+        at different times. With `consistent`, each partition is read from one snapshot taken after
+        the call, and the scan's `revisions` identifies the snapshots. Such a scan raises
+        ScanExpired if a partition's leader changes, after a pause of ten minutes, or if the program
+        blocks the event loop for 30 s.
 
-        `cursor` of the scan says where it stands. Pass it as `cursor` to continue there, with any
-        client of the cluster. If you leave the loop early, close the scan (`contextlib.aclosing`)
-        to release the pages fetched ahead. The call appends a receipt to `receipts` for each page;
-        you may empty the list at any time.
+        The scan's `cursor` is its current position. Pass it as `cursor` to resume from there, with
+        any client of the cluster. If you leave the loop early, close the scan
+        (`contextlib.aclosing`) to release prefetched pages. The call appends a receipt to
+        `receipts` for each page; you may clear the list at any time.
         """
         asked = asked_scan(self._prefix, prefix, start, end, limit, reverse, cursor)
         how = (consistent, consistency, receipts, timeout_s)
@@ -361,7 +363,7 @@ class AsyncReader(Generic[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> AsyncScan[bytes]:
-        """Like `scan`, without the values."""
+        """Iterates over keys without fetching their values; otherwise like `scan`."""
         asked = asked_scan(self._prefix, prefix, start, end, limit, reverse, cursor, keys_only=True)
         how = (consistent, consistency, receipts, timeout_s)
         return begin_scan(self._core, self._prefix, only_key, asked, *how)
@@ -380,7 +382,7 @@ class AsyncReader(Generic[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> AsyncScan[tuple[bytes, Record]]:
-        """Like `scan`, with each value's version and revisions."""
+        """Iterates over keys and records (value, version and revisions); otherwise like `scan`."""
         asked = asked_scan(self._prefix, prefix, start, end, limit, reverse, cursor)
         how = (consistent, consistency, receipts, timeout_s)
         return begin_scan(
@@ -388,7 +390,7 @@ class AsyncReader(Generic[V]):
         )
 
     async def unpin(self, cursor: str, *, timeout_s: float | None = None) -> None:
-        """Releases what AsyncScan.pin kept on the nodes. `cursor` cannot be used afterwards."""
+        """Releases the snapshots that the scan's `pin` kept, which invalidates `cursor`."""
         dispatcher, _ = await self._core.begin(timeout_s)
         found, cluster_id = decoded_cursor(cursor), dispatcher.routing.header[0]
         if not found.view:
@@ -410,9 +412,9 @@ class AsyncReader(Generic[V]):
     ) -> int:
         """Returns the number of keys with start ≤ key < end that begin with `prefix`.
 
-        The nodes count in pages. Each page is linearizable, but pages are read at different
-        moments. After each, the call tells `progress` the count so far, and appends a receipt to
-        `receipts`. `timeout_s` applies to each page.
+        The nodes count page by page. Each page is linearizable, but pages are read at different
+        times. After each page, the call passes the running count to `progress`, and appends a
+        receipt to `receipts`. `timeout_s` applies to each page.
         """
         wanted = asked_range(self._prefix, prefix, start, end)
         return await count_keys(self._core, wanted, progress, checked_receipts(receipts), timeout_s)
@@ -431,18 +433,18 @@ class AsyncReader(Generic[V]):
         keys_only: bool = False,
         timeout_s: float | None = None,
     ) -> AsyncWatch[V]:
-        """Gives the changes of `key`, or of a range of keys as in `scan`, as they happen.
+        """Streams the changes of `key`, or of a range of keys given as in `scan`.
 
-        `async with kv.watch(prefix="user/") as changes` fixes the beginning: the watch gives every
-        change that somebody makes after that. Within a partition, changes come in their order, and
-        none comes twice. Keys of different partitions are independent.
+        Entering `async with kv.watch(prefix="user/") as changes` sets the starting point: the watch
+        delivers every change made after that. Within a partition, changes arrive in order and
+        without duplicates. There is no order across partitions.
 
-        `cursor` of the watch says where it stands. Pass it as `cursor` to continue there. If the
-        cluster no longer keeps the changes that come next, the watch raises HistoryGone.
+        The watch's `cursor` is its current position. Pass it as `cursor` to resume from there. The
+        watch raises HistoryGone if the cluster no longer has the changes that come next.
 
-        With `previous`, changes have the record that they replaced; changes from before the first
-        such watch may lack it. With `keys_only` they have no values. `timeout_s` applies to the
-        beginning: after that, the watch waits until the cluster can be reached again.
+        With `previous`, each change includes the record that it replaced; changes from before the
+        first such watch may lack it. With `keys_only`, changes have no values. `timeout_s` applies
+        only to starting the watch: after that, the watch waits out any outage of the cluster.
         """
         from kvstore.client.watch.watch import asked_watch, make_watch  # noqa: PLC0415 - when called
 
@@ -461,13 +463,13 @@ class AsyncReader(Generic[V]):
         keys_only: bool = False,
         timeout_s: float | None = None,
     ) -> AsyncWatch[V]:
-        """Gives all keys that there are, and then every change, without a gap.
+        """Streams all existing keys and then every change, without a gap.
 
-        The keys come first, in byte order, as changes of kind "put" with `is_snapshot`. If you
-        apply all changes to a dict in the order in which they come, it follows the cluster. While
-        a large snapshot is under way, it also gives changes of keys that it has already given.
+        The existing keys come first, in byte order, as "put" changes with `is_snapshot` set.
+        Applying all changes to a dict in order keeps a mirror of the cluster's data. During a large
+        snapshot, the watch also delivers changes to keys that it has already delivered.
 
-        `cursor` works as in `watch`, also during the snapshot. So do the other arguments.
+        The watch's `cursor` works as in `watch`, even during the snapshot. So do the arguments.
         """
         from kvstore.client.watch.watch import asked_watch, make_watch  # noqa: PLC0415 - when called
 
@@ -483,11 +485,11 @@ class AsyncReader(Generic[V]):
         revision: int | None = None,
         timeout_s: float | None = None,
     ) -> Record | None:
-        """Waits until `key` exists, is "gone" or has "changed"; returns its record then, or None.
+        """Waits until `key` "exists", is "gone" or has "changed"; returns its record, or None.
 
-        "changed" means: since the call, or since `revision`, which an earlier read gave (0: there
-        was no such key). The call also returns if that was so for a moment only. It raises
-        DeadlineExceeded after `timeout_s`, or after the client's timeout.
+        "changed" means changed since the call, or since `revision` from an earlier read (0 if the
+        key did not exist). The call returns even if the condition held only briefly. It raises
+        DeadlineExceeded after `timeout_s`, which defaults to the client's timeout.
         """
         from kvstore.client.watch.wait_for import wait_until  # noqa: PLC0415 - loaded when it is called
 
@@ -496,7 +498,7 @@ class AsyncReader(Generic[V]):
     # --- the cluster
 
     async def locate(self, key: bytes | str, *, timeout_s: float | None = None) -> Location:
-        """Returns the partition of `key`, its leader and its replicas, as the cluster says now."""
+        """Returns the partition of `key`, with its current leader and replicas."""
         from kvstore.client.admin.status import Location  # noqa: PLC0415 - loaded when it is called
 
         full = self._full(key)
@@ -509,7 +511,7 @@ class AsyncReader(Generic[V]):
         return Location(as_bytes("key", key), partition, leader, replicas)
 
     async def status(self, *, timeout_s: float | None = None) -> ClusterStatus:
-        """Returns what each node says of itself, and marks those that do not answer."""
+        """Returns the status of all nodes and partitions. Unreachable nodes are marked as such."""
         from kvstore.client.admin.status import ask_status  # noqa: PLC0415 - loaded when it is called
 
         dispatcher, deadline_s = await self._core.refreshed(timeout_s)
@@ -520,10 +522,10 @@ class AsyncReader(Generic[V]):
     async def hot_keys(
         self, by: HotBy = "reads", *, limit: int = 10, timeout_s: float | None = None
     ) -> tuple[HotKey, ...]:
-        """Returns the keys that are asked for most, the hottest first.
+        """Returns the most heavily used keys, hottest first.
 
-        `by` is "reads", "writes" or "bytes", and `limit` is at most 64. The figures are estimates
-        of the last minute or two. Reads from a near cache do not count.
+        `by` is "reads", "writes" or "bytes", and `limit` is at most 64. The rates are estimates
+        over the last minute or two. Reads served by a near cache do not count.
         """
         from kvstore.client.admin.hot_keys import ask_hot_keys  # noqa: PLC0415 - loaded when it is called
 
@@ -533,7 +535,7 @@ class AsyncReader(Generic[V]):
         return await ask_hot_keys(dispatcher.connections, cluster_map, by, limit, remaining_s)
 
     async def node_metrics(self, *, timeout_s: float | None = None) -> tuple[NodeMetrics, ...]:
-        """Returns the metrics of all nodes (docs/metrics.md), and marks those that are down."""
+        """Returns the metrics of each node (docs/metrics.md). Unreachable nodes are marked."""
         from kvstore.client.admin.node_metrics import ask_metrics  # noqa: PLC0415 - loaded when called
 
         dispatcher, deadline_s = await self._core.refreshed(timeout_s)
@@ -541,18 +543,17 @@ class AsyncReader(Generic[V]):
         return await ask_metrics(dispatcher.connections, dispatcher.routing.map, remaining_s)
 
     async def cluster_map(self, *, timeout_s: float | None = None) -> ClusterMap:
-        """Returns the cluster's current map."""
+        """Returns the current cluster map: all nodes, and the partitions that they hold."""
         dispatcher, _ = await self._core.refreshed(timeout_s)
         return dispatcher.routing.map
 
     async def backup(
         self, partition: int, *, timeout_s: float | None = None
     ) -> AsyncGenerator[BackupEvent, None]:
-        """Yields the data of one partition as of one moment, for a backup
-        (`client/admin/backup.py`).
+        """Yields a point-in-time snapshot of one partition, for a backup.
 
-        They include every write that was acknowledged before the call. `timeout_s` applies to the
-        start, and to each chunk.
+        The snapshot includes every write that was acknowledged before the call. `timeout_s` applies
+        to the start, and to each chunk.
         """
         from kvstore.client.admin.backup import partition_events  # noqa: PLC0415 - loaded when it is called
 

@@ -1,8 +1,8 @@
-"""What a read may be asked to promise (docs/consistency.md), and what answers say of themselves.
+"""Consistency levels of reads (docs/consistency.md), and receipts that describe responses.
 
-Whoever wants to know the latter hands a list in. What is read or written comes back as ever, and
-the list grows by the receipt of each section of a call that had a part in it. Others pay nothing:
-nodes say it of each section anyway, and a section without such a caller leaves it unread.
+A caller that wants receipts passes a list. The call returns its usual result, and appends one
+receipt for each section that it used. Other callers pay nothing: nodes always send this
+information, and the client only decodes it on request.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ STALENESS_S_MAX: Final = 86_400.0
 
 @unique
 class Consistency(StrEnum):
-    """The levels, the strongest first; their names may be given instead of them."""
+    """The consistency levels, strongest first. Calls also accept their names as strings."""
 
     LINEARIZABLE = "linearizable"
     """Sees every write that was acknowledged before the read began. Served by the leader."""
     SESSION = "session"
-    """Sees what this client has written, and nothing older than what it has read: from any replica.
+    """Sees this client's writes, and nothing older than its earlier reads. Served by any replica.
     """
     STALE = "stale"
-    """Of a bounded age, from any replica. Asked for as Stale(…), which names the bound."""
+    """Has bounded staleness. Served by any replica. To request it, pass Stale(max_staleness_s)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stale:
-    """Sees every write that was acknowledged more than `max_staleness_s` before the read began.
+    """A read that sees every write acknowledged more than `max_staleness_s` before it began.
 
-    Raises InvalidArgument unless that is from 0 to STALENESS_S_MAX; it counts in milliseconds.
+    The bound has millisecond resolution. Raises InvalidArgument unless it is 0 to 86,400 seconds.
     """
 
     max_staleness_s: float
@@ -58,10 +58,11 @@ class Stale:
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """A session read for those who keep account by themselves: sees all up to `indexes`.
+    """A session read for callers that track log indexes themselves.
 
-    By partition, the greatest index of what they were answered (`Receipt.index`); of a partition
-    that is not named they have seen nothing. Raises InvalidArgument where they cannot be.
+    `indexes` maps each partition to the highest `Receipt.index` that the caller has seen there. The
+    read sees everything up to that index; partitions that are not listed have no minimum. Raises
+    InvalidArgument unless partitions and indexes are unsigned 64-bit integers.
     """
 
     indexes: Mapping[int, int] = field(default_factory=dict)
@@ -76,45 +77,45 @@ class Seen:
 
 
 Level = Consistency | Stale | Seen | str
-"""What callers give: a level, or the name of one."""
+"""The type of the `consistency` argument: a level, or its name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
-    """Where in its partition's history an answer stands."""
+    """Which node served a request, and at which position in the partition's history."""
 
     node: str
-    """The id of the node that gave it; empty: the client's near cache did."""
+    """The id of the node that responded. Empty if the client's near cache served the read."""
     partition: int
     term: int
-    """Of the entry at `index`; 0: not known."""
+    """The Raft term of the log entry at `index`, or 0 if unknown."""
     revision: int
-    """Of the partition, in the state that the answer is from; of a write, the state behind it."""
+    """The partition's revision at the time of the read, or after the write."""
     index: int
-    """Of a read: the last entry of the partition's log that was applied to that state. Of a write:
-    of the entry that answered it, its own or that of a later try."""
+    """For a read, the last applied log index. For a write, the log index of the write or its retry.
+    """
     level: Consistency
-    """What was asked for; writes are linearizable."""
+    """The requested consistency level. Writes are always linearizable."""
     age_s: float | None = None
-    """Of a stale read: it lacks at most what was acknowledged in this time before it came in."""
+    """For a stale read, the maximum age of the data when the request arrived, in seconds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a read found, and its receipt."""
+    """The result of `read`: a record and its receipt."""
 
     record: Record | None
-    """None: there is no such key."""
+    """The record, or None if the key does not exist."""
     receipt: Receipt
 
     @property
     def value(self) -> bytes | None:
-        """Only the value."""
+        """The record's value, or None if the key does not exist."""
         return None if self.record is None else self.record.value
 
 
 class ReceiptFuture(Future[T]):
-    """Of an operation whose caller wants a receipt."""
+    """The future of an operation whose caller wants a receipt."""
 
     __slots__ = ("receipts",)
 
@@ -124,7 +125,7 @@ class ReceiptFuture(Future[T]):
 
 
 def hand_out(futures: Iterable[Future[Any]], receipt: Receipt) -> None:
-    """Gives `receipt` to those who want one and still wait; once, where several have one list."""
+    """Appends `receipt` to the list of each pending ReceiptFuture; a shared list gets it once."""
     for future in futures:
         if isinstance(future, ReceiptFuture) and not future.done():
             receipts = future.receipts
@@ -133,7 +134,7 @@ def hand_out(futures: Iterable[Future[Any]], receipt: Receipt) -> None:
 
 
 def checked_receipts(receipts: object) -> list[Receipt] | None:
-    """`receipts` as a list that takes them, or None; else InvalidArgument."""
+    """Returns `receipts` if it is a list or None. Raises InvalidArgument otherwise."""
     if receipts is None or isinstance(receipts, list):
         return receipts
     raise InvalidArgument(

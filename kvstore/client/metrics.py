@@ -1,4 +1,4 @@
-"""Measures a client's calls to nodes, for programs that want to know."""
+"""Optional client-side metrics of calls to nodes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _STATUS: Final = "SECTION_STATUS_"
 
 
 class ClientMetrics:
-    """Measures the calls of one client, or of several that share it.
+    """Measures the calls of one client, or of several that share this object.
 
     ```python
     metrics = ClientMetrics()
@@ -29,20 +29,20 @@ class ClientMetrics:
     print(metrics.text())
     ```
 
-    One call carries what many tasks have asked for. Its time includes the way to the node and back,
-    but not the time in the client's own queue.
+    One call to a node carries a batch of operations from many tasks. Its duration includes the
+    network round trip, but not the time spent in the client's queue.
     """
 
     def __init__(self) -> None:
         self.durations: Final[dict[str, Histogram]] = {}
-        """How long answered calls took, by their kind, such as "write" or "read_session"."""
+        """The latency of successful calls by kind, such as "write" or "read_session"."""
         self.failures: Final[Counter[Labels]] = Counter()
-        """Calls that failed, by what they ask for and the code of gRPC."""
+        """The number of failed calls, by kind and gRPC status code."""
         self.refusals: Final[Counter[Labels]] = Counter()
-        """Groups of operations that nodes did not do, by the reason. Most are asked for again."""
+        """The number of groups of operations that nodes rejected, by reason. Most are retried."""
 
     def text(self) -> str:
-        """Returns all figures in Prometheus's text format. May be called in any thread."""
+        """Returns all metrics in the Prometheus text format. May be called from any thread."""
         durations: dict[Labels, Figure] = {(kind,): each for kind, each in self.durations.items()}
         lines = chain(
             lines_of(
@@ -70,7 +70,7 @@ class ClientMetrics:
         return "\n".join(lines) + "\n"
 
     def measuring(self, open_channel: OpenChannel) -> OpenChannel:
-        """Opens channels that are measured."""
+        """Wraps `open_channel`, so that the channels it opens record their calls here."""
         return lambda address: _MeasuredChannel(open_channel(address), self)
 
     def _answered(self, call: str, took_s: float, response: object) -> None:
@@ -85,7 +85,7 @@ class ClientMetrics:
 
 
 class _MeasuredChannel:
-    """See Channel."""
+    """A Channel that records the duration or failure of each call."""
 
     def __init__(self, channel: Channel, metrics: ClientMetrics) -> None:
         self._metrics = metrics
@@ -96,7 +96,7 @@ class _MeasuredChannel:
         self.close = channel.close
 
     def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
-        """See Channel."""
+        """Implements `Channel.call`: forwards the call and measures it."""
         name = method.name
         if isinstance(request, kv_pb2.BatchRequest) and request.kinds:
             name = kv_pb2.SectionKind.Name(request.kinds[0]).removeprefix(_SECTION).lower()

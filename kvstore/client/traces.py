@@ -1,4 +1,4 @@
-"""Makes spans of OpenTelemetry of a client's calls, for programs that trace (docs/traces.md)."""
+"""Optional OpenTelemetry spans for a client's calls (docs/traces.md)."""
 
 from __future__ import annotations
 
@@ -27,22 +27,22 @@ _OF_MANY: Final = ("get_many", "get_many_records", "put_many")
 
 
 class ClientTraces:
-    """Makes a span of each call of a client, or of several that share it.
+    """Creates an OpenTelemetry span for each call of the clients that use this object.
 
     ```python
     kv = AsyncClient("127.0.0.1:7001", traces=ClientTraces())
     ```
 
-    Spans go to `tracer_provider`, or to the one that the program has set for all. They are children
-    of the span in which the program calls. If that is sampled, nodes that run with --traces on add
-    their part. Spans never contain keys or values.
+    Spans go to `tracer_provider`, or to the global provider by default. They are children of the
+    caller's current span. If that span is sampled, nodes that run with --traces on add their own
+    spans. Spans never contain keys or values.
 
     Raises ImportError without OpenTelemetry: `pip install opentelemetry-sdk`.
     """
 
     def __init__(self, tracer_provider: Any = None) -> None:
         try:
-            from opentelemetry import trace  # noqa: PLC0415 - an extra
+            from opentelemetry import trace  # noqa: PLC0415 - an optional dependency
         except ImportError as problem:
             raise ImportError(
                 "ClientTraces needs OpenTelemetry: pip install opentelemetry-sdk"
@@ -53,18 +53,17 @@ class ClientTraces:
 
     @property
     def dropped(self) -> int:
-        """How many operations the nodes were not told to trace: too many were under way."""
+        """The number of operations that nodes did not trace, because too many were in flight."""
         return self._followed.dropped
 
     def _follow(self, client: AsyncReader[Any]) -> None:
-        """Makes spans of the calls of `client` from now on. Other clients have no part of this: it
-        is their class that does not trace."""
+        """Traces the calls of `client` by giving it a subclass, so other clients pay nothing."""
         kind = type(client)
         calls = {name: self._spanning(kind, name) for name in _CALLS if hasattr(kind, name)}
         client.__class__ = _derived(kind, calls)
 
     def _follow_thread(self, client: ThreadedClient[Any]) -> None:
-        """The same for the one call of a Client that its AsyncClient does not make."""
+        """Traces `Client.run`, the only call that a Client does not delegate to its AsyncClient."""
         kind = type(client)
 
         @wraps(kind.run)
@@ -78,7 +77,7 @@ class ClientTraces:
     def _connecting(
         self, endpoints: Sequence[str], suspects: Suspects, open_channel: OpenChannel
     ) -> Callable[..., Dispatcher]:
-        """Makes dispatchers that tell the nodes what is traced."""
+        """Returns a factory of dispatchers that send the trace context to nodes."""
         make_lane = partial(TracedLane, self._followed)
         return partial(
             TracedDispatcher,
@@ -95,12 +94,12 @@ class ClientTraces:
         return _Caller(span, context) if context.trace_flags.sampled and context.is_valid else None
 
     def _spanning(self, kind: type[Any], name: str) -> Callable[..., Awaitable[Any]]:
-        """The method of that name, in spans."""
+        """Returns the method `name` of `kind`, wrapped in a span."""
         method = getattr(kind, name)
 
         @wraps(method)
         async def call(client: Any, *args: Any, **options: Any) -> Any:
-            # The same client without traces: the calls that a call makes are a part of it.
+            # An untraced twin of the client, so that nested calls get no spans of their own.
             plain = object.__new__(kind)
             plain.__dict__ = client.__dict__
             span = self._begin(name, args[0] if args else None)
@@ -112,10 +111,10 @@ class ClientTraces:
         return call
 
     def _begin(self, name: str, first: object = None) -> Any:
-        """The span of a call of that name with that first argument; None: it is not sampled."""
+        """Starts the span of call `name` with first argument `first`. Returns None if unsampled."""
         above = self._api.get_current_span().get_span_context()
         if above.is_valid and not above.trace_flags.sampled:
-            return None  # nor is what the caller does
+            return None  # the parent span is not sampled
         if isinstance(first, Write):
             name = type(first).__name__.lower()
         said: dict[str, str | int] = {"db.system.name": "kvstore", "db.operation.name": name}
@@ -126,12 +125,12 @@ class ClientTraces:
 
     @contextmanager
     def _within(self, span: Any) -> Iterator[None]:
-        """What is done in it belongs to `span`, which ends with it."""
+        """Makes `span` current for the block, records any error, and ends the span."""
         try:
             with self._api.use_span(span, record_exception=False, set_status_on_exception=False):
                 yield
         except BaseException as problem:
-            # Without its words, which may name keys.
+            # Omit the message, which may contain keys.
             span.set_attribute("error.type", type(problem).__qualname__)
             if isinstance(problem, KVStoreError):
                 span.set_attribute("kvstore.outcome", problem.outcome.value)
@@ -142,24 +141,24 @@ class ClientTraces:
 
 
 def _derived(kind: type[Any], calls: dict[str, Any]) -> type[Any]:
-    """Clients like `kind`, with other `calls`."""
+    """Returns a subclass of `kind` with the same name, whose methods `calls` overrides."""
     described = {"__doc__": kind.__doc__, "__module__": kind.__module__}
     return type(kind.__name__, (kind,), described | calls)
 
 
 class _Caller:
-    """See CallerSpan."""
+    """Implements `CallerSpan` on top of an OpenTelemetry span."""
 
     def __init__(self, span: Any, context: Any) -> None:
         self._span = span
         self.context: bytes = context.trace_id.to_bytes(16) + context.span_id.to_bytes(8)
 
     def sent(self, address: str) -> None:
-        """See CallerSpan."""
+        """Implements `CallerSpan.sent`: records the node's address."""
         host, _, port = address.rpartition(":")
         self._span.set_attributes({"server.address": host.strip("[]"), "server.port": int(port)})
 
     def sent_again(self, address: str, reason: str) -> None:
-        """See CallerSpan."""
+        """Implements `CallerSpan.sent_again`: records a retry event and the new address."""
         self._span.add_event("retry", {"kvstore.reason": reason, "server.address": address})
         self.sent(address)

@@ -1,4 +1,4 @@
-"""Stored records and values, as callers have them."""
+"""Codecs for values, and helpers that decode stored records."""
 
 from __future__ import annotations
 
@@ -19,42 +19,42 @@ if TYPE_CHECKING:
     V = TypeVarWithDefault("V", default=bytes)
 else:
     V = TypeVar("V")
-"""What a client takes and gives as values."""
+"""The type of a client's values: bytes, unless the client has a codec."""
 
 
 @dataclass(frozen=True, slots=True)
 class Codec(Generic[T]):
-    """How the values of a client are stored; see `AsyncClient.with_codec`.
+    """Converts values to and from stored bytes. Pass it to `with_codec` of a client.
 
-    `Codec(Order.model_dump_json, Order.model_validate_json)` is one for models of pydantic. Equal
-    values should be encoded alike, for `if_value`.
+    For example, `Codec(Order.model_dump_json, Order.model_validate_json)` stores a pydantic model.
+    Equal values should encode to equal bytes, because `if_value` compares the bytes.
     """
 
     encode: Callable[[T], bytes | str]
     decode: Callable[[bytes], T]
 
     TEXT: ClassVar[Codec[str]]
-    """str, as UTF-8."""
+    """Stores str as UTF-8."""
     JSON: ClassVar[Codec[Any]]
-    """What `json` can write: dicts, lists, str, numbers, True, False and None."""
+    """Stores dicts, lists, str, numbers, True, False and None as JSON."""
 
     def encoded(self, name: str, value: T) -> bytes:
-        """`value` as it is stored; raises InvalidArgument."""
+        """Returns the bytes to store for `value`. Raises InvalidArgument if encoding fails."""
         try:
             data = self.encode(value)
             return data.encode() if isinstance(data, str) else data
-        except Exception as problem:  # whatever the codec raises for what it cannot write
+        except Exception as problem:  # a codec may raise anything
             raise InvalidArgument(f"{name} cannot be encoded: {problem}") from problem
 
     def value_of(self, key: bytes | str, record: bytes) -> T:
-        """The value in a stored record; raises InvalidArgument."""
+        """Returns the decoded value of a stored record. Raises InvalidArgument if that fails."""
         return self.decoded(key, value_of(key, record))
 
     def decoded(self, key: bytes | str, data: bytes) -> T:
-        """The value that is stored as `data`; raises InvalidArgument."""
+        """Returns the value that `data` encodes. Raises InvalidArgument if decoding fails."""
         try:
             return self.decode(data)
-        except Exception as problem:  # whatever the codec raises for what it cannot read
+        except Exception as problem:  # a codec may raise anything
             raise InvalidArgument(
                 f"the value of key {key!r} was not stored by this codec: {problem}"
             ) from problem
@@ -69,7 +69,7 @@ Codec.JSON = Codec(_as_json, json.loads)
 
 
 class ByKey(dict[bytes, T]):
-    """A dict by key as bytes, in which a key may also be looked up as str."""
+    """A dict with bytes keys that also accepts str keys in lookups."""
 
     __slots__ = ()
 
@@ -84,7 +84,7 @@ class ByKey(dict[bytes, T]):
     @overload
     def get(self, key: bytes | str, default: D, /) -> T | D: ...
     def get(self, key: object, default: object = None, /) -> object:
-        """See dict."""
+        """Returns the value for `key`, given as bytes or str, or `default`."""
         return super().get(_name(key), default)
 
     def __missing__(self, key: object) -> T:
@@ -101,7 +101,7 @@ def _name(key: object) -> Any:
 
 
 def record_of(key: bytes | str, record: bytes) -> Record:
-    """The record in `record`; raises CorruptionError."""
+    """Decodes a stored record. Raises CorruptionError if it is malformed."""
     try:
         return decode_record(record)
     except CodecError as problem:
@@ -109,7 +109,7 @@ def record_of(key: bytes | str, record: bytes) -> Record:
 
 
 def value_of(key: bytes | str, record: bytes) -> bytes:
-    """The value in `record`; raises CorruptionError."""
+    """Returns the value of a stored record. Raises CorruptionError if it is malformed."""
     try:
         return record_value(record)
     except CodecError as problem:

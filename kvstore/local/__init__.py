@@ -1,7 +1,7 @@
-"""Clusters of real node processes on this machine: for development, demonstrations and tests.
+"""Clusters of real node processes on this machine, for development, demonstrations and tests.
 
-Names are loaded when they are first used: `kvstore.local.health` and `kvstore.local.state` serve
-commands that run where nodes do not.
+Start with `LocalCluster` in `cluster`. Names are imported on first use, because commands need
+`kvstore.local.health` and `kvstore.local.state` even on platforms that cannot run nodes.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""The certificates of a secure local cluster, in the folder `certs` beside its nodes, and its first
-user."""
+"""The certificates of a secure local cluster, in its `certs` directory, and its first user."""
 
 from __future__ import annotations
 
@@ -16,17 +15,16 @@ FOLDER: Final = "certs"
 _TIMEOUT_S: Final = 20.0
 _OF_NODES: Final = ("tls_cert", "tls_key")
 ADMIN: Final = "admin"
-"""A user who may do everything, and the role of that user."""
+"""The name of both the user with all permissions and that user's role."""
 
 
 def is_secure(state: ClusterState) -> bool:
-    """Whether the cluster was made with certificates of its own."""
+    """Returns whether the cluster was created with its own certificates."""
     return "tls_ca" in state.shape.settings
 
 
 def secure(folder: Path, state: ClusterState, nodes: Iterable[LocalNode]) -> None:
-    """Makes certificates of `nodes`, and has them use these; makes a CA and a user where there are
-    none yet."""
+    """Creates and configures certificates for `nodes`; the first time, also for a CA and admin."""
     from kvstore.security.certificates import create  # noqa: PLC0415 - loads much
 
     certs, new = folder / FOLDER, list(nodes)
@@ -39,7 +37,7 @@ def secure(folder: Path, state: ClusterState, nodes: Iterable[LocalNode]) -> Non
 
 
 def make_admin(state: ClusterState) -> None:
-    """Makes the first user, as a node may do. Can be repeated."""
+    """Creates the admin user, authenticating with a node's certificate. Safe to repeat."""
     from kvstore.client import AsyncClient  # noqa: PLC0415 - for new clusters only
     from kvstore.client.admin.access import Users  # noqa: PLC0415
     from kvstore.security.access import Role  # noqa: PLC0415
@@ -63,12 +61,12 @@ def make_admin(state: ClusterState) -> None:
 
 
 def own_settings(node: LocalNode) -> dict[str, str]:
-    """Those that users gave the node."""
+    """Returns the settings that the user gave the node, without its certificate files."""
     return {name: value for name, value in node.settings.items() if name not in _OF_NODES}
 
 
 def tls_of(state: ClusterState) -> Tls | None:
-    """What clients of the cluster need; None: its nodes were given no certificates."""
+    """Returns the TLS settings for clients, or None if the nodes have no certificates."""
     kept = (state.shape.settings, *(node.settings for node in state.nodes.values()))
     ca = next((Path(each["tls_ca"]) for each in kept if "tls_ca" in each), None)
     if ca is None:
@@ -79,6 +77,6 @@ def tls_of(state: ClusterState) -> Tls | None:
 
 
 def optional_tls_of(state: ClusterState) -> Tls | None:
-    """The same, for questions to nodes of which some may not speak TLS yet."""
+    """Returns client TLS settings that also allow plaintext, for nodes that have no TLS yet."""
     tls = tls_of(state)
     return None if tls is None else replace(tls, is_optional=True)

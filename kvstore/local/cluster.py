@@ -43,19 +43,19 @@ _STOP_TIMEOUT_S: Final = 20.0
 
 @dataclass(frozen=True, slots=True)
 class NodeReport:
-    """One node of a local cluster, as it is now."""
+    """The current state of one node of a local cluster."""
 
     node_id: str
     address: str
     state: ProcessState
     pid: int | None
-    """None when it is down."""
+    """The process id, or None if the node is down."""
     serving: bool
-    """It runs, and as far as it knows every partition has a leader."""
+    """Whether the node is running and knows a leader for every partition."""
 
 
 class LocalCluster:
-    """Nodes n1, n2, … on this machine, in processes and folders of their own.
+    """A cluster of nodes n1, n2, … on this machine, each with its own process and directory.
 
     ```
     with LocalCluster(nodes=3) as cluster, Client(cluster.endpoints) as client:
@@ -63,18 +63,21 @@ class LocalCluster:
         cluster.kill("n2")
     ```
 
-    Without `data_dir` the data lies in a temporary folder and goes with the cluster. With one, the
-    data stays, and `up` starts the cluster again with the shape it was made with. After `up` alone,
-    the cluster outlives this object and this process, and `attach` finds it. Arguments left at None
-    mean the stored shape, or 3 nodes, 16 partitions, 3 replicas (or as many as there are nodes)
-    and free ports. `settings` are further settings of all nodes, such as
-    {"value_bytes_max": 4 << 20}: the flags of `kvstore serve`, with underscores. `node_settings`
-    are those of single nodes, by the nodes' names. `places` (`kvstore.local.Place`) are of
-    nodes of a new cluster that run in another network than this process. With `secure`, connections
-    are encrypted, nodes ask who calls, and clients need the cluster's `tls`. `progress` is called
-    with what is being waited for.
+    Without `data_dir`, the data is in a temporary directory that is deleted with the cluster. With
+    `data_dir`, the data is kept, and `up` restarts the cluster with its original configuration. A
+    cluster started with `up` instead of `with` outlives this object and this process; `attach`
+    finds it again.
 
-    Not thread-safe; several objects and processes may work on one cluster.
+    Arguments left at None use the stored configuration. A new cluster defaults to 3 nodes, 16
+    partitions, 3 replicas (fewer with fewer nodes) and free ports.
+
+    `settings` apply to all nodes, such as {"value_bytes_max": 4 << 20}: they are the flags of
+    `kvstore serve`, with underscores. `node_settings` apply to single nodes, by node name. `places`
+    (`kvstore.local.Place`) runs nodes of a new cluster in a different network than this process.
+    `secure` enables TLS and authentication; clients then need the cluster's `tls`. `progress` is
+    called with status messages during waits.
+
+    An instance is not thread-safe, but several instances and processes may manage one cluster.
     """
 
     def __init__(
@@ -105,7 +108,7 @@ class LocalCluster:
     def attach(
         cls, data_dir: str | os.PathLike[str], *, progress: Callable[[str], None] | None = None
     ) -> LocalCluster:
-        """The cluster that is kept in `data_dir`; raises ConfigurationError if there is none."""
+        """Returns the cluster in `data_dir`. Raises ConfigurationError if there is none."""
         cluster = cls(data_dir=data_dir, progress=progress)
         cluster._state()
         return cluster
@@ -121,13 +124,13 @@ class LocalCluster:
         return self
 
     def __exit__(self, *_problem: object) -> None:
-        # The child of a fork leaves the block, too, as by sys.exit: the cluster is its parent's.
+        # A forked child may leave the block too, by sys.exit. Only the parent owns the cluster.
         if self._owner == os.getpid():
             self.down(delete_data=self._temporary)
 
     @property
     def data_dir(self) -> Path:
-        """The cluster's folder; a temporary one is made by `up`."""
+        """The cluster's directory. A temporary directory exists only after `up`."""
         if self._folder is None:
             raise ConfigurationError("the cluster is not up: it has no folder yet")
         return self._folder
@@ -139,24 +142,25 @@ class LocalCluster:
 
     @property
     def addresses(self) -> dict[str, str]:
-        """The nodes' addresses by their names."""
+        """The address of each node, by node name."""
         return {node.node_id: node.address for node in self._state().nodes.values()}
 
     @property
     def endpoints(self) -> str:
-        """All addresses, as clients take them: "127.0.0.1:7001,127.0.0.1:7002"."""
+        """All addresses in the form that clients take: "127.0.0.1:7001,127.0.0.1:7002"."""
         return ",".join(self.addresses.values())
 
     @property
     def tls(self) -> Tls | None:
-        """What clients need, as in `Client(cluster.endpoints, tls=cluster.tls)`; None: nothing."""
+        """TLS settings for `Client(cluster.endpoints, tls=cluster.tls)`, or None without TLS."""
         return tls_of(self._state())
 
     def up(self) -> bool:
-        """Starts the nodes that are down and waits until all serve; False if all ran before.
+        """Starts the nodes that are down, and waits until all nodes serve.
 
-        Raises ConfigurationError where the folder, the ports or the shape do not allow it. Raises
-        Unavailable when a node ends at once, or the cluster does not serve in time.
+        Returns False if no node was down. Raises ConfigurationError if the directory, ports or
+        configuration are unusable. Raises Unavailable if a node exits during startup, or the
+        cluster does not serve in time.
         """
         folder = self._make_folder()
         with locked(folder):
@@ -195,13 +199,14 @@ class LocalCluster:
         wait: bool = True,
         settings: Mapping[str, object] | None = None,
     ) -> bool:
-        """Starts a node that is down. Returns when it serves and has the entries that were
-        committed when it began to serve.
+        """Starts a node that is down, and waits until it serves and has caught up.
 
-        False: the node runs, and nobody waited until it serves. Either `wait` is false, or the node
-        needs a majority and too few others run. `rejoin`: its data are gone, and it takes its place
-        in the cluster anew. `settings` are further ones of this node from now on. Raises as `up`
-        does.
+        Caught up means that the node has the entries that were committed when it began to serve.
+        Returns False if the node was started without waiting for that: either `wait` is false, or
+        too few nodes run for a majority.
+
+        Use `rejoin` if the node has lost its data and must rejoin the cluster. `settings` are added
+        to this node's settings permanently. Raises the same errors as `up`.
         """
         with locked(self.data_dir):
             state, node = self._find(node_id)
@@ -226,11 +231,10 @@ class LocalCluster:
         return True
 
     def add(self, node_id: str | None = None, settings: Mapping[str, object] | None = None) -> str:
-        """Starts a new node that joins the cluster, and returns its name when it serves. Its share
-        of the data moves to it after that.
+        """Starts a new node that joins the cluster, and returns its name once it serves.
 
-        Without `node_id` it is the next one: n4 after n3. `settings` are its own. Raises as `up`
-        does.
+        Its share of the data moves to it afterwards. `node_id` defaults to the next name: n4 after
+        n3. `settings` apply to this node only. Raises the same errors as `up`.
         """
         with locked(self.data_dir):
             state = read_state(self.data_dir)
@@ -244,15 +248,15 @@ class LocalCluster:
             self._wait_serving([node.node_id], self._ready_timeout_s)
         except Unavailable:
             if node.state is ProcessState.DOWN:
-                self._forget(node.node_id)  # the cluster did not take it in
+                self._forget(node.node_id)  # the node failed to join
             raise
         return node.node_id
 
     def remove(self, node_id: str) -> None:
-        """Takes a node out of the cluster, and deletes its data.
+        """Drains a node, removes it from the cluster, and deletes its data.
 
-        The others take over first what it held; it serves until then, or may be down. Raises
-        InvalidArgument where that cannot be done, such as when too few nodes would be left.
+        The node keeps serving during the drain; it may also be down. Raises InvalidArgument if the
+        node cannot be removed, for example because too few nodes would remain.
         """
         state, _node = self._find(node_id)
 
@@ -265,50 +269,50 @@ class LocalCluster:
         self._forget(node_id)
 
     def stop(self, node_id: str) -> None:
-        """Asks a node to end (SIGTERM) and waits until it has."""
+        """Stops a node gracefully (SIGTERM), and waits until it has exited."""
         self._end(node_id, signal.SIGTERM)
 
     def kill(self, node_id: str) -> None:
-        """Ends a node as a crash would (SIGKILL), and waits until it is gone."""
+        """Kills a node as in a crash (SIGKILL), and waits until it has exited."""
         self._end(node_id, signal.SIGKILL)
 
     def pause(self, node_id: str) -> None:
-        """Freezes a node (SIGSTOP): it keeps its connections and answers nothing."""
+        """Freezes a node (SIGSTOP). Its connections stay open, but it does not respond."""
         process = self._running(node_id)
         send_signal(process, signal.SIGSTOP)
         if not wait_until(process, ProcessState.PAUSED, _STOP_TIMEOUT_S):
             raise Unavailable(f"{node_id} did not pause within {_STOP_TIMEOUT_S:.0f} s")
 
     def resume(self, node_id: str) -> None:
-        """Lets a paused node go on (SIGCONT)."""
+        """Resumes a paused node (SIGCONT)."""
         send_signal(self._running(node_id), signal.SIGCONT)
 
     def status(self) -> list[NodeReport]:
-        """Every node as it is now, in order."""
+        """Returns the current state of every node, in order."""
         state = self._state()
         with HealthProbe(optional_tls_of(state)) as probe:
             return [_report(node, probe) for node in state.nodes.values()]
 
     def process_state(self, node_id: str) -> ProcessState:
-        """Whether a node's process runs, is paused or has ended; not whether the node serves."""
+        """Returns whether a node's process is running, paused or down, not whether it serves."""
         return self._find(node_id)[1].state
 
     def logs(self, node_id: str, lines: int | None = None) -> str:
-        """The node's output, or the last `lines` of it."""
+        """Returns the node's log, or its last `lines` lines."""
         self._find(node_id)
         return read_log(self.data_dir, node_id, lines)
 
     def log_file(self, node_id: str) -> Path:
-        """Where a node's log is."""
+        """Returns the path of the node's log file."""
         self._find(node_id)
         return log_file(self.data_dir, node_id)
 
     def wait_ready(self, timeout_s: float = 60.0) -> None:
-        """Waits until every node serves; raises Unavailable when one is down or time runs out."""
+        """Waits until every node serves. Raises Unavailable on timeout, or if a node is down."""
         self._wait_serving(self.node_ids, timeout_s)
 
     def down(self, *, delete_data: bool = False) -> None:
-        """Ends all nodes; with `delete_data` removes what the cluster kept, and nothing else."""
+        """Stops all nodes. With `delete_data`, also deletes the cluster's files, and no others."""
         folder = self._folder
         if folder is None:
             return
@@ -328,14 +332,14 @@ class LocalCluster:
             self._folder = None
 
     def kill_all(self) -> None:
-        """Sends SIGKILL to all nodes and does not wait: for a program that ends at once."""
+        """Sends SIGKILL to all nodes without waiting, for a program that must exit immediately."""
         if self._folder is not None and has_cluster(self._folder):
             for node in read_state(self._folder).nodes.values():
                 if node.process is not None:
                     send_signal(node.process, signal.SIGKILL)
 
     def _forget(self, node_id: str) -> None:
-        """Deletes what is here of a node that is down and does not belong to the cluster."""
+        """Deletes the record and files of a node that is down and not a member of the cluster."""
         with locked(self.data_dir):
             state = read_state(self.data_dir)
             node = state.nodes.pop(node_id)
@@ -384,7 +388,7 @@ class LocalCluster:
         with locked(self.data_dir):
             process = self._running(node_id)
             send_signal(process, how)
-            # A paused process notices a SIGTERM only once it goes on.
+            # A paused process handles SIGTERM only after it resumes.
             send_signal(process, signal.SIGCONT)
             if not wait_until(process, ProcessState.DOWN, _STOP_TIMEOUT_S):
                 raise Unavailable(f"{node_id} did not end within {_STOP_TIMEOUT_S:.0f} s")
@@ -401,7 +405,7 @@ def _report(node: LocalNode, probe: HealthProbe) -> NodeReport:
 
 
 def _end_all(nodes: Sequence[LocalNode]) -> None:
-    """Sends SIGTERM to all at once, and SIGKILL to those that have not ended by the deadline."""
+    """Sends SIGTERM to all `nodes`, then SIGKILL to any that have not exited by the deadline."""
     processes = [node.process for node in nodes if node.process is not None]
     for process in processes:
         send_signal(process, signal.SIGTERM)
@@ -421,5 +425,5 @@ def _delete(folder: Path, state: ClusterState) -> None:
             shutil.rmtree(folder / node_id)
     (folder / STATE_FILE).unlink()
     (folder / LOCK_FILE).unlink()
-    with suppress(OSError):  # not empty: somebody keeps more in there
+    with suppress(OSError):  # not empty: the user keeps other files there
         folder.rmdir()

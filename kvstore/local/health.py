@@ -1,4 +1,4 @@
-"""Asks nodes over gRPC's health protocol whether they serve."""
+"""Checks whether nodes serve, using the gRPC health protocol."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _CHECK: Final = "/grpc.health.v1.Health/Check"
 
 
 class HealthProbe:
-    """Connections to nodes, kept from question to question; closed with the `with` block."""
+    """Runs health checks, and reuses its connections until the end of the `with` block."""
 
     def __init__(self, tls: Tls | None = None) -> None:
         """Without `tls` the connections are not encrypted. Raises ConfigurationError."""
@@ -31,11 +31,11 @@ class HealthProbe:
         self._background.close(self._close())
 
     def serves(self, address: str, timeout_s: float = 1.0) -> bool:
-        """Whether the node at `address` serves: it runs and each partition has a leader."""
+        """Returns whether the node at `address` runs and knows a leader for every partition."""
         return self.ask(address, timeout_s) or False
 
     def ask(self, address: str, timeout_s: float = 1.0) -> bool | None:
-        """Whether the node at `address` says that it serves; None: it does not answer."""
+        """Returns whether the node at `address` serves, or None if it does not respond."""
         return self._background.run(self._ask(address, timeout_s))
 
     async def _ask(self, address: str, timeout_s: float) -> bool | None:
@@ -44,7 +44,7 @@ class HealthProbe:
         try:
             link = self._links.get(address)
             if link is None or not link.is_open:
-                # Nodes of 0.1.0 answer this question only to callers of any kind.
+                # Nodes of release 0.1.0 serve health checks only over a standard gRPC connection.
                 link = await connect(address, timeout_s, is_direct=False, tls=self._tls)
                 self._links[address] = link
             answer = await link.unary(_CHECK, request, timeout_s, decode)

@@ -1,4 +1,4 @@
-"""How a local node is started: its command line, its environment and its log."""
+"""Starts a local node, with its command line, environment and log file."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kvstore.local.processes import spawn
 from kvstore.local.state import DATA_FOLDER, LOG_FILE, ClusterState, LocalNode, write_state
 
 _LOG_BYTES_MAX: Final = 16 << 20
-# Flags alone say which node it is. The environment may change all other settings.
+# Only flags set a node's identity. The environment may change all other settings.
 _NOT_INHERITED: Final = frozenset(
     {
         "KVSTORE_CONFIG",
@@ -26,7 +26,7 @@ _NOT_INHERITED: Final = frozenset(
         "KVSTORE_PEER_VIA",
         "KVSTORE_REJOIN",
         "KVSTORE_CLOCK_FILE",
-        # Those of the user's own commands.
+        # These are meant for the user's own client commands.
         "KVSTORE_TLS_CA",
         "KVSTORE_TLS_CERT",
         "KVSTORE_TLS_KEY",
@@ -35,9 +35,9 @@ _NOT_INHERITED: Final = frozenset(
 
 
 def check_port(node: LocalNode) -> None:
-    """Raises ConfigurationError when somebody listens where `node` would."""
+    """Raises ConfigurationError if the port of `node` is in use."""
     if node.command:
-        return  # Its ports are not those of this process's network.
+        return  # The node runs in a different network than this process.
     port = int(node.address.rpartition(":")[2])
     if not is_free(HOST, port):
         raise ConfigurationError(
@@ -47,9 +47,9 @@ def check_port(node: LocalNode) -> None:
 
 
 def launch(folder: Path, state: ClusterState, node: LocalNode, *, rejoin: bool = False) -> None:
-    """Starts the process of `node` and notes it in the state; raises OSError.
+    """Starts the process of `node`, and records it in the state file. Raises OSError.
 
-    The caller holds the cluster's lock and has seen that the node is down.
+    The caller must hold the cluster's lock, and have checked that the node is down.
     """
     log = log_file(folder, node.node_id)
     log.parent.mkdir(mode=0o700, exist_ok=True)
@@ -60,17 +60,17 @@ def launch(folder: Path, state: ClusterState, node: LocalNode, *, rejoin: bool =
         environment[f"KVSTORE_{name.upper()}"] = value
     command = _command(folder, state, node) + (["--rejoin"] if rejoin else [])
     node.process = spawn(command, environment, log)
-    # At once, not after the last node: whatever happens next, this one will be found again.
+    # Record the process now, not after the last node, so that a later failure cannot orphan it.
     write_state(folder, state)
 
 
 def log_file(folder: Path, node_id: str) -> Path:
-    """Where the node's output goes."""
+    """Returns the path of the node's log file."""
     return folder / node_id / LOG_FILE
 
 
 def read_log(folder: Path, node_id: str, lines: int | None = None) -> str:
-    """The node's output, or the last `lines` of it; empty when it never ran."""
+    """Returns the node's log, or its last `lines` lines. Empty if the node never ran."""
     try:
         with log_file(folder, node_id).open(errors="replace") as file:
             return "".join(file if lines is None else deque(file, maxlen=lines))
@@ -79,18 +79,18 @@ def read_log(folder: Path, node_id: str, lines: int | None = None) -> str:
 
 
 def check_settings(folder: Path, state: ClusterState) -> None:
-    """Raises ConfigurationError, as each node would, when a setting of the cluster is not valid."""
+    """Raises ConfigurationError if any node would reject its settings."""
     from kvstore.node.settings.settings_sources import load_settings  # noqa: PLC0415 - loads much, for a new cluster only
 
     for node in state.nodes.values():
         own = {**state.shape.settings, **node.settings}
-        # The environment here may have the files of the user's own commands.
+        # This process's environment may have TLS files for the user's client commands.
         plain = {} if "tls_ca" in own else {"tls": "off"}
         load_settings({**_identity(folder, state, node), **plain, **own})
 
 
 def _identity(folder: Path, state: ClusterState, node: LocalNode) -> dict[str, str]:
-    """The settings that identify the node and its cluster."""
+    """Returns the settings that identify the node and its cluster."""
     own = {
         "node_id": node.node_id,
         "listen": node.address,
@@ -112,5 +112,5 @@ def _identity(folder: Path, state: ClusterState, node: LocalNode) -> dict[str, s
 def _command(folder: Path, state: ClusterState, node: LocalNode) -> list[str]:
     identity = _identity(folder, state, node)
     flags = [f"--{name.replace('_', '-')}={value}" for name, value in identity.items()]
-    # -P: the folder that the user happens to stand in is no place to import from.
+    # -P keeps Python from importing from the current directory.
     return [*node.command, sys.executable, "-P", "-m", "kvstore", "serve", *flags]

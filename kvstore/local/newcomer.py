@@ -1,4 +1,4 @@
-"""A node that is to join a local cluster: its name and its port."""
+"""Chooses the name and port of a node that joins a local cluster."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _NUMBERED: Final = re.compile(r"n([1-9][0-9]*)")
 
 
 def newcomer(state: ClusterState, node_id: str | None, settings: Mapping[str, object]) -> LocalNode:
-    """The node `node_id`, or by default the one after the highest number: n4 after n3.
+    """Returns a new node named `node_id`, or by default the next in sequence: n4 after n3.
 
-    Its port is the one after the others, if theirs follow one another and it is free. Otherwise it
-    is any free one. Raises ConfigurationError.
+    If the existing ports are consecutive and the next one is free, the node gets that port.
+    Otherwise it gets any free port. Raises ConfigurationError.
     """
     if len(state.nodes) >= NODES_MAX:
         raise ConfigurationError(f"a local cluster has at most {NODES_MAX} nodes")
@@ -33,7 +33,7 @@ def newcomer(state: ClusterState, node_id: str | None, settings: Mapping[str, ob
         raise ConfigurationError(f"there is a node {node_id} already: name another, or none")
     ports = sorted(_port(node) for node in state.nodes.values())
     port = 1 + ports[-1]
-    # A port that was chosen at random says nothing about the next one.
+    # A single randomly chosen port does not start a sequence.
     is_next = port - ports[0] == len(ports) and (len(ports) > 1 or port < FREE_PORT_MIN)
     if not is_next or port > PORT_MAX or not is_free(HOST, port):
         (port,) = free_ports(HOST, 1)

@@ -1,8 +1,7 @@
-"""The shape of a local cluster: as it is asked for, as it is made, and whether the two agree.
+"""Turns a requested configuration into a new local cluster, or checks it against an existing one.
 
-Ports that the user does not name are free when they are chosen. They lie outside the range from
-which the system numbers outgoing connections: one of those could take the port of a node that is
-down for a moment.
+Unless the user names ports, free ones are chosen outside the ephemeral range. Otherwise an outgoing
+connection could take the port of a node that is briefly down.
 """
 
 from __future__ import annotations
@@ -21,15 +20,15 @@ from kvstore.local.state import ClusterState, LocalNode, Place, Shape
 
 _EPHEMERAL: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 FREE_PORT_MIN: Final = 10_000
-"""The lowest port that is chosen for the user."""
+"""The lowest port that is chosen automatically."""
 PORT_MAX: Final = 65_535
 _TRIES_MAX: Final = 1000
 
 
 def is_free(host: str, port: int) -> bool:
-    """Whether a node could listen on `host`:`port` now."""
+    """Returns whether a node could listen on `host`:`port` now."""
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
-        # As the node does: connections of an earlier process that linger are no obstacle.
+        # Like the node, ignore lingering connections of an earlier process.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind((host, port))
@@ -40,7 +39,7 @@ def is_free(host: str, port: int) -> bool:
 
 
 def free_ports(host: str, count: int) -> list[int]:
-    """`count` different free ports; raises ConfigurationError when there are none."""
+    """Returns `count` distinct free ports. Raises ConfigurationError if it finds too few."""
     candidates = _outside_ephemeral()
     found: list[int] = []
     for _ in range(_TRIES_MAX):
@@ -53,7 +52,7 @@ def free_ports(host: str, count: int) -> list[int]:
 
 
 def consecutive_ports(base_port: int, count: int) -> list[int]:
-    """The `count` ports from `base_port` on; raises ConfigurationError beyond the last port."""
+    """Returns `count` ports from `base_port` on. Raises ConfigurationError if out of range."""
     if not 1 <= base_port <= PORT_MAX - count + 1:
         raise ConfigurationError(
             f"base-port is {base_port}; for {count} nodes the limit is 1 to {PORT_MAX - count + 1}"
@@ -62,7 +61,7 @@ def consecutive_ports(base_port: int, count: int) -> list[int]:
 
 
 def _outside_ephemeral() -> list[int]:
-    low, high = 32_768, 65_535  # where the system does not say: Linux begins here, macOS ends here
+    low, high = 32_768, 65_535  # the fallback covers the ranges of Linux and macOS
     with suppress(OSError, ValueError):
         low, high = map(int, _EPHEMERAL.read_text().split())
     outside = [port for port in range(FREE_PORT_MIN, PORT_MAX + 1) if not low <= port <= high]
@@ -75,17 +74,16 @@ NODES_MAX: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The shape that a caller asks for; None: as the cluster was made, or the default of a new
-    one."""
+    """The requested configuration. None means the stored value, or a new cluster's default."""
 
     nodes: int | None = None
     partitions: int | None = None
     replicas: int | None = None
     base_port: int | None = None
-    """The port of n1; n2 has the next one and so on. None: free ports for a new cluster."""
+    """The port of n1; the other nodes follow consecutively. With None, free ports are chosen."""
     settings: Mapping[str, object] = field(default_factory=dict)
     node_settings: Mapping[str, Mapping[str, object]] = field(default_factory=dict)
-    """Settings of single nodes, by their names; they win over those of all."""
+    """Settings for single nodes, by node name. They override `settings`."""
     places: Mapping[str, Place] = field(default_factory=dict)
     """Where nodes of a new cluster run, if not in this process's network."""
     secure: bool | None = None
@@ -96,7 +94,7 @@ class Plan:
             raise ConfigurationError(f"nodes is {self.nodes}; the limit is 1 to {NODES_MAX}")
 
     def make(self) -> ClusterState:
-        """A new cluster; raises ConfigurationError when there are no such ports."""
+        """Returns a new cluster's state. Raises ConfigurationError if ports are unavailable."""
         count = self.nodes or 3
         shape = Shape(
             partitions=16 if self.partitions is None else self.partitions,
@@ -117,8 +115,7 @@ class Plan:
         return ClusterState(shape, {node.node_id: node for node in nodes})
 
     def check(self, folder: Path, state: ClusterState) -> None:
-        """Raises ConfigurationError where the cluster in `folder` has another shape than the caller
-        asks for."""
+        """Raises ConfigurationError if the cluster in `folder` does not match this plan."""
         nodes = list(state.nodes.values())
         kept_settings = state.shape.settings
         pairs: list[tuple[str, object, object]] = [
@@ -152,7 +149,7 @@ class Plan:
 
 
 def as_text(settings: Mapping[str, object]) -> dict[str, str]:
-    """`settings` as a node's environment has them."""
+    """Returns `settings` as strings for a node's environment variables."""
     return {
         name: str(value).lower() if isinstance(value, bool) else str(value)
         for name, value in settings.items()

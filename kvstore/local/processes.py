@@ -1,7 +1,7 @@
-"""Node processes: started in a session of their own, and told from any other with the same pid.
+"""Starts, identifies and signals node processes, each of which runs in its own session.
 
-The system reuses a pid, but never with the same start time. So that is compared before each signal.
-It comes from /proc, as Linux has it, or else from the command `ps`.
+The system reuses pids, but never with the same start time. So the start time is checked before each
+signal. It comes from /proc on Linux, and from `ps` elsewhere.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ _START_FIELD: Final = 19
 _SAME_WORDS_EVERYWHERE: Final = {"LC_ALL": "C", "TZ": "UTC"}
 _POLL_S: Final = 0.02
 _exit_codes: Final[dict[int, int]] = {}
-"""Exit codes of ended children of this process, by pid; negative: the signal that ended it."""
+"""Exit codes of this process's children, by pid. A negative code is the terminating signal."""
 
 
 @unique
 class ProcessState(Enum):
-    """The state of a process, as the system has it."""
+    """The state of a process, as the operating system reports it."""
 
     RUNNING = "running"
     PAUSED = "paused"
@@ -42,21 +42,21 @@ class ProcessState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class ProcessIdentity:
-    """One process, for all time."""
+    """Identifies one process, even after its pid is reused."""
 
     pid: int
     started: str
-    """When it started, as the system's table of processes has it."""
+    """The start time, as the system's process table reports it."""
 
 
 class _Row(NamedTuple):
-    """One process in that table."""
+    """One entry of the system's process table."""
 
     state: str
-    """A letter: Z and X have ended, T and t are paused."""
+    """The state letter: Z and X mean exited, T and t mean paused."""
     started: str
     threads: int
-    """Threads that have not ended, if the system tells; else 1."""
+    """The number of live threads, or 1 if the system does not report it."""
 
 
 def spawn(argv: Sequence[str], environment: Mapping[str, str], log: Path) -> ProcessIdentity:
@@ -80,24 +80,24 @@ def spawn(argv: Sequence[str], environment: Mapping[str, str], log: Path) -> Pro
     )
     try:
         pid = start(setsid=True)
-    except NotImplementedError:  # older releases of macOS: at least Ctrl-C does not reach it
+    except NotImplementedError:  # older macOS: a process group still shields it from Ctrl-C
         pid = start(setpgroup=0)
     _exit_codes.pop(pid, None)
     row = _look_up(pid)
     if row is None:
-        # A child stays in the table until it is waited for, even when it has ended by now.
+        # Unexpected: even an exited child stays in the table until it is reaped.
         raise ProcessLookupError(f"process {pid} was started and is not to be found")
     return ProcessIdentity(pid, row.started)
 
 
 def state_of(process: ProcessIdentity) -> ProcessState:
-    """The state of `process`; also reaps it if it is a child of ours that has ended."""
+    """Returns the state of `process`, and reaps it if it is a child that has exited."""
     row = _look_up(process.pid)
     if row is None or row.started != process.started:
         return ProcessState.DOWN
     match row.state:
         case "Z" | "X":
-            # Its first thread has ended. Others may still hold its port and its folder.
+            # The main thread has exited, but other threads may still hold the port and directory.
             return ProcessState.DOWN if _has_ended(process.pid, row) else ProcessState.RUNNING
         case "T" | "t":
             return ProcessState.PAUSED
@@ -105,7 +105,7 @@ def state_of(process: ProcessIdentity) -> ProcessState:
 
 
 def how_it_ended(process: ProcessIdentity) -> str:
-    """ "exit code 2" or "SIGKILL"; "nobody knows how" when it was started by another process."""
+    """Describes the exit, as in "exit code 2" or "SIGKILL". It is known only for our children."""
     code = _exit_codes.get(process.pid)
     if code is None:
         return "nobody knows how"
@@ -113,7 +113,7 @@ def how_it_ended(process: ProcessIdentity) -> str:
 
 
 def send_signal(process: ProcessIdentity, number: signal.Signals) -> bool:
-    """Signals `process`; False when it has ended."""
+    """Signals `process`. Returns False if it has already exited."""
     if state_of(process) is ProcessState.DOWN:
         return False
     with suppress(ProcessLookupError):
@@ -123,7 +123,7 @@ def send_signal(process: ProcessIdentity, number: signal.Signals) -> bool:
 
 
 def wait_until(process: ProcessIdentity, state: ProcessState, timeout_s: float) -> bool:
-    """Waits until `process` is in `state`; False when `timeout_s` passed first."""
+    """Waits until `process` is in `state`. Returns False on timeout."""
     deadline_s = time.monotonic() + timeout_s
     while state_of(process) is not state:
         if time.monotonic() > deadline_s:
@@ -133,13 +133,13 @@ def wait_until(process: ProcessIdentity, state: ProcessState, timeout_s: float) 
 
 
 def _look_up(pid: int) -> _Row | None:
-    """The process with this pid; None: there is none."""
+    """Returns the process table entry for `pid`, or None."""
     return _from_proc(pid) if _has_proc() else _from_ps(pid)
 
 
 @cache
 def _has_proc() -> bool:
-    """Not on macOS, nor in a chroot without it."""
+    """Returns whether /proc is available. It is missing on macOS and in some chroots."""
     try:
         return bool(_BOOT_ID.read_text())
     except OSError:
@@ -158,9 +158,9 @@ def _from_proc(pid: int) -> _Row | None:
 
 
 def _from_ps(pid: int) -> _Row | None:
-    """`lstart` is a date with seconds. No system gives a pid to two processes within one second."""
-    asked = subprocess.run(  # noqa: S603 - a number is asked for
-        ["ps", "-o", "stat=", "-o", "lstart=", "-p", str(pid)],  # noqa: S607 - wherever it is
+    """Looks up `pid` with `ps`. `lstart` has whole seconds, and no pid is reused that quickly."""
+    asked = subprocess.run(  # noqa: S603 - the only variable is a number
+        ["ps", "-o", "stat=", "-o", "lstart=", "-p", str(pid)],  # noqa: S607 - found on PATH
         env={**os.environ, **_SAME_WORDS_EVERYWHERE},
         capture_output=True,
         text=True,
@@ -171,10 +171,10 @@ def _from_ps(pid: int) -> _Row | None:
 
 
 def _has_ended(pid: int, row: _Row) -> bool:
-    """Whether the last thread of a process that is ending has ended; also reaps a child."""
+    """Returns whether the last thread of an exiting process is gone, and reaps a child."""
     try:
         ended, status = os.waitpid(pid, os.WNOHANG)
-    except ChildProcessError:  # somebody else's child: its parent will
+    except ChildProcessError:  # not our child: its own parent reaps it
         return row.threads <= 1
     if ended:
         _exit_codes[pid] = os.waitstatus_to_exitcode(status)

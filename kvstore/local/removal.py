@@ -1,4 +1,4 @@
-"""Has a local cluster do without one of its nodes."""
+"""Drains a node of a local cluster, and removes it."""
 
 from __future__ import annotations
 
@@ -23,11 +23,12 @@ def remove_node(
     progress: Callable[[str], None] | None,
     tls: Tls | None = None,
 ) -> None:
-    """Has others take over what the node holds, calls `stop`, and has the cluster forget the node.
+    """Drains the node, calls `stop`, and removes the node from the cluster map.
 
-    Raises InvalidArgument if that cannot be done, and Unavailable when nothing moves for so long.
+    Raises InvalidArgument if the cluster refuses, and Unavailable if the drain makes no progress
+    for `timeout_s`.
     """
-    from kvstore.client import Client  # noqa: PLC0415 - the other commands do without it
+    from kvstore.client import Client  # noqa: PLC0415 - other commands do not need it
 
     with Client(endpoints, timeout_s=timeout_s, tls=tls) as client:
         is_known = any(node.node_id == node_id for node in client.status().nodes)
@@ -42,7 +43,7 @@ def remove_node(
 def _wait_until_empty(
     client: Client, node_id: str, timeout_s: float, progress: Callable[[str], None] | None
 ) -> None:
-    from kvstore.client.admin.draining import DrainWatch  # noqa: PLC0415 - see above
+    from kvstore.client.admin.draining import DrainWatch  # noqa: PLC0415 - loads the client
 
     watch, held, deadline_s = DrainWatch(node_id), -1, 0.0
     while left := watch.left(client.status()):

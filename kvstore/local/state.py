@@ -1,9 +1,9 @@
-"""The file DIR/cluster.json of a local cluster: its shape, and the processes of its nodes.
+"""The file DIR/cluster.json of a local cluster: its configuration and its node processes.
 
 ```
 DIR/cluster.json     this file
 DIR/cluster.lock     held while the file or the set of processes changes
-DIR/n1/node.log      what the node said
+DIR/n1/node.log      the node's output
 DIR/n1/data/         the node's own data directory
 ```
 """
@@ -32,41 +32,41 @@ DATA_FOLDER: Final = "data"
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """The settings that a local cluster is made with, and started again with."""
+    """The configuration that a local cluster is created and restarted with."""
 
     partitions: int
     replicas: int
     settings: dict[str, str] = field(default_factory=dict)
-    """Further settings of each node by their names, such as {"heartbeat_ms": "200"}."""
+    """Extra settings for all nodes, such as {"heartbeat_ms": "200"}."""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where a node runs whose network is another than this process's."""
+    """How to run a node in a different network than this process, such as a network namespace."""
 
     host: str
-    """Where it listens, and is reached from here."""
+    """The host on which the node listens, and at which this process reaches it."""
     command: tuple[str, ...]
-    """A program and its arguments, which runs the node's command line by exec."""
+    """A wrapper program and its arguments. It must exec the node's command line."""
 
 
 @dataclass(slots=True)
 class LocalNode:
-    """One node. `process` is the last one that was started for it, ended or not."""
+    """One node. `process` is its most recent process, which may have exited."""
 
     node_id: str
     address: str
     process: ProcessIdentity | None = None
     settings: dict[str, str] = field(default_factory=dict)
-    """Settings of this node alone, by their names."""
+    """The settings for this node only."""
     command: list[str] = field(default_factory=list)
-    """As in Place; empty: it is started as it is."""
+    """The wrapper from `Place.command`. Empty if the node is started directly."""
     has_joined: bool = False
-    """It came to a cluster that ran. The others began it."""
+    """True if the node joined a running cluster; False if it is an initial node."""
 
     @property
     def state(self) -> ProcessState:
-        """The state of its process."""
+        """The state of the node's process."""
         return ProcessState.DOWN if self.process is None else state_of(self.process)
 
 
@@ -77,12 +77,13 @@ class ClusterState:
     shape: Shape
     nodes: dict[str, LocalNode]
     removed: dict[str, str] = field(default_factory=dict)
-    """The last addresses of removed nodes, by name, of those that began the cluster: the others
-    still name them in their initial-nodes."""
+    """The last addresses of removed initial nodes, by name. The remaining initial nodes still list
+    them in --initial-nodes.
+    """
 
 
 def default_folder() -> Path:
-    """The folder of a cluster for which none is named, in the user's state (XDG).
+    """Returns the default cluster directory, under the user's XDG state directory.
 
     Raises ConfigurationError for a user without a home directory.
     """
@@ -92,12 +93,12 @@ def default_folder() -> Path:
 
 
 def has_cluster(folder: Path) -> bool:
-    """Whether a local cluster is kept in `folder`."""
+    """Returns whether `folder` contains a local cluster."""
     return (folder / STATE_FILE).is_file()
 
 
 def read_state(folder: Path) -> ClusterState:
-    """The state in `folder`; raises ConfigurationError when there is none that can be read."""
+    """Reads the state in `folder`. Raises ConfigurationError if it is missing or unreadable."""
     path = folder / STATE_FILE
     try:
         found = json.loads(path.read_text())
@@ -118,7 +119,7 @@ def read_state(folder: Path) -> ClusterState:
 
 
 def write_state(folder: Path, state: ClusterState) -> None:
-    """Replaces the state in `folder` in one step."""
+    """Atomically replaces the state in `folder`."""
     found = {
         "format": _FORMAT,
         "shape": asdict(state.shape),
@@ -131,8 +132,8 @@ def write_state(folder: Path, state: ClusterState) -> None:
 
 @contextmanager
 def locked(folder: Path) -> Iterator[None]:
-    """Keeps other commands from changing the cluster in `folder` meanwhile."""
-    import fcntl  # noqa: PLC0415 - Windows lacks it, where commands ask for `default_folder`
+    """Locks the cluster in `folder` against changes by other commands, for the block."""
+    import fcntl  # noqa: PLC0415 - missing on Windows, which still needs `default_folder`
 
     with (folder / LOCK_FILE).open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)

@@ -1,4 +1,4 @@
-"""Waits for nodes of a local cluster: until they serve or have caught up, or cannot any more."""
+"""Waits until nodes of a local cluster serve or have caught up, and reports nodes that fail."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 _POLL_S: Final = 0.05
 _LOG_LINES_SHOWN: Final = 8
 _REASON: Final = re.compile(r"""\breason"?[=:] ?"((?:[^"\\]|\\.)*)\"""")
-"""The reason in a line of a node's log, as text or as JSON."""
+"""Matches the `reason` field in a node's log line, in text or JSON format."""
 _FIRST_ANSWER_S: Final = 5.0
-"""A node that its settings or data do not let start has ended by then."""
+"""A node that cannot start because of its settings or data exits within this time."""
 
 Progress = Callable[[str], None]
 
@@ -37,7 +37,7 @@ def wait_serving(
     timeout_s: float,
     progress: Progress | None,
 ) -> None:
-    """Waits until these nodes serve; raises Unavailable when one is down or time runs out."""
+    """Waits until these nodes serve. Raises Unavailable on timeout, or if one is down."""
     deadline_s = time.monotonic() + timeout_s
     nodes = [state.nodes[node_id] for node_id in node_ids]
     with HealthProbe(optional_tls_of(state)) as probe:
@@ -58,7 +58,7 @@ def wait_serving(
 
 
 def wait_answering(folder: Path, state: ClusterState, node: LocalNode) -> None:
-    """Waits until `node` answers, whether it serves or not; raises Unavailable when it ends."""
+    """Waits until `node` responds, even if it does not serve. Raises Unavailable if it exits."""
     deadline_s = time.monotonic() + _FIRST_ANSWER_S
     with HealthProbe(optional_tls_of(state)) as probe:
         while probe.ask(node.address) is None and time.monotonic() < deadline_s:
@@ -67,7 +67,7 @@ def wait_answering(folder: Path, state: ClusterState, node: LocalNode) -> None:
 
 
 def too_few_run(state: ClusterState) -> bool:
-    """Whether too few nodes run for a majority, without which nobody can lead the meta group."""
+    """Returns whether too few nodes run for a majority, which the meta group needs for a leader."""
     return 2 * sum(map(_runs, state.nodes.values())) <= len(state.nodes)
 
 
@@ -88,7 +88,7 @@ def _check_going(folder: Path, node: LocalNode) -> None:
 
 
 def _reason(log: str) -> str:
-    """Why the node ended, by the last line of its log."""
+    """Returns why the node exited, from the last line of its log."""
     last = log.rpartition("\n")[2]
     found = _REASON.search(last)
     return found[1] if found else last.removeprefix("kvstore: ") or "its log is empty"
@@ -105,7 +105,7 @@ def wait_caught_up(
 
     Later writes do not prolong the wait. Raises Unavailable when time runs out.
     """
-    from kvstore.client import Client  # noqa: PLC0415 - the other commands do without it
+    from kvstore.client import Client  # noqa: PLC0415 - other commands do not need it
 
     deadline_s = time.monotonic() + timeout_s
     targets: dict[int, int] = {}
@@ -121,11 +121,10 @@ def wait_caught_up(
 
 
 def entries_behind(status: ClusterStatus, node_id: str, targets: dict[int, int]) -> int:
-    """How many entries the node misses of those that were committed when its groups were first
-    seen.
+    """Returns how many entries the node lacks, up to each group's commit index when first seen.
 
-    `targets` keeps those numbers by group: pass the same dict during one wait, empty at first. A
-    group without a leader counts as one entry, since nobody knows its commit index.
+    `targets` stores those indexes by group: pass the same dict, initially empty, throughout one
+    wait. A group without a leader counts as one entry, because its commit index is unknown.
     """
     behind = 0
     for group in (status.meta, *status.partitions):

@@ -1,7 +1,7 @@
-"""What can be done to keys, as values: one vocabulary for clients, transactions, RPCs and commands.
+"""Operations on keys as plain objects, shared by clients, transactions, RPCs and commands.
 
-`operation` describes each operation once: what it takes, how it is checked and encoded, and what
-its answer means. `transaction` puts several together. `arguments` checks what callers hand in.
+Start with `operation`, which defines each operation once: its arguments, validation, encoding and
+result. `transaction` combines several operations. `arguments` validates what callers pass in.
 """
 
 from kvstore.operations.arguments import Ttl as Ttl

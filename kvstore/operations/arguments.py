@@ -1,6 +1,6 @@
-"""What callers hand in, checked before anything is queued; errors name argument and rule.
+"""Validates arguments before anything is queued. Errors name the argument and the rule.
 
-Numbers may be of any type that Python can turn into one, such as those of numpy.
+Numbers may be of any type that converts to int or float, such as numpy scalars.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from kvstore.codec.change import INTEGER_MAX, TTL_MS_MAX, Fence
 from kvstore.errors import InvalidArgument
 
 Ttl = int | float | timedelta
-"""A lifetime: seconds, or a timedelta; above 0 and up to a hundred years."""
+"""A time to live: seconds or a timedelta, above 0 and up to 100 years."""
 
 TIMEOUT_S_MAX: Final = 3600.0
 REVISION_MAX: Final = (1 << 64) - 1
 
 
 def as_bytes(name: str, value: object) -> bytes:
-    """`value` as bytes: bytes as they are, str as UTF-8; anything else is InvalidArgument."""
+    """Returns bytes unchanged, and str encoded as UTF-8. Raises InvalidArgument for other types."""
     if isinstance(value, bytes):
         return value
     if isinstance(value, str):
@@ -32,19 +32,19 @@ def as_bytes(name: str, value: object) -> bytes:
 
 
 def optional_bytes(name: str, value: object) -> bytes | None:
-    """Like `as_bytes`, where None stays None."""
+    """Returns None for None, and otherwise `value` as bytes. Raises InvalidArgument."""
     return None if value is None else as_bytes(name, value)
 
 
 def checked_flag(name: str, value: object) -> bool:
-    """`value` as True or False; else InvalidArgument."""
+    """Returns `value` if it is a bool. Raises InvalidArgument otherwise."""
     if not isinstance(value, bool):
         raise InvalidArgument(f"{name} must be True or False, not {type(value).__name__}")
     return value
 
 
 def checked_whole(name: str, value: object, least: int, most: int) -> int:
-    """`value` as an int from `least` to `most`; else InvalidArgument."""
+    """Returns `value` as an int from `least` to `most`, or raises InvalidArgument."""
     number = as_whole(value)
     if number is None:
         raise InvalidArgument(f"{name} must be an int, not {type(value).__name__}")
@@ -54,48 +54,48 @@ def checked_whole(name: str, value: object, least: int, most: int) -> int:
 
 
 def as_whole(value: object) -> int | None:
-    """`value` as an int; None where it is no whole number."""
+    """Returns `value` as an int, or None if it is not an integer."""
     if isinstance(value, bool) or not isinstance(value, SupportsIndex):
         return None
     try:
         return index(value)
-    except TypeError:  # an array of several
+    except TypeError:  # an array with several elements
         return None
 
 
 def as_number(value: object) -> int | float | None:
-    """`value` as a number; None where it is none."""
+    """Returns `value` as an int or float, or None if it is not a number."""
     if type(value) is float or type(value) is int:
         return value
     if isinstance(value, bool) or not isinstance(value, SupportsFloat):
         return None
     try:
         return float(value)
-    except (TypeError, OverflowError):  # an array of several, or a fraction beyond all floats
+    except (TypeError, OverflowError):  # an array with several elements, or a huge fraction
         return None
 
 
 def _short(value: object) -> str:
-    """Python refuses to print integers of thousands of digits."""
+    """Formats `value` for a message. Python refuses to print integers with thousands of digits."""
     if isinstance(value, int) and abs(value) >= 1 << 128:
         return f"a number of {value.bit_length()} bits"
     return str(value)
 
 
 def checked_revision(name: str, value: object) -> int:
-    """`value` as a revision or version; else InvalidArgument."""
+    """Returns `value` as a revision or version, or raises InvalidArgument."""
     return checked_whole(name, value, 0, REVISION_MAX)
 
 
 def optional_revision(name: str, value: object) -> int | None:
-    """Like `checked_revision`, where None stays None."""
+    """Returns None for None, and otherwise `value` as a revision. Raises InvalidArgument."""
     return None if value is None else checked_revision(name, value)
 
 
 def checked_limit(value: object) -> int | None:
-    """`value` as the most entries of a scan: None or a whole number from 0, else InvalidArgument.
+    """Returns `value` as a scan limit: None, or an int of 0 or more. Raises InvalidArgument.
 
-    0 asks for nothing and gets nothing.
+    A limit of 0 yields no entries.
     """
     if value is None:
         return None
@@ -108,7 +108,7 @@ def checked_limit(value: object) -> int | None:
 
 
 def checked_timeout_s(value: object) -> float:
-    """`value` as seconds: a number above 0 and up to TIMEOUT_S_MAX, else InvalidArgument."""
+    """Returns `value` as seconds, above 0 and up to TIMEOUT_S_MAX, or raises InvalidArgument."""
     seconds = as_number(value)
     if seconds is None:
         raise InvalidArgument(f"timeout_s must be a number, not {type(value).__name__}")
@@ -120,7 +120,7 @@ def checked_timeout_s(value: object) -> float:
 
 
 def checked_ttl_ms(ttl: object) -> int | None:
-    """`ttl` in milliseconds, at least 1; None stays None; else InvalidArgument."""
+    """Returns `ttl` in milliseconds (at least 1), or None for None. Raises InvalidArgument."""
     if ttl is None:
         return None
     seconds = ttl.total_seconds() if isinstance(ttl, timedelta) else as_number(ttl)
@@ -134,7 +134,7 @@ def checked_ttl_ms(ttl: object) -> int | None:
 
 
 def checked_fence(fence: object) -> Fence | None:
-    """`fence` with a name and a token that can be; else InvalidArgument."""
+    """Returns `fence` with a valid lock name and token, or None. Raises InvalidArgument."""
     if fence is None:
         return None
     if not isinstance(fence, Fence):

@@ -1,7 +1,7 @@
-"""The operations on one key: what each takes, how it is checked and encoded, what its answer means.
+"""Single-key operations: their arguments, validation, encoding and results.
 
-To add one, add its class here, and its method to `AsyncClient`. What is new to the nodes as well is
-an action of codec/change.py.
+To add an operation, add its class here and its method to `AsyncClient`. If nodes need new behaviour
+for it, also add an `Action` in codec/change.py.
 """
 
 from __future__ import annotations
@@ -52,32 +52,32 @@ from kvstore.operations.arguments import (
 R = TypeVar("R")
 
 _LEFT_FOR_FRAMING: Final = 512
-"""Bytes of a batch that a single operation leaves: headers and lengths take less."""
+"""Bytes of a batch that are reserved for headers and lengths, which need less than this."""
 _SHORT_FORMS: Final = {Action.PUT: OperationKind.PUT, Action.DELETE: OperationKind.DELETE}
-"""Kinds of operations that say the same as a change without conditions and options."""
+"""The compact operation kinds for changes without conditions or options."""
 
 
 @dataclass(frozen=True, slots=True)
 class PutResult:
-    """What came of a put that was asked for what it replaced."""
+    """The result of a put with `return_previous`."""
 
     revision: int
     previous: Record | None
-    """What was there before; None: there was no such key."""
+    """The replaced record, or None if the key did not exist."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeleteResult:
-    """What came of a delete that was asked for what it removed."""
+    """The result of a delete with `return_previous`."""
 
     deleted: bool
-    """Whether there was such a key."""
+    """Whether the key existed."""
     previous: Record | None
-    """What was there before; None: there was no such key."""
+    """The deleted record, or None if the key did not exist."""
 
 
 class Write(ABC, Generic[R]):
-    """Something that may change one key, if the conditions hold that it has; its result is an R."""
+    """The base class of operations that may change one key. R is the type of the result."""
 
     __slots__ = ()
 
@@ -85,28 +85,28 @@ class Write(ABC, Generic[R]):
 
     @abstractmethod
     def _change(self, fence: Fence | None) -> Change:
-        """As it travels, checked apart from the cluster's limits; raises InvalidArgument."""
+        """Returns the change to send. Raises InvalidArgument; does not check cluster limits."""
 
     @abstractmethod
     def _result(self, revision: int, answer: ChangeAnswer | None) -> R:
-        """What the caller gets. `answer` is None for a put or delete without any options."""
+        """Returns the caller's result. `answer` is None for a put or delete without options."""
 
 
 @dataclass(frozen=True, slots=True)
 class Get:
-    """Reads a key, as the operations before it left it; gives its Record, or None."""
+    """Reads a key in a transaction, after any earlier writes. The result is a Record or None."""
 
     key: bytes | str
 
 
 @dataclass(frozen=True, slots=True)
 class Put(Write[int | PutResult]):
-    """Stores a value; gives the revision, or with `return_previous` a PutResult."""
+    """Stores a value. The result is the revision, or a PutResult with `return_previous`."""
 
     key: bytes | str
     value: bytes | str
     ttl: Ttl | None = None
-    """None: the key then does not expire."""
+    """The time to live. With None, the key does not expire."""
     if_absent: bool = field(default=False, kw_only=True)
     if_revision: int | None = field(default=None, kw_only=True)
     if_value: bytes | str | None = field(default=None, kw_only=True)
@@ -138,7 +138,7 @@ class Put(Write[int | PutResult]):
 
 @dataclass(frozen=True, slots=True)
 class Delete(Write[bool | DeleteResult]):
-    """Removes a key; gives whether there was one, or with `return_previous` a DeleteResult."""
+    """Deletes a key. The result is whether it existed, or a DeleteResult with `return_previous`."""
 
     key: bytes | str
     if_revision: int | None = field(default=None, kw_only=True)
@@ -163,13 +163,13 @@ class Delete(Write[bool | DeleteResult]):
 
 @dataclass(frozen=True, slots=True)
 class Increment(Write[int]):
-    """Adds to a decimal number, as `AsyncClient.increment` does; gives the sum."""
+    """Adds `by` to a decimal integer, or to `initial` if absent. The result is the new value."""
 
     key: bytes | str
     by: int = 1
     initial: int = 0
     ttl: Ttl | None = None
-    """None: the lifetime stays as it is."""
+    """The new time to live. None keeps the current expiry."""
 
     def _change(self, fence: Fence | None) -> Change:
         by = checked_whole("by", self.by, INTEGER_MIN, INTEGER_MAX)
@@ -183,15 +183,15 @@ class Increment(Write[int]):
 
 @dataclass(frozen=True, slots=True)
 class Append(Write[int]):
-    """Adds to the end of a value; gives its new length in bytes."""
+    """Appends to a value. The result is the new length in bytes."""
 
     key: bytes | str
     suffix: bytes | str
     ttl: Ttl | None = None
-    """None: the lifetime stays as it is."""
+    """The new time to live. None keeps the current expiry."""
 
     def _change(self, fence: Fence | None) -> Change:
-        # How large the value may become is filled in when the cluster's limits are known.
+        # `encoded` fills in the maximum value size once the cluster's limits are known.
         operand = append_operand(0, as_bytes("suffix", self.suffix))
         return Change(Action.APPEND, operand, ttl_ms=checked_ttl_ms(self.ttl), fence=fence)
 
@@ -201,7 +201,7 @@ class Append(Write[int]):
 
 @dataclass(frozen=True, slots=True)
 class Touch(Write[bool]):
-    """Gives a key a new lifetime, None: no end; gives whether there was such a key."""
+    """Sets a key's TTL, or removes it if `ttl` is None. The result is whether the key existed."""
 
     key: bytes | str
     ttl: Ttl | None
@@ -225,12 +225,12 @@ Operation = Put | Delete | Get | Increment | Append | Touch
 
 
 def checked(operation: Write[Any], fence: object = None) -> Change:
-    """What `operation` asks for, apart from the cluster's limits; raises InvalidArgument."""
+    """Returns the change for `operation`. Raises InvalidArgument; does not check cluster limits."""
     return operation._change(checked_fence(fence))
 
 
 def encoded(key: bytes, change: Change, limits: Limits) -> tuple[OperationKind, bytes]:
-    """The kind and the argument with which `change` of `key` travels; raises InvalidArgument."""
+    """Returns the wire kind and argument of `change`. Raises InvalidArgument beyond a limit."""
     limits.check_key(key)
     operand = change.operand
     if change.action is Action.PUT:
@@ -250,7 +250,7 @@ def encoded(key: bytes, change: Change, limits: Limits) -> tuple[OperationKind, 
 
 
 def check_fence(fence: Fence | None, limits: Limits) -> None:
-    """Raises InvalidArgument where the lock's name is longer than a key can be, or empty."""
+    """Raises InvalidArgument if the lock's name is empty or longer than the key size limit."""
     if fence is not None:
         _check_size("fence's lock", fence.lock, 1, limits.key_bytes_max)
 
@@ -261,12 +261,12 @@ def _check_size(name: str, data: bytes, least: int, most: int) -> None:
 
 
 def operation_bytes_max(limits: Limits) -> int:
-    """The most bytes of one operation, with its key: it must fit in a batch."""
+    """Returns the maximum size of one operation with its key, so that it fits in a batch."""
     return limits.batch_bytes_max - _LEFT_FOR_FRAMING
 
 
 def check_operation_bytes(key: bytes, argument: bytes, limits: Limits) -> None:
-    """Raises InvalidArgument where an operation is larger than a batch can be."""
+    """Raises InvalidArgument if an operation does not fit in a batch."""
     size, limit = len(key) + len(argument), operation_bytes_max(limits)
     if size > limit:
         raise InvalidArgument(
@@ -276,9 +276,9 @@ def check_operation_bytes(key: bytes, argument: bytes, limits: Limits) -> None:
 
 
 def result_of(operation: Write[R], revision: int, extra: bytes | None) -> R:
-    """What `operation` came to. `extra` is its answer, encoded; None: it has its revision only.
+    """Returns the result of `operation`, or raises the matching error if it was rejected.
 
-    Raises the error that says why it was refused.
+    `extra` is the encoded response, or None if the response has only a revision.
     """
     if extra is None:
         return operation._result(revision, None)
@@ -296,12 +296,12 @@ def _previous(answer: ChangeAnswer) -> Record | None:
 
 
 def unreadable(key: bytes, problem: CodecError) -> OutcomeUnknown:
-    """What to raise where a node's answer cannot be read."""
+    """Returns the error for a response that cannot be decoded."""
     return OutcomeUnknown(f"the answer for key {key!r} cannot be read, the write may be: {problem}")
 
 
 def refusal(what: str, answer: ChangeAnswer) -> KVStoreError:
-    """The error that says why the change of `what` was not done."""
+    """Returns the error that explains why the change to `what` was rejected."""
     number = answer.number
     match answer.status:
         case ChangeStatus.CONDITION_FAILED | ChangeStatus.ABSENT:

@@ -1,4 +1,4 @@
-"""Transactions: comparisons and operations, checked, as bytes, and what they came to."""
+"""Compare-then-write transactions: their validation, encoding and results."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ _RELATIONS: Final[dict[object, Relation]] = {
 
 @dataclass(frozen=True, slots=True)
 class Compare:
-    """What has to hold of a key for a transaction to do `then`; made by its class methods."""
+    """A condition on a key, for `transaction`. Create it with one of the class methods."""
 
     key: bytes | str
     subject: Subject
@@ -63,43 +63,43 @@ class Compare:
 
     @classmethod
     def value(cls, key: bytes | str, relation: RelationName, value: bytes | str) -> Compare:
-        """The value under `key`, byte by byte; an absent key compares as the empty value."""
+        """Compares the value of `key` bytewise. An absent key compares as the empty value."""
         return cls(key, Subject.VALUE, relation, value)
 
     @classmethod
     def version(cls, key: bytes | str, relation: RelationName, version: int) -> Compare:
-        """The writes to `key` since it was created; of an absent key 0."""
+        """Compares the number of writes to `key` since its creation, which is 0 if absent."""
         return cls(key, Subject.VERSION, relation, version)
 
     @classmethod
     def create_revision(cls, key: bytes | str, relation: RelationName, revision: int) -> Compare:
-        """The revision of the write that created `key`; of an absent key 0."""
+        """Compares the revision of the write that created `key`, which is 0 if absent."""
         return cls(key, Subject.CREATE_REVISION, relation, revision)
 
     @classmethod
     def mod_revision(cls, key: bytes | str, relation: RelationName, revision: int) -> Compare:
-        """The revision of the last write to `key`; of an absent key 0."""
+        """Compares the revision of the last write to `key`, which is 0 if absent."""
         return cls(key, Subject.MOD_REVISION, relation, revision)
 
     @classmethod
     def exists(cls, key: bytes | str) -> Compare:
-        """There is such a key."""
+        """Holds if `key` exists."""
         return cls(key, Subject.VERSION, ">", 0)
 
     @classmethod
     def absent(cls, key: bytes | str) -> Compare:
-        """There is no such key."""
+        """Holds if `key` does not exist."""
         return cls(key, Subject.VERSION, "==", 0)
 
 
 @dataclass(frozen=True, slots=True)
 class TransactionResult:
-    """What a transaction came to."""
+    """The result of `transaction`."""
 
     succeeded: bool
-    """All comparisons held: `then` was done, else `otherwise`."""
+    """True if all comparisons held and `then` was executed; False if `otherwise` was."""
     results: list[OperationResult]
-    """Of the operations that were done, in order; see each operation for what it gives."""
+    """The result of each executed operation, in order."""
 
 
 def checked_transaction(
@@ -110,8 +110,10 @@ def checked_transaction(
     fence: Fence | None,
     limits: Limits,
 ) -> Transaction:
-    """A transaction as it travels. InvalidArgument names the part that breaks a rule; `prefix`
-    stands before all keys, and is not named."""
+    """Validates a transaction and returns its wire form, with `prefix` prepended to all keys.
+
+    Raises InvalidArgument that names the invalid comparison or operation, without the prefix.
+    """
     check_fence(fence, limits)
 
     def branch(name: str, operations: Sequence[Operation]) -> Operations:
@@ -129,7 +131,7 @@ def checked_transaction(
 
 
 def _each(name: str, parts: Sequence[P], encode: Callable[[P], E]) -> list[E]:
-    """Encodes all `parts`. InvalidArgument names the one that breaks a rule."""
+    """Encodes all `parts`. Raises InvalidArgument with the position of an invalid part."""
     if not isinstance(parts, Sequence) or isinstance(parts, str | bytes):
         raise InvalidArgument(f"{name} must be a sequence, not {type(parts).__name__}")
     if len(parts) > OPERATIONS_MAX:
@@ -163,7 +165,7 @@ def _comparison(prefix: bytes, compare: Compare, limits: Limits) -> Comparison:
 def encoded_operation(
     prefix: bytes, operation: Operation, fence: Fence | None, limits: Limits
 ) -> tuple[OperationKind, bytes, bytes]:
-    """The kind, key and argument with which an operation travels; raises InvalidArgument."""
+    """Returns the wire kind, key and argument of `operation`. Raises InvalidArgument."""
     if not isinstance(operation, Operation):
         raise InvalidArgument(
             "must be a Put, Delete, Get, Increment, Append or Touch, "
@@ -185,7 +187,7 @@ def encoded_operation(
 def transaction_result(
     key: bytes, encoded: bytes, then: Sequence[Operation], otherwise: Sequence[Operation]
 ) -> TransactionResult:
-    """What a transaction came to; raises where one of its operations was refused."""
+    """Decodes a transaction's result. Raises the error of an operation that was rejected."""
     try:
         answer = decode_transaction_answer(encoded)
         if answer.branch is Branch.FAILED:
@@ -207,10 +209,11 @@ def transaction_result(
 def results_by_place(
     operations: Sequence[Operation], answers: Iterable[tuple[Sequence[int], bytes, int | None]]
 ) -> list[OperationResult]:
-    """The results of `operations` that several partitions have done. The result of a put is None.
+    """Merges the results from several partitions into the order of `operations`. Puts give None.
 
-    Each answer has the places of a partition's operations, their results, and the revision that
-    its last write got in the end. That is 0 if it is unknown, and None if the results are final.
+    Each item of `answers` has the positions of a partition's operations, their encoded results, and
+    the final revision of that partition's last write. That revision is 0 if unknown, and None if
+    the results are already final.
     """
     found: list[OperationResult] = [None] * len(operations)
     for places, body, last_revision in answers:
@@ -230,8 +233,11 @@ def results_by_place(
 
 
 def _renumbered(record: Record, provisional: Sequence[int], last_revision: int) -> Record:
-    """`record` with final revisions. A prepare numbers its writes provisionally, because other keys
-    may be written before the part is done."""
+    """Returns `record` with its final revisions.
+
+    A prepare assigns provisional revisions, because other keys of the partition may be written
+    before the transaction is resolved.
+    """
 
     def final(revision: int) -> int:
         if revision < provisional[0]:

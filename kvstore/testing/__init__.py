@@ -1,1 +1,1 @@
-"""For the tests of programs that use kvstore: pytest fixtures (docs/testing-your-code.md)."""
+"""pytest fixtures for programs that use kvstore (docs/testing-your-code.md), in `plugin`."""

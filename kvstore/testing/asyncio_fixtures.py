@@ -1,4 +1,4 @@
-"""The fixture for tests that are coroutines. Loaded only where pytest-asyncio is."""
+"""The fixture for async tests. Loaded only if pytest-asyncio is active."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 async def kvstore_async_client(
     kvstore_cluster: LocalCluster, kvstore_freshness: Freshness
 ) -> AsyncIterator[AsyncClient]:
-    """The same for asyncio, on the loop that pytest-asyncio has for fixtures of functions."""
+    """An AsyncClient of `kvstore_cluster`, which is empty when the test begins.
+
+    The client runs on pytest-asyncio's event loop for function-scoped fixtures.
+    """
     from kvstore.client import AsyncClient  # noqa: PLC0415 - not before a test asks for it
 
     async with AsyncClient(kvstore_cluster.endpoints, timeout_s=CLIENT_TIMEOUT_S) as client:

@@ -1,4 +1,4 @@
-"""What the fixtures for threads and for asyncio share."""
+"""State and constants that the sync and async client fixtures share."""
 
 from __future__ import annotations
 
@@ -6,14 +6,17 @@ from dataclasses import dataclass
 from typing import Final
 
 CLIENT_TIMEOUT_S: Final = 20.0
-"""Of the clients: machines that run tests are busy."""
+"""The clients' timeout. It is generous, because test machines are often busy."""
 EVERYTHING: Final = b""
 """The start of the range of all keys."""
 
 
 @dataclass(slots=True)
 class Freshness:
-    """Whether the cluster has been emptied for this test. The first client of a test does it, so
-    that what one fixture of a test wrote is there when the next one asks for a client."""
+    """Records whether the cluster has been emptied for the current test.
+
+    Only a test's first client empties the cluster, so data that one fixture writes survives when
+    another fixture requests a client.
+    """
 
     done: bool = False

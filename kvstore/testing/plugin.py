@@ -1,7 +1,7 @@
-"""The pytest plugin that is installed with kvstore: a real cluster, and clients that find it empty.
+"""The pytest plugin that comes with kvstore: a real cluster, emptied for each test's clients.
 
-Every run of pytest in an environment that has kvstore loads this module. So it loads nothing else:
-neither gRPC nor the client, until a test asks for one of the fixtures.
+Every pytest run loads this module if kvstore is installed. So it imports neither gRPC nor the
+client until a test requests one of the fixtures.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _ASYNCIO_PLUGINS: Final = ("asyncio", "pytest_asyncio.plugin")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Adds the fixture for asyncio where pytest-asyncio can run it."""
+    """Registers the async fixture if pytest-asyncio is active."""
     if any(map(config.pluginmanager.hasplugin, _ASYNCIO_PLUGINS)):
         from kvstore.testing import asyncio_fixtures  # noqa: PLC0415 - it needs pytest-asyncio
 
@@ -34,7 +34,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture(scope="session")
 def kvstore_cluster_options() -> dict[str, Any]:
-    """What `kvstore_cluster` gives to LocalCluster; a conftest.py may put its own in its place."""
+    """The LocalCluster arguments of `kvstore_cluster`. Override this fixture in conftest.py."""
     return {
         "nodes": 3,
         "partitions": _PARTITIONS,
@@ -45,11 +45,11 @@ def kvstore_cluster_options() -> dict[str, Any]:
 
 @pytest.fixture(scope="session")
 def kvstore_cluster(kvstore_cluster_options: dict[str, Any]) -> Iterator[LocalCluster]:
-    """A cluster of real nodes on free ports of this machine, for the whole run.
+    """A cluster of real nodes on free local ports, shared by the whole test session.
 
-    Its data lie in a temporary folder, and go with it.
+    Its data is in a temporary directory, which is deleted at the end.
     """
-    from kvstore.local import LocalCluster  # noqa: PLC0415 - see above
+    from kvstore.local import LocalCluster  # noqa: PLC0415 - only when a test needs it
 
     with LocalCluster(**kvstore_cluster_options) as cluster:
         yield cluster
@@ -57,15 +57,15 @@ def kvstore_cluster(kvstore_cluster_options: dict[str, Any]) -> Iterator[LocalCl
 
 @pytest.fixture
 def kvstore_freshness(kvstore_cluster: LocalCluster) -> Freshness:
-    """Nodes that an earlier test ended or paused serve again; the clients see to the data."""
+    """Restores nodes that an earlier test stopped or paused. The client fixtures clear the data."""
     make_whole(kvstore_cluster)
     return Freshness()
 
 
 @pytest.fixture
 def kvstore_client(kvstore_cluster: LocalCluster, kvstore_freshness: Freshness) -> Iterator[Client]:
-    """A client of `kvstore_cluster`, in which there are no keys when the test begins."""
-    from kvstore.client import Client  # noqa: PLC0415 - see above
+    """A Client of `kvstore_cluster`, which is empty when the test begins."""
+    from kvstore.client import Client  # noqa: PLC0415 - only when a test needs it
 
     with Client(kvstore_cluster.endpoints, timeout_s=CLIENT_TIMEOUT_S) as client:
         if not kvstore_freshness.done:
@@ -76,13 +76,13 @@ def kvstore_client(kvstore_cluster: LocalCluster, kvstore_freshness: Freshness) 
 
 @pytest.fixture
 def kvstore_async_client() -> None:
-    """Where there is no pytest-asyncio; else that of `asyncio_fixtures` stands before it."""
+    """Fails the test. With pytest-asyncio, the fixture in `asyncio_fixtures` overrides this one."""
     pytest.fail("kvstore_async_client needs pytest-asyncio, which is not installed", pytrace=False)
 
 
 def make_whole(cluster: LocalCluster) -> None:
-    """Resumes nodes that are paused, starts those that are down, waits until all serve."""
-    from kvstore.local import ProcessState  # noqa: PLC0415 - see above
+    """Resumes paused nodes, starts stopped nodes, and waits until all of them serve."""
+    from kvstore.local import ProcessState  # noqa: PLC0415 - only when a test needs it
 
     reports = cluster.status()
     for report in reports:

@@ -1,4 +1,4 @@
-"""Asks the cluster for its users and roles, and has it change them."""
+"""Lists and changes the users and roles of a cluster."""
 
 from __future__ import annotations
 
@@ -29,34 +29,39 @@ CHANGE_ACCESS: Final = Method(pb.ChangeAccessRequest, pb.ChangeAccessResponse)
 _STATUS_TIMEOUT_S: Final = 0.5
 _LOOK_S: Final = 0.05
 _LOOK_S_MAX: Final = 2.0
-"""Nodes learn of it within a heartbeat or two, and those that are behind whenever they catch up."""
+"""How long to wait for a change to reach all nodes. That takes a heartbeat or two; lagging nodes
+learn of it when they catch up.
+"""
 
 Q = TypeVar("Q", bound=Message)
 R = TypeVar("R", bound=Message)
 
 
 class AccessRun(ChangeRun):
-    """One question or change."""
+    """One request to read or change users and roles."""
 
     async def run(self, method: Method[Q, R], request: Q) -> R:
-        """The answer; raises InvalidArgument where the cluster says that it cannot be done."""
+        """Returns the response. Raises InvalidArgument if the cluster rejects the request."""
         return await self._taken(partial(self._answer, method, request))
 
 
 @dataclass(frozen=True, slots=True)
 class UserShown:
-    """A user, as the cluster tells of it."""
+    """A user, as the cluster reports it."""
 
     name: str
     roles: tuple[str, ...]
     token_ids: tuple[str, ...]
-    """The parts of its tokens that are no secrets, the oldest first."""
+    """The non-secret ids of the user's tokens, oldest first."""
 
 
 class Users:
-    """The users and roles of a client's cluster. Changes return when all nodes that answer know of
-    them, or after 2 s if one cannot hear the others. They may be made again. All raise
-    InvalidArgument where something cannot be done."""
+    """Manages the users and roles of a client's cluster.
+
+    A change returns once all responding nodes know of it, or after 2 s if a node is cut off from
+    the others. Changes are safe to repeat. All methods raise InvalidArgument if the cluster rejects
+    the request.
+    """
 
     def __init__(
         self,
@@ -66,15 +71,18 @@ class Users:
         make_token: Callable[[], str] = new_token,
         is_strict: bool = False,
     ) -> None:
-        """`make_token` is for simulations, where all chance comes from a seed. With `is_strict`,
-        taking away what is not there raises, so that a mistyped name does not look like success."""
+        """`make_token` lets simulations derive tokens from their seed.
+
+        With `is_strict`, removing something that does not exist raises InvalidArgument, so that a
+        mistyped name does not look like success.
+        """
         self._is_strict = is_strict
         self._client = client
         self._timeout_s = timeout_s
         self._make_token = make_token
 
     async def list(self, *, omit_prefixes: bool = False) -> tuple[list[UserShown], list[Role]]:
-        """All of them, in order of their names."""
+        """Returns all users and all roles, sorted by name."""
         said = await self._ask(GET_ACCESS, pb.GetAccessRequest(omit_prefixes=omit_prefixes))
         users = [UserShown(u.name, tuple(u.roles), tuple(u.token_ids)) for u in said.users]
         roles = [
@@ -84,28 +92,28 @@ class Users:
         return users, roles
 
     async def add(self, user: str) -> None:
-        """Makes a user without roles and tokens."""
+        """Creates a user without roles or tokens."""
         await self._change(pb.ChangeAccessRequest(add_user=user))
 
     async def remove(self, user: str) -> None:
-        """Takes a user away, with its tokens."""
+        """Deletes a user and its tokens."""
         before = await self._change(pb.ChangeAccessRequest(remove_user=user))
         if self._is_strict and all(each.name != user for each in before.users):
             raise InvalidArgument(f"nothing was removed: there is no user {user!r}")
 
     async def grant(self, user: str, role: str) -> None:
-        """Gives a user a role."""
+        """Grants a role to a user."""
         await self._change(pb.ChangeAccessRequest(grant=pb.UserRole(user=user, role=role)))
 
     async def revoke(self, user: str, role: str) -> None:
-        """Takes a role from a user."""
+        """Revokes a role from a user."""
         asked = pb.UserRole(user=user, role=role)
         before = await self._change(pb.ChangeAccessRequest(revoke=asked))
         if self._is_strict and role not in _user_in(before, user).roles:
             raise InvalidArgument(f"nothing was revoked: {user} has no role {role!r}")
 
     async def new_token(self, user: str, *, revoke_others: bool = False) -> str:
-        """Makes a token. The cluster hears its hash only, so nobody can tell it a second time."""
+        """Creates and returns a token. The cluster gets only its hash, so save the token now."""
         token = self._make_token()
         kept = hash_of(token)
         if kept is None:
@@ -117,7 +125,7 @@ class Users:
         return token
 
     async def revoke_token(self, user: str, token_id: str = "") -> None:
-        """Takes a token from a user; without an id, all. The token itself may stand for its id."""
+        """Revokes one token, given as its id or in full, or all of the user's tokens by default."""
         token_id = token_id and token_id_in(token_id)
         gone = pb.UserToken(user=user, token_id=token_id)
         before = await self._change(pb.ChangeAccessRequest(revoke_token=gone))
@@ -125,7 +133,7 @@ class Users:
             raise InvalidArgument(f"nothing was revoked: {user} has no token {token_id}")
 
     async def set_role(self, role: Role) -> None:
-        """Makes a role, or has it allow something else."""
+        """Creates a role, or replaces its permissions."""
         wanted = pb.Role(
             name=role.name,
             read_prefixes=role.read,
@@ -135,27 +143,27 @@ class Users:
         await self._change(pb.ChangeAccessRequest(set_role=wanted))
 
     async def remove_role(self, role: str) -> None:
-        """Takes a role away, also from the users that have it."""
+        """Deletes a role, and revokes it from all users."""
         before = await self._change(pb.ChangeAccessRequest(remove_role=role))
         if self._is_strict and all(each.name != role for each in before.roles):
             raise InvalidArgument(f"nothing was removed: there is no role {role!r}")
 
     async def _change(self, request: pb.ChangeAccessRequest) -> pb.GetAccessResponse:
-        """Makes a change. Returns the users and roles from before it."""
+        """Makes a change, and returns the users and roles from before it."""
         while True:
             before = await self._ask(GET_ACCESS, pb.GetAccessRequest(omit_prefixes=True))
             request.seen_epoch = before.epoch
             done = await self._ask(CHANGE_ACCESS, request)
             if not done.is_outdated:
-                break  # else another change was faster
+                break  # otherwise a concurrent change came first
         with suppress(TimeoutError):
             async with asyncio.timeout(_LOOK_S_MAX):
-                while not await self._is_known(done.epoch):  # noqa: ASYNC110 - nodes do not call
+                while not await self._is_known(done.epoch):  # noqa: ASYNC110 - must poll
                     await asyncio.sleep(_LOOK_S)
         return before
 
     async def _is_known(self, epoch: int) -> bool:
-        """Whether all nodes that answer know the users as of `epoch`."""
+        """Returns whether all responding nodes have the users and roles as of `epoch`."""
         dispatcher, _ = await self._client._core.begin(self._timeout_s)
         answers = await asyncio.gather(
             *(

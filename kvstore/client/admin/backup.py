@@ -1,8 +1,8 @@
-"""Reads one partition as it is at one moment, for a backup.
+"""Streams a point-in-time snapshot of one partition, for a backup.
 
-A stream belongs to one node. When it breaks off, the partition begins anew from whoever leads it by
-then: two halves of two moments would be no backup. It has a connection of its own, so that bulk
-data and operations do not wait for each other.
+A stream comes from one node. If it breaks, the partition restarts from the beginning on the current
+leader, because halves of two snapshots would not be consistent. Each stream has its own connection,
+so that bulk data and operations do not delay each other.
 """
 
 from __future__ import annotations
@@ -34,29 +34,29 @@ from kvstore.security.tls import Credentials
 
 BACKUP: Final = Method(admin_pb2.BackupRequest, admin_pb2.BackupChunk)
 RESTARTS_MAX: Final = 5
-"""A backup begins a partition anew at most this often."""
+"""The maximum number of times that a partition's stream is restarted."""
 SILENCE_S_MIN: Final = 10.0
-"""A node that is busy may take as long for a chunk, whatever the timeout of operations."""
+"""The minimum timeout for a chunk, which a busy node may need whatever the client's timeout is."""
 
 
 @dataclass(frozen=True, slots=True)
 class BrokenOff:
-    """Forget everything since the last start of the partition. Another start follows."""
+    """The stream broke: discard everything since the partition's start event. A new one follows."""
 
     reason: str
 
 
 BackupEvent = SectionStart | bytes | BrokenOff | SectionEnd
-"""A start, the rows of each chunk (codec/backup.py), and an end. Everything has been checked."""
+"""A start, the rows of each chunk (codec/backup.py), and an end. All are already verified."""
 
 
 async def partition_events(
     core: Core, partition: PartitionId, timeout_s: float | None
 ) -> AsyncGenerator[BackupEvent, None]:
-    """The partition's data, with every write that was acknowledged before the call.
+    """Yields the partition's data, including every write that was acknowledged before the call.
 
-    `timeout_s` is for each beginning; from then on, each chunk has as long, and SILENCE_S_MIN at
-    least. Raises Unavailable, ResourceExhausted and InvalidArgument.
+    `timeout_s` applies to each start of the stream, and to each chunk, which gets at least
+    SILENCE_S_MIN. Raises Unavailable, ResourceExhausted and InvalidArgument.
     """
     timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, _ = await core.begin(timeout_s)
@@ -78,7 +78,7 @@ async def partition_events(
                     yield event
             return
         except (CallFailed, CodecError, TimeoutError) as problem:
-            # A try that the deadline cuts off says less than the one before it.
+            # Keep the previous failure, which says more than a timeout at the deadline.
             if failure is None or begun or not isinstance(problem, TimeoutError):
                 failure = _judge(problem, f"{node.node_id} ({node.address})")
         if failure.is_final:
@@ -119,7 +119,7 @@ async def _events_of(
     deadline_s: float,
     timeout_s: float,
 ) -> AsyncGenerator[BackupEvent, None]:
-    """One attempt at one node, to which `way` leads; checks what comes.
+    """Streams the partition from `node` at the address `way`, and verifies the chunks.
 
     Raises CallFailed, TimeoutError and CodecError.
     """
@@ -158,7 +158,7 @@ async def _events_of(
 async def _chunks(
     link: ClientLink, request: admin_pb2.BackupRequest, headers: Headers, tries: int
 ) -> AsyncGenerator[admin_pb2.BackupChunk, None]:
-    """The answers to `request`. Calls again while a gRPC proxy chooses another node."""
+    """Yields the chunks for `request`. Retries if a gRPC proxy routes it to another node."""
     message = request.SerializeToString()
     for tries_left in reversed(range(tries)):
         call = link.read_stream(BACKUP.path, message, BACKUP.response.FromString, headers)
@@ -175,7 +175,7 @@ async def _chunks(
 async def _connected(
     node: NodeInfo, way: str, tls: Credentials | None, headers: Headers
 ) -> AsyncGenerator[ClientLink, None]:
-    """A connection to the node: behind an endpoint the next one may end at another node."""
+    """Connects to `node`, and redials if a shared endpoint leads to another node."""
     for _ in range(DIALS_MAX):
         try:
             link = await connect(way, CONNECT_TIMEOUT_S, is_direct=False, tls=tls)

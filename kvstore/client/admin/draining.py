@@ -1,4 +1,4 @@
-"""How far the drain of a node is, for people who wait for its end."""
+"""Reports the progress of a node's drain."""
 
 from __future__ import annotations
 
@@ -9,18 +9,20 @@ from kvstore.cluster.ids import NodeId
 
 
 class DrainWatch:
-    """Follows one drain. It counts the time from its making."""
+    """Tracks one drain, and estimates the remaining time from the progress since its creation."""
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
         self._began_s = time.monotonic()
         self._most = 0
         self.held = 0
-        """How many partitions it held when this was last asked."""
+        """The number of partitions on the node at the last call of `left`."""
 
     def left(self, status: ClusterStatus) -> str:
-        """The partitions that the node still holds, and how long that may take, in words. Empty: it
-        holds nothing, and has no vote either."""
+        """Describes how many partitions are left on the node, and the estimated time.
+
+        Returns "" once the node has no partitions and no vote in the meta group.
+        """
         if status.shape is None:
             return f"{self._node_id}: the cluster has no leader at the moment"
         own = node_shape(status, self._node_id)
@@ -38,5 +40,5 @@ class DrainWatch:
 
 
 def node_shape(status: ClusterStatus, node_id: str) -> NodeShape | None:
-    """The state of a node; None: it does not belong to the cluster."""
+    """Returns the placement on a node, or None if it is unknown or the node is not a member."""
     return None if status.shape is None else status.shape.nodes.get(NodeId(node_id))

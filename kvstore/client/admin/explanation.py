@@ -1,4 +1,4 @@
-"""Where a key goes, who has it, and what a read of it would do now, drawn from what nodes say."""
+"""Implements `kvstore explain`: a key's partition and replicas, and how reads would be served."""
 
 from __future__ import annotations
 
@@ -22,11 +22,13 @@ if TYPE_CHECKING:
 async def explain(
     client: AsyncClient, key: bytes, token: str | None = None, max_staleness_s: float | None = None
 ) -> dict[str, Any]:
-    """Asks the cluster, and returns the object of `explain_key` with the transaction that holds the
-    key. `token` says what a session has seen. Raises InvalidArgument for a key that cannot be."""
+    """Returns the result of `explain_key` for the live cluster, plus any intent on the key.
+
+    `token` is a session token. Raises InvalidArgument if the key is invalid.
+    """
     await client.locate(key)
     holder: Holder | None = None
-    with suppress(KVStoreError):  # without a leader nobody knows
+    with suppress(KVStoreError):  # unknown without a leader
         holder = await holder_of(client, key)
     min_index = None
     if token is not None:
@@ -44,9 +46,10 @@ def _held(holder: Holder) -> dict[str, object]:
 def explain_key(
     key: bytes, status: ClusterStatus, min_index: int | None, max_staleness_s: float | None
 ) -> dict[str, Any]:
-    """The object that --output json prints (docs/cli.md).
+    """Returns the object that --output json prints (docs/cli.md).
 
-    `min_index` is what a session has seen of the partition; None: there is no token.
+    `min_index` is the highest index that the session has seen in the partition, or None without a
+    token.
     """
     hashed, tag, partitions = key_hash(key), routing_key(key), len(status.partitions)
     partition = partition_of_hash(hashed, partitions)
@@ -89,12 +92,12 @@ def _replica(node: NodeStatus, group: GroupStatus) -> dict[str, Any]:
 
 
 class Read(NamedTuple):
-    """The prospects of a read at one level."""
+    """How a read at one consistency level would be served now."""
 
     asks: tuple[str, ...]
-    """The nodes that may answer it now."""
+    """The nodes that could serve the read."""
     ready: bool | None
-    """True: a node would answer without waiting. None: the nodes do not say enough."""
+    """Whether a node would respond without waiting. None if the status does not show that."""
     why: str
 
 

@@ -1,6 +1,6 @@
-"""Hot keys, and what helps where one partition carries far more than its share.
+"""Finds hot keys and hot partitions, and suggests remedies.
 
-Each node knows its own hot keys. A key that is read from several replicas is hot on several nodes.
+Each node tracks its own hot keys. A key that is read from several replicas is hot on several nodes.
 """
 
 from __future__ import annotations
@@ -29,47 +29,49 @@ if TYPE_CHECKING:
 HOT_KEYS: Final = Method(pb.HotKeysRequest, pb.HotKeysResponse)
 HotBy = Literal["reads", "writes", "bytes"]
 LIMIT_MAX: Final = 64
-"""Nodes know so many hot keys."""
+"""The number of hot keys that each node tracks."""
 
 _TIMES_ITS_SHARE: Final = 4
 _SHARE_MIN: Final = 0.1
-"""Less than that of all operations never is a problem, however many partitions there are."""
+"""A partition with a smaller share of all operations is never hot, however many there are."""
 _PER_S_MIN: Final = 100
-"""A cluster that does less has no hot partitions: a few operations prove nothing."""
+"""Below this total rate no partition is hot, because a few operations prove nothing."""
 _STANDS_OUT: Final = 0.3
 _KEYS_NAMED: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
 class HotKey:
-    """A key that is asked for often. The figures are estimates of the last minute or two."""
+    """A heavily used key. The figures are estimates over the last minute or two."""
 
     key: bytes
     partition: PartitionId
     per_s: float
-    """Reads, writes or bytes."""
+    """Reads, writes or bytes per second, depending on `by`."""
     share: float
-    """Its part of all reads, writes or bytes of the cluster, from 0 to 1."""
+    """The key's share of all reads, writes or bytes in the cluster, from 0 to 1."""
 
 
 @dataclass(frozen=True, slots=True)
 class HotSpot:
-    """A partition that carries far more than its share."""
+    """A partition with far more than its share of the load."""
 
     partition: PartitionId
     share: float
-    """Its part of all operations of the cluster, from 0 to 1."""
+    """The partition's share of all operations in the cluster, from 0 to 1."""
     keys: tuple[HotKey, ...]
-    """The hottest of its keys, the first one first."""
+    """The partition's hottest keys, hottest first."""
     advice: str
-    """A sentence on how to help."""
+    """A one-sentence suggestion for relieving the partition."""
 
 
 async def ask_hot_keys(
     connections: Connections, cluster_map: ClusterMap, by: HotBy, limit: int, timeout_s: float
 ) -> tuple[HotKey, ...]:
-    """The hottest keys of the nodes that answer. Raises Unavailable if none does, PermissionDenied
-    if the user may not read all keys."""
+    """Returns the hottest keys across all responding nodes.
+
+    Raises Unavailable if no node responds, and PermissionDenied if the user cannot read all keys.
+    """
     if by not in get_args(HotBy):
         raise InvalidArgument(f"by is {by!r}; it must be one of {get_args(HotBy)}")
     if not 1 <= limit <= LIMIT_MAX:
@@ -80,7 +82,7 @@ async def ask_hot_keys(
         try:
             return await connections.to(node.address).call(HOT_KEYS, request, timeout_s)
         except CallFailed as error:
-            return error  # down, or of an older release
+            return error  # the node is down, or runs an older release
 
     heard = await asyncio.gather(*map(ask, cluster_map.nodes))
     answers = [each for each in heard if isinstance(each, pb.HotKeysResponse)]
@@ -115,8 +117,10 @@ async def ask_hot_spots(
     groups: Sequence[GroupStatus],
     timeout_s: float,
 ) -> tuple[HotSpot, ...]:
-    """The partitions that carry far more than their share, the hottest first. Asks for keys only if
-    there are any. `groups` are all partitions."""
+    """Returns the partitions with far more than their share of the load, hottest first.
+
+    `groups` is the status of all partitions. Hot keys are fetched only if a partition is hot.
+    """
     rates = [group.reads_per_s + group.writes_per_s for group in groups]
     total = sum(rates)
     hot_from = max(_SHARE_MIN, _TIMES_ITS_SHARE / len(rates)) * total
@@ -147,7 +151,7 @@ async def ask_hot_spots(
 
 
 def advice_on(keys: Sequence[HotKey], per_s: float, *, is_read: bool) -> str:
-    """Says what helps a partition that has these hot keys and so many reads or writes."""
+    """Returns advice for a partition with these hot keys and `per_s` reads or writes a second."""
     if not keys:
         return "none of its keys stands out"
     if keys[0].per_s >= _STANDS_OUT * per_s:

@@ -1,4 +1,4 @@
-"""Says who should lead, and waits until they do."""
+"""Sets the preferred leaders of partitions, and waits until they lead."""
 
 from __future__ import annotations
 
@@ -37,15 +37,15 @@ _NOBODY_LEADS: Final = "no node leads the meta group"
 
 @dataclass(frozen=True, slots=True)
 class LeaderPlacement:
-    """The preferred leader of each partition, and the actual one when the client looked last."""
+    """The preferred leader of each partition, and the actual leader when last checked."""
 
     preferred: tuple[NodeId, ...]
     leaders: tuple[NodeId | None, ...]
-    """None: no node that answered leads it."""
+    """The actual leader of each partition, or None if no responding node leads it."""
 
     @property
     def unsettled(self) -> tuple[PartitionId, ...]:
-        """The partitions that are not yet led by whom they should be led by."""
+        """The partitions that are not yet led by their preferred leader."""
         pairs = zip(self.preferred, self.leaders, strict=True)
         return tuple(
             PartitionId(number) for number, (wanted, leader) in enumerate(pairs) if leader != wanted
@@ -53,7 +53,7 @@ class LeaderPlacement:
 
 
 class ChangeRun:
-    """One request to change the cluster, made until it is answered: again changes nothing more."""
+    """The base class of idempotent admin requests, which are retried until a node responds."""
 
     def __init__(
         self,
@@ -67,11 +67,11 @@ class ChangeRun:
         self._deadline_s = deadline_s
         self._loop = asyncio.get_running_loop()
         self._problems: dict[str, None] = {}
-        """The reasons that nodes gave in the last try, each once."""
+        """The distinct failure reasons of the last attempt."""
         self._may_be_taken = False
 
     async def _taken(self, ask: Callable[[ClusterMap], Awaitable[T | None]]) -> T:
-        """The answer that `ask` gives in the end; while that is None, another try may do better."""
+        """Calls `ask` with the newest map until it gives a response. Raises at the deadline."""
         while True:
             self._problems.clear()
             answer = await ask(await self._newest_map())
@@ -87,11 +87,11 @@ class ChangeRun:
             await asyncio.sleep(POLL_S)
 
     async def _answer(self, method: Method[Q, R], request: Q, cluster_map: ClusterMap) -> R | None:
-        """The first answer; None: no node has given one. Raises InvalidArgument where the cluster
-        says that it cannot be done.
+        """Returns the first response of any node, or None. Raises InvalidArgument on rejection.
 
-        While one node takes long, the next one is asked, too: it may be that all are slow. So a
-        request may come late, and the epoch that it has seen keeps it from undoing a later one.
+        If a node is slow, the next one is asked without cancelling the first, because all may be
+        slow. So a request may arrive late; the epoch that it carries keeps it from undoing a later
+        change.
         """
         answers: list[R] = []
 
@@ -108,7 +108,7 @@ class ChangeRun:
     async def _answer_of(
         self, node: NodeInfo, method: Method[Q, R], request: Q, timeout_s: float
     ) -> R | None:
-        """None: it has failed."""
+        """Returns the response of `node`, or None if the call failed."""
         timeout_s = max(0.001, min(CALL_TIMEOUT_S, timeout_s))
         try:
             return await self._connections.to(node.address).call(method, request, timeout_s)
@@ -122,7 +122,7 @@ class ChangeRun:
         return None
 
     def _note(self, failure: Failure) -> None:
-        """Raises its error where the user may not do that: other nodes say the same."""
+        """Records a failure. Raises if access is denied, since other nodes would deny it too."""
         if failure.verdict in (Verdict.STRANGER, Verdict.DENIED):
             raise failure.error()
         self._problems[failure.detail] = None
@@ -133,10 +133,10 @@ class ChangeRun:
 
 
 class LeaderRun(ChangeRun):
-    """One request to gather leaders, or to spread them."""
+    """One request to gather the leaders on a node, or to spread them."""
 
     async def run(self, node_id: str) -> LeaderPlacement:
-        """Has `node_id` lead all that it holds; empty: spreads leaders over all nodes."""
+        """Makes `node_id` lead all its partitions, or spreads the leaders if it is empty."""
         request = admin_pb2.PreferLeadersRequest(node_id=node_id)
         cluster_map = await self._taken(partial(self._ask, request))
         while True:
@@ -148,7 +148,7 @@ class LeaderRun(ChangeRun):
     async def _ask(
         self, request: admin_pb2.PreferLeadersRequest, cluster_map: ClusterMap
     ) -> ClusterMap | None:
-        """The map that says so, from who leads the meta group."""
+        """Sends `request` to the meta group's leader. Returns the new map, or None to retry."""
         status = await ask_status(self._connections, cluster_map, self._left_s())
         node = None if status.meta.leader is None else cluster_map.node(status.meta.leader)
         if node is None:

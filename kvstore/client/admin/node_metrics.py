@@ -1,4 +1,4 @@
-"""Asks nodes for their metrics, for programs that show them: see docs/metrics.md."""
+"""Fetches and parses the metrics of nodes (docs/metrics.md)."""
 
 from __future__ import annotations
 
@@ -23,25 +23,25 @@ _LABEL: Final = re.compile(r'([a-z]+)="((?:[^"\\]|\\.)*)"')
 _ESCAPED: Final = re.compile(r"\\(.)")
 
 Labels = frozenset[tuple[str, str]]
-"""Names with their values."""
+"""Pairs of label name and value."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeMetrics:
-    """The figures of one node at one moment."""
+    """The metrics of one node at one point in time."""
 
     node_id: NodeId
     problem: str | None
-    """Why it did not answer; None: it did."""
+    """Why the node did not respond, or None if it did."""
     figures: Mapping[str, Mapping[Labels, float]]
-    """By name, and by labels with their values."""
+    """The samples by metric name, and then by their set of (label, value) pairs."""
 
     def total(self, name: str, **labels: str) -> float:
-        """Returns the sum of all figures of this name that have these labels; 0 without any."""
+        """Returns the sum of the samples of metric `name` that match `labels`, or 0."""
         return sum(figure for _, figure in self._matching(name, labels))
 
     def by(self, label: str, name: str, **labels: str) -> dict[str, float]:
-        """Returns the same for each value of `label`."""
+        """Returns the sums of the samples of `name` that match `labels`, grouped by `label`."""
         found: dict[str, float] = {}
         for own, figure in self._matching(name, labels):
             value = dict(own)[label]
@@ -49,7 +49,7 @@ class NodeMetrics:
         return found
 
     def histogram(self, name: str, **labels: str) -> Histogram:
-        """Returns the histogram of this name, all that have these labels together."""
+        """Returns the histogram `name`, merged over all series that match `labels`."""
         together = Histogram()
         up_to = self.by("le", f"{name}_bucket", **labels)
         before = 0.0
@@ -70,7 +70,7 @@ class NodeMetrics:
 async def ask_metrics(
     connections: Connections, cluster_map: ClusterMap, timeout_s: float
 ) -> tuple[NodeMetrics, ...]:
-    """Asks every node of the map; never fails, but says which nodes did not answer, and why."""
+    """Collects the metrics of every node. Unreachable nodes are reported, and raise no error."""
 
     async def ask(node: NodeInfo) -> NodeMetrics:
         try:
@@ -85,7 +85,7 @@ async def ask_metrics(
 
 
 def figures_in(text: str) -> dict[str, dict[Labels, float]]:
-    """The figures in a text that system/exposition.py wrote."""
+    """Parses the Prometheus text that system/exposition.py writes."""
     figures: dict[str, dict[Labels, float]] = {}
     for line in text.splitlines():
         found = _LINE.fullmatch(line)

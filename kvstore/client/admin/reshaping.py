@@ -1,4 +1,4 @@
-"""Asks the cluster to drain or to remove nodes, or to pause balance."""
+"""Asks the cluster to drain or remove nodes, or to pause rebalancing."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ ShapeChange = Literal["drain", "undrain", "remove", "remove-dead", "pause", "res
 
 
 class ReshapeRun(ChangeRun):
-    """One request."""
+    """One request to drain or remove a node, or to pause or resume rebalancing."""
 
     async def run(self, change: ShapeChange, node_id: str, *, dry_run: bool) -> bool:
-        """Whether it is done; False: others still take over what the node held, so ask again."""
+        """Requests the change. Returns False while others still take over the node's partitions."""
         known = get_args(ShapeChange)
         if change not in known:
             raise InvalidArgument(f"change is {change!r}; it must be one of {known}")
@@ -32,7 +32,7 @@ class ReshapeRun(ChangeRun):
     async def _ask(self, request: pb.ReshapeRequest, cluster_map: ClusterMap) -> bool | None:
         node = cluster_map.node(NodeId(request.node_id))
         if node is not None and not request.replica_id:
-            # A later node of the same name is not the one that was meant.
+            # Pin the replica id, so that a retry cannot affect a later node of the same name.
             request.replica_id = node.replica
         request.seen_epoch = cluster_map.epoch
         while True:

@@ -1,4 +1,4 @@
-"""Asks the leaders to compare the replicas of their groups, and waits for what comes of it."""
+"""Runs a scrub: asks leaders to compare the replicas of their groups, and polls for results."""
 
 from __future__ import annotations
 
@@ -26,39 +26,39 @@ CALL_TIMEOUT_S: Final = 2.0
 
 @unique
 class ScrubVerdict(StrEnum):
-    """How a comparison ended."""
+    """The outcome of comparing the replicas of one group."""
 
     AGREED = "agreed"
     """All replicas have the same state."""
     PARTIAL = "partial"
-    """Those that answered have the same state. Not all answered."""
+    """The replicas that responded have the same state, but some did not respond."""
     DIVERGED = "diverged"
-    """Some are named: a majority has another state, or they cannot read theirs."""
+    """Some replicas are damaged: they differ from the majority, or cannot read their state."""
     UNDECIDED = "undecided"
-    """They differ, and no state has a majority."""
+    """The replicas differ, and no state has a majority."""
     UNAVAILABLE = "unavailable"
-    """No leader could be asked in time."""
+    """No leader could be reached in time."""
 
 
 @unique
 class Finding(StrEnum):
-    """The verdict of a comparison on one replica."""
+    """What a scrub found for one replica."""
 
     SOUND = "sound"
     DAMAGED = "damaged"
     UNREADABLE = "unreadable"
     DIFFERS = "differs"
-    """From others, and nobody knows who is right."""
+    """The replica differs from others, but no majority shows which state is correct."""
     SILENT = "silent"
-    """It did not answer."""
+    """The replica did not respond."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicaScrub:
-    """The state of one replica at the index of the comparison."""
+    """The result of a scrub for one replica."""
 
     node: NodeId | None
-    """None: no node of the map."""
+    """The replica's node, or None if it is not in the cluster map."""
     replica: ReplicaId
     finding: Finding
     hash: int | None
@@ -66,19 +66,19 @@ class ReplicaScrub:
 
 @dataclass(frozen=True, slots=True)
 class GroupScrub:
-    """The comparison of one group."""
+    """The result of a scrub for one Raft group."""
 
     group: GroupId
     verdict: ScrubVerdict
     index: int | None
-    """As of which the states were compared; None: they were not."""
+    """The log index at which the replicas were compared, or None if they were not."""
     replicas: tuple[ReplicaScrub, ...] = ()
     problem: str = ""
-    """Why they were not."""
+    """Why the replicas could not be compared. Empty if they were."""
 
 
 ScrubProgress = Callable[[int, int], None]
-"""Told how many groups are done, of how many."""
+"""Called with the number of finished groups and the total."""
 
 _VERDICTS: Final[Mapping[int, ScrubVerdict]] = {
     admin_pb2.SCRUB_OUTCOME_AGREED: ScrubVerdict.AGREED,
@@ -89,8 +89,11 @@ _VERDICTS: Final[Mapping[int, ScrubVerdict]] = {
 
 
 class ScrubRun:
-    """One request to compare `groups`. However long that takes, it goes on as long as leaders are
-    at it; a group that has none for `timeout_s` is given up."""
+    """One scrub of `groups`.
+
+    It waits as long as leaders are working on it, but gives up on a group that has had no such
+    leader for `timeout_s`.
+    """
 
     def __init__(
         self,
@@ -109,18 +112,18 @@ class ScrubRun:
         self._names: dict[ReplicaId, NodeId] = {}
         self._follow(cluster_map)
         self._loop = asyncio.get_running_loop()
-        # By group: the answer, or None.
+        # By group: the result, or None while pending.
         self._done: dict[GroupId, GroupScrub | None] = dict.fromkeys(groups)
         # By group: the address of the leader that was asked.
         self._asked: dict[GroupId, str] = {}
-        # By group: what was committed before anybody was asked. Whatever comparison is of a later
-        # index will do: that its leader's first answer was lost does not make it an old one.
+        # By group: the commit index before the first request. Any scrub at a later index is recent
+        # enough, even if the leader's first response was lost.
         self._committed: dict[GroupId, int] = {}
         self._unasked_since_s = dict.fromkeys(self._done, self._loop.time())
         self._problems: dict[GroupId, str] = {}
 
     async def run(self) -> tuple[GroupScrub, ...]:
-        """Gives the results in the order of the groups. Fails only if the user is refused."""
+        """Returns the results in the order of the groups. Raises only if access is denied."""
         while True:
             await self._ask_leaders()
             await self._poll()
@@ -132,12 +135,12 @@ class ScrubRun:
             await asyncio.sleep(POLL_S)
 
     async def _ask_leaders(self) -> None:
-        """Asks those that lead what nobody was asked for."""
+        """Asks the leaders to start on the groups that have no scrub in progress."""
         unasked = [group for group in self._open() if group not in self._asked]
         if not unasked:
             return
         if any(group in self._problems for group in unasked):
-            # The node that leads may have been rebuilt: it is another replica then.
+            # The leading node may have been rebuilt, which gives it a new replica id.
             with contextlib.suppress(KVStoreError):
                 self._follow(await self._newest_map())
         status = await ask_status(self._connections, self._map, self._timeout_s)

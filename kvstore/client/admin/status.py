@@ -1,4 +1,4 @@
-"""The status of nodes and partitions, and where keys live."""
+"""The status of nodes and partitions, and the location of keys."""
 
 from __future__ import annotations
 
@@ -17,30 +17,30 @@ from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.status import CallFailed
 
 STATUS_TIMEOUT_S: Final = 1.0
-"""The client asks all nodes at once, and waits for each so long."""
+"""The timeout for each node's status. The client asks all nodes concurrently."""
 
 
 @dataclass(frozen=True, slots=True)
 class Location:
-    """Where a key lives."""
+    """The partition of a key, and the nodes that hold it."""
 
     key: bytes
     partition: PartitionId
     leader: NodeId | None
-    """None: not known at the moment."""
+    """The partition's leader, or None if currently unknown."""
     replicas: tuple[NodeId, ...]
-    """The preferred leader first."""
+    """The nodes that hold the partition, starting with the preferred leader."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """One node of the map; where it did not answer, what it would have said is None."""
+    """The status of one node. If the node did not respond, the fields that it reports are None."""
 
     node_id: NodeId
     replica: ReplicaId
     address: str
     problem: str | None = None
-    """Why it did not answer; None: it did."""
+    """Why the node did not respond, or None if it did."""
     version: str | None = None
     map_epoch: int | None = None
     uptime_s: float | None = None
@@ -49,50 +49,50 @@ class NodeStatus:
     messages_sent: int | None = None
     log_bytes: int | None = None
     leads: int | None = None
-    """Groups, the meta group among them."""
+    """The number of Raft groups that the node leads, including the meta group."""
     short_of_space: bool | None = None
-    """Its disk has so little room that it takes no writes."""
+    """Whether the node rejects writes because its disk is nearly full."""
     free_bytes: int | None = None
-    """On its disk; 0: not yet known."""
+    """Free disk space, or 0 if not known yet."""
     loop_lag_ms_p99: float | None = None
-    """How late its event loop ran what was due in the last minute, 99 of 100 times at most."""
+    """The 99th percentile of the event loop's lag over the last minute."""
     loop_lag_ms_max: float | None = None
     round_ms_p99: float | None = None
-    """The longest round of a tick: in 99 of 100 ticks of the last minute at most."""
+    """The 99th percentile of each tick's longest round, over the last minute."""
     round_ms_max: float | None = None
     log_write_ms_max: float | None = None
-    """The slowest write of its commit log of late, one under way included."""
+    """The slowest recent commit log write, including one still in progress."""
     unfit_reason: str | None = None
-    """Why it should not lead for now; empty: nothing is wrong with its disk."""
+    """Why the node should not lead for now. Empty if its disk is healthy."""
     scrubs: int | None = None
-    """Comparisons of replicas that it has heard the end of, since its start."""
+    """The number of completed scrubs that the node has seen since it started."""
     scrub_mismatches: int | None = None
     """The number of scrubs that found a mismatch."""
     scrub_age_s: float | None = None
     """The time since the last scrub; None if there was none."""
     scrubbed_replicas: int | None = None
-    """Replicas on it in whose last comparison all agreed."""
+    """The number of the node's replicas whose last scrub found all replicas in agreement."""
     rebuilds: int | None = None
-    """How often in a row it gave up damaged data and got them anew (`--rebuilds-max`)."""
-    level: int | None = None
-    """The highest feature level that its release knows (0 for 0.1.0)."""
-    data_bytes: int | None = None
-    """About how much its partitions take on its disk."""
-    warnings: Sequence[str] | None = None
-    """What operators should see to on its machine, such as a certificate that expires."""
-    open_transactions: int | None = None
-    """Transactions over several partitions that hold keys of those that it leads."""
-    form: str | None = None
-    """What it runs: "compiled", which is faster, or "interpreted"; empty: its release does not say.
+    """How many times in a row the node has discarded damaged data and rebuilt (`--rebuilds-max`).
     """
+    level: int | None = None
+    """The highest feature level that the node's release supports (0 for release 0.1.0)."""
+    data_bytes: int | None = None
+    """The approximate size of the node's partitions on disk."""
+    warnings: Sequence[str] | None = None
+    """Problems on the node's machine that need attention, such as an expiring certificate."""
+    open_transactions: int | None = None
+    """The number of cross-partition transactions with intents in partitions that the node leads."""
+    form: str | None = None
+    """The node's build: "compiled" (faster) or "interpreted". Empty if its release does not say."""
     tls: str | None = None
-    """Whether it encrypts connections: "off", "optional" or "required"; empty before 0.3.0."""
+    """The node's TLS mode: "off", "optional" or "required". Empty before release 0.3.0."""
     auth: str | None = None
-    """Whether it requires users: "off" or "on"; empty before 0.3.0."""
+    """Whether the node requires authentication: "off" or "on". Empty before release 0.3.0."""
 
     @property
     def is_reachable(self) -> bool:
-        """Whether it answered."""
+        """Whether the node responded."""
         return self.problem is None
 
 
@@ -101,42 +101,42 @@ _TOLD: Final = [
     for each in fields(NodeStatus)
     if each.name != "node_id" and each.name in admin_pb2.StatusResponse.DESCRIPTOR.fields_by_name
 ]
-"""The fields that a node's answer has under the same names."""
+"""The NodeStatus fields that are copied from the response fields of the same name."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeShape:
-    """The partitions of a node, and their changes."""
+    """The placement of partitions on one node, and any moves in progress."""
 
     zone: str
     weight: int
     is_draining: bool
-    """It is to hold nothing in the end."""
+    """Whether all partitions are being moved off the node."""
     votes: bool
-    """It votes in the meta group, which keeps the cluster map."""
+    """Whether the node votes in the meta group, which stores the cluster map."""
     partitions: int
-    """That it holds, those included that it is leaving, and those that come."""
+    """The number of partitions on the node, including those moving in or out."""
     coming: int
-    """Partitions whose data are on the way to it."""
+    """The number of partitions that are being copied to the node."""
     silent_s: float
-    """For how long the others have heard nothing of it."""
+    """The time since the other nodes last heard from this node."""
     waiting: str
-    """Why something waits that concerns the node; empty: nothing does."""
+    """Why a change to this node is blocked. Empty if none is."""
 
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """How partitions are spread over nodes, and what goes on."""
+    """The placement of partitions across the cluster, and the progress of rebalancing."""
 
     nodes: Mapping[NodeId, NodeShape]
     is_paused: bool
-    """Partitions are not moved for balance."""
+    """Whether rebalancing is paused."""
     moves: int
-    """Moves of partitions that are under way."""
+    """The number of partition moves in progress."""
     is_settled: bool
-    """Nothing is left to do."""
+    """Whether all changes are complete."""
     waiting: str
-    """Why something waits that concerns the whole cluster; empty: nothing does."""
+    """Why a cluster-wide change is blocked. Empty if none is."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,41 +146,44 @@ class GroupStatus:
     group: GroupId
     replicas: tuple[NodeId, ...]
     leader: NodeId | None
-    """None: no node that answered leads it."""
+    """The group's leader, or None if no responding node leads it."""
     term: int | None = None
     commit_index: int | None = None
     applied_index: int | None = None
     lag: Mapping[NodeId, int] | None = None
-    """Entries that each other member still misses; None without a leader."""
+    """The number of log entries that each follower is behind. None without a leader."""
     applied: Mapping[NodeId, int] | None = None
-    """The index that each member that answered has applied, by its own account."""
+    """The applied index that each responding member reports."""
     reads_per_s: float = 0.0
-    """What clients did in the last minute or two, on all members that answered."""
+    """The rate of client reads over the last minute or two, summed over responding members."""
     writes_per_s: float = 0.0
     bytes_per_s: float = 0.0
-    """Of keys and values: an estimate."""
+    """The estimated throughput of keys and values."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterStatus:
-    """The answers of all nodes within STATUS_TIMEOUT_S. They are not of one moment."""
+    """The status of all nodes and Raft groups.
+
+    Each node has one second to respond and reports separately, so this is not an atomic snapshot.
+    """
 
     cluster_id: str
     epoch: int
     nodes: tuple[NodeStatus, ...]
     meta: GroupStatus
     partitions: tuple[GroupStatus, ...]
-    """In order of partition."""
+    """The status of each partition, by partition number."""
     level: int = 0
-    """The feature level of the cluster. It rises by itself when all nodes know the next."""
+    """The cluster's feature level. It rises automatically once all nodes support the next one."""
     shape: Shape | None = None
-    """None: no node that answered leads the meta group."""
+    """The placement of partitions, or None if no responding node leads the meta group."""
     hot_spots: tuple[HotSpot, ...] = ()
-    """The partitions that carry far more than their share, the hottest first."""
+    """The partitions with far more than their share of the load, hottest first."""
 
     @property
     def older_nodes(self) -> tuple[NodeId, ...]:
-        """While an upgrade is not complete: the nodes that answered and run an older release."""
+        """The responding nodes that still run an older release during an upgrade."""
         if all((node.level or 0) <= self.level for node in self.nodes):
             return ()
         return tuple(
@@ -191,7 +194,7 @@ class ClusterStatus:
 
     @property
     def is_healthy(self) -> bool:
-        """Every node answered and every group has a leader."""
+        """Whether every node responded and every group has a leader."""
         groups = (self.meta, *self.partitions)
         return all(node.is_reachable for node in self.nodes) and all(
             group.leader is not None for group in groups
@@ -201,7 +204,7 @@ class ClusterStatus:
 async def ask_status(
     connections: Connections, cluster_map: ClusterMap, timeout_s: float
 ) -> ClusterStatus:
-    """Asks every node of the map; never fails, but says which nodes did not answer, and why."""
+    """Collects the status of every node. Unreachable nodes are reported, and raise no error."""
     answers = await asyncio.gather(
         *(_ask(connections, node, min(timeout_s, STATUS_TIMEOUT_S)) for node in cluster_map.nodes)
     )
@@ -230,8 +233,10 @@ async def ask_status(
 def _shape(
     cluster_map: ClusterMap, leaders: Leaders, answers: Sequence[admin_pb2.StatusResponse]
 ) -> Shape | None:
-    """The account of the meta group's leader. It may know nodes that `cluster_map` lacks, and the
-    other way round."""
+    """Returns the placement that the meta group's leader reports, or None.
+
+    That leader may know nodes that `cluster_map` lacks, and vice versa.
+    """
     leader = leaders[META_GROUP][0] if META_GROUP in leaders else None
     told = [each.shape for each in answers if each.replica_id == leader and each.HasField("shape")]
     if not told:
@@ -278,7 +283,7 @@ Leaders = dict[GroupId, tuple[ReplicaId, admin_pb2.ReplicaStatus]]
 
 
 def leaders_in(answers: Sequence[admin_pb2.StatusResponse]) -> Leaders:
-    """The leader of each group. If several say that they lead, the highest term counts."""
+    """Returns each group's leader. If several nodes claim to lead, the highest term wins."""
     leaders: Leaders = {}
     for answer in answers:
         for replica in answer.replicas:
@@ -293,7 +298,7 @@ def leaders_in(answers: Sequence[admin_pb2.StatusResponse]) -> Leaders:
 def _rates(
     answers: Sequence[admin_pb2.StatusResponse],
 ) -> dict[GroupId, tuple[float, float, float]]:
-    """Reads, writes and bytes per second of each group, on all its members together."""
+    """Returns each group's reads, writes and bytes per second, summed over its members."""
     rates: dict[GroupId, tuple[float, float, float]] = {}
     for answer in answers:
         for replica in answer.replicas:

@@ -1,1 +1,5 @@
-"""Locks with fencing tokens, and the queues of their waiters."""
+"""Locks with fencing tokens, and the queues of their waiters.
+
+Start with `lock`, which has Lock. `lock_wait` acquires a lock, `lock_queue` defines how waiters are
+stored, and `lock_events` notifies a waiter of its turn.
+"""

@@ -1,11 +1,12 @@
-"""Locks: a key that exists while somebody holds it.
+"""Distributed locks. A lock is a key that exists while the lock is held.
 
-The key holds the owner's random value and has a lifetime that a task renews at a third of it. Who
-wants the lock puts the key if it is absent, or waits until the holder does that for it
-(lock_wait.py). The revision of that put is the holder's *token*, which is larger for each later
-holder. Time alone makes no lock safe: a holder that was paused learns too late that its time was
-over. So what it writes carries the token (`fence`), and a partition that has seen a later one
-refuses the write. The lock's own partition sees each token before `acquire` returns.
+The key stores the owner's random id, with a TTL that a task renews after each third of it. To
+acquire the lock, a client puts the key if it is absent, or waits until the holder hands it over
+(lock_wait.py). The revision of that put is the *fencing token*, which grows with each holder.
+
+A TTL alone is not safe, because a paused holder learns too late that its lock has expired. So
+writes carry the token (`fence`), and a partition that has seen a later token rejects them. The
+lock's own partition sees each token before `acquire` returns.
 """
 
 from __future__ import annotations
@@ -30,17 +31,17 @@ if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient
 
 LOCK_TTL_S: Final = 10.0
-"""Where none is asked for."""
+"""The default TTL of a lock."""
 _OWNER_BYTES: Final = 16
 _TTL_MS_MIN: Final = 100
-"""It is renewed at a third of this, which takes some calls' time."""
+"""The shortest TTL. A third of it must leave time for a few calls to renew the lock."""
 _RELEASE_S_MAX: Final = 2.0
-"""How long a release is tried: the lock ends by itself soon after."""
+"""How long to try releasing a lock. If that fails, the lock expires with its TTL."""
 _CALL_S_MIN: Final = 0.001
 
 
 class Lock:
-    """A lock by name; made by `AsyncClient.lock`, for one holder at a time.
+    """A named distributed mutex with fencing tokens. `AsyncClient.lock` returns it.
 
     ```python
     async with kv.lock("{jobs}nightly", ttl=10) as lock:
@@ -49,26 +50,26 @@ class Lock:
             await kv.put(f"{{jobs}}{job}", "done", fence=lock.fence)
     ```
 
-    Where the lock cannot be kept alive `is_lost` becomes true and `check` raises: by the holder's
-    own clock, which goes on while its machine is suspended, so before anybody else holds it if all
-    clocks go at one pace.
+    If the lock cannot be renewed, `is_lost` becomes true and `check` raises LockLost. The holder
+    notices the loss before anyone else can acquire the lock, provided clocks run at the same rate.
+    Its clock keeps running while the machine is suspended.
 
-    A write with `fence` is safe whatever clocks do, and however long a holder sleeps. The lock's
-    own partition refuses it as soon as a later holder has acquired the lock, so give the lock and
-    its data the same hash tag. Any other partition refuses it only after a later holder has written
-    to that partition with its own fence.
+    A write with `fence` is safe regardless of clocks and pauses. The lock's own partition rejects
+    the write as soon as a later holder has acquired the lock, so give the lock and its data the
+    same hash tag. Any other partition rejects it only after a later holder has written to that
+    partition with its own fence.
 
-    Leaving the block releases the lock, also when the task is cancelled; where the cluster cannot
-    be reached then, the lock ends with its `ttl`. In the child of a fork it is not held: it stays
-    the parent's.
+    Leaving the block releases the lock, even if the task is cancelled. If the cluster is
+    unreachable then, the lock expires after its `ttl`. After a fork, only the parent holds the
+    lock.
 
-    Those who wait get the lock in their order. One that dies while it waits holds up the others for
-    its `ttl` at most, as a holder does. While somebody waits there are more keys, which begin with
-    the name of the lock and "/queue/".
+    Waiters get the lock in order of arrival. A waiter that dies delays the others by at most its
+    `ttl`, as a holder does. While there are waiters, the lock uses extra keys that begin with its
+    name followed by "/queue/".
     """
 
     name: bytes
-    """The key."""
+    """The lock's key."""
     _loop: AbstractEventLoop
 
     def __init__(
@@ -81,7 +82,7 @@ class Lock:
         boot_time: Callable[[], float] = boot_time,
         prefix: bytes = b"",
     ) -> None:
-        """`prefix` is that of the client."""
+        """`prefix` is the key prefix of `client`."""
         self.name = as_bytes("name", name)
         ttl_ms = checked_ttl_ms(ttl)
         if ttl_ms is None:
@@ -97,13 +98,13 @@ class Lock:
         self._owner = b""
         self._token: int | None = None
         self._ahead: Task[Head | None] | None = None
-        """Finds out who is next, where others may wait: so that takes no time on release."""
+        """Looks up the next waiter in advance, so that the release does not have to."""
         self._renewed_s = (0.0, 0.0)
-        """Since when the key has its lifetime, by the clocks of `_now_s`."""
+        """When the key's TTL was last renewed, on both clocks of `_now_s`."""
         self._lost: str | None = None
         self._keeper: Task[None] | None = None
         self._is_inherited = False
-        """The parent had it when this process was forked."""
+        """Whether the parent held the lock when this process was forked."""
         tell_in_child(self, Lock._on_fork)
 
     def _on_fork(self) -> None:
@@ -117,7 +118,7 @@ class Lock:
 
     @property
     def token(self) -> int:
-        """Of this holder: larger than that of every earlier one. LockLost where it is not held."""
+        """The fencing token, larger than every earlier holder's. Raises LockLost if not held."""
         if self._token is None:
             whose = " by this process, but by the one that it was forked from"
             raise LockLost(f"lock {self.name!r} is not held{whose * self._is_inherited}")
@@ -125,24 +126,27 @@ class Lock:
 
     @property
     def fence(self) -> Fence:
-        """Pass it to writes. The lock's partition refuses them once a later holder has acquired the
-        lock; other partitions, once a later holder has written there with its fence."""
+        """The value to pass as `fence` to the writes that this lock protects.
+
+        The lock's partition rejects these writes once a later holder has acquired the lock. Other
+        partitions reject them once a later holder has written there with its own fence.
+        """
         return Fence(self._queue.key, self.token)
 
     @property
     def is_lost(self) -> bool:
-        """Whether it was held, and others may hold it by now."""
+        """Whether the lock was acquired, but may have passed to another holder since."""
         if self._token is None:
             return False
         return self._lost is not None or self._age_s >= self._ttl_s
 
     @property
     def _age_s(self) -> float:
-        """How much of its lifetime may be over."""
+        """An upper bound on the time since the TTL was last renewed."""
         return max(now - then for now, then in zip(self._now_s(), self._renewed_s, strict=True))
 
     def _now_s(self) -> Moment:
-        """By two clocks. The loop's is there for those who run it in a time of their own."""
+        """Returns the event loop's time and the boot time. The former supports virtual time."""
         return self._loop.time(), self._boot_time()
 
     def check(self) -> None:
@@ -160,7 +164,7 @@ class Lock:
         await self.release()
 
     async def acquire(self) -> None:
-        """Waits until the lock is held; raises LockTimeout where another has it for too long."""
+        """Waits until the lock is acquired. Raises LockTimeout if it stays taken for too long."""
         if self._token is not None or self._owner:
             raise RuntimeError(f"{self!r} is in use; make another Lock for another holder")
         self._loop = asyncio.get_running_loop()
@@ -189,7 +193,7 @@ class Lock:
             self._ahead = self._loop.create_task(self._look_ahead(waiter.ahead))
 
     async def _renew(self, timeout_s: float) -> bool:
-        """False: the key is not this holder's any more."""
+        """Renews the TTL. Returns False if the key no longer belongs to this holder."""
         now_s = self._now_s()
         try:
             is_there = await self._client.touch(
@@ -202,7 +206,7 @@ class Lock:
         return is_there
 
     async def _keep(self) -> None:
-        """Renews the lock at a third of its lifetime, and more often when that fails."""
+        """Renews the lock after each third of its TTL, and more often after a failure."""
         third_s = min(self._ttl_s / 3, TIMEOUT_S_MAX)
         pause_s = max(0.0, third_s - self._age_s)
         while True:
@@ -219,7 +223,7 @@ class Lock:
                 pause_s = third_s / 10
 
     async def release(self) -> None:
-        """Lets others have the lock; does nothing where it is not held. Raises no KVStoreError."""
+        """Releases the lock, or does nothing if it is not held. Never raises a KVStoreError."""
         owner, self._owner = self._owner, b""
         if self._token is None:
             return
@@ -241,7 +245,7 @@ class Lock:
         await self._queue.pass_on(owner, Head() if ahead is None else await ahead)
 
     async def _finish(self, last_word: Callable[[], Awaitable[None]]) -> None:
-        """Says `last_word` even when cancelled, and then is cancelled; a second time leaves it."""
+        """Finishes `last_word` even if cancelled, then re-raises. A second cancel ends the wait."""
         task = asyncio.get_running_loop().create_task(_tried(last_word))
         try:
             await asyncio.shield(task)

@@ -1,4 +1,4 @@
-"""What the change stream tells somebody who waits for a lock."""
+"""Notifies a lock's waiter of its turn, through the change stream."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from kvstore.errors import ClusterReplaced, KVStoreError
 
 
 class LockNews:
-    """Follows one place, until its waiter is given the lock."""
+    """Watches one queue entry until its waiter is handed the lock."""
 
     def __init__(self, queue: LockQueue, on_replaced: Callable[[ClusterReplaced], None]) -> None:
-        """`on_replaced` is called if the cluster is gone for good."""
+        """`on_replaced` is called if another cluster has replaced this one."""
         self._queue = queue
         self._on_replaced = on_replaced
         self._came = asyncio.Event()
@@ -28,12 +28,15 @@ class LockNews:
 
     @property
     def is_live(self) -> bool:
-        """Whether it will tell."""
+        """Whether the watch is running, so that it will report a handover."""
         return self._has_started and self._following is not None and not self._following.is_over
 
     async def start(self, core: Core, place: bytes, revision: int, timeout_s: float) -> None:
-        """Waits so long for the cluster to tell of `place`: from `revision` on, or from where the
-        feed is, if that is later. The waiter's next try shows what happened before."""
+        """Starts watching the entry `place`, and waits up to `timeout_s` for the watch to start.
+
+        The watch begins at `revision`, or at the feed's position if that is later. The waiter's
+        next attempt detects anything that happened earlier.
+        """
         if self._following is None or self._following.is_over:
             dispatcher, _ = await core.begin(timeout_s)
             feed = feeds_of(core, dispatcher).feed()
@@ -47,11 +50,11 @@ class LockNews:
             await self._following.started(timeout_s)
             self._has_started = True
         except KVStoreError:
-            if self._following.is_over:  # refused: do not ask again at once
+            if self._following.is_over:  # rejected: do not retry immediately
                 await asyncio.sleep(timeout_s)
 
     async def wait(self, timeout_s: float) -> Call | None:
-        """Returns the waiter's call, once. None: none came in time, or the stream has ended."""
+        """Returns the next notification, or None on timeout or at the end of the stream."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._came.wait()
@@ -60,7 +63,7 @@ class LockNews:
         return call
 
     def close(self) -> None:
-        """There is no need for more."""
+        """Stops watching."""
         if self._following is not None:
             self._following.close()
 

@@ -1,28 +1,28 @@
-"""The queue of those who wait for a lock: where it is stored, and how the lock goes to the next.
+"""The queue of a lock's waiters: how it is stored, and how the lock is handed over.
 
-A waiter has a *place*: a key beside the lock's, which it keeps alive as a holder does its lock. The
-value is the lifetime that the lock is to have when this waiter gets it, in milliseconds. The *sign*
-is there while somebody waits, and expires some time after the last waiter has gone:
+Each waiter has an entry (`place`): a key next to the lock's, which the waiter renews as a holder
+renews its lock. The value is the TTL in milliseconds that the lock gets when this waiter acquires
+it. A marker key (`sign`) exists while there are waiters, and expires some time after the last one:
 
     nightly                                              the lock
-    nightly/queue/{nightly}/                             the sign
-    nightly/queue/{nightly}/00000000000004d2/5f0c…       a place
-    {jobs}nightly/queue/                                 the sign of the lock {jobs}nightly
-    {jobs}nightly/queue/0000000000000a2f/8d11…           a place
+    nightly/queue/{nightly}/                             the marker
+    nightly/queue/{nightly}/00000000000004d2/5f0c…       an entry
+    {jobs}nightly/queue/                                 the marker of the lock {jobs}nightly
+    {jobs}nightly/queue/0000000000000a2f/8d11…           an entry
 
-Places sort by the first number: the index of the partition's log at which the waiter found the lock
-held. The second is the value that the lock has while this waiter holds it.
+Entries sort by the first number: the partition's log index at which the waiter found the lock held.
+The second number is the lock's value while this waiter holds it.
 
-Whoever releases a lock gives it to the first place in one transaction, so nobody comes between. The
-transaction puts the place once more, with the value "given", and deletes it. Its waiter follows the
-place by the change stream, and so hears that it has the lock. The value goes on with the places
-that come next, as far as they are known: so the waiter need not look for them later.
+A release hands the lock to the first waiter in one transaction, so nobody can cut in. The
+transaction sets the entry to "given" and then deletes it. The waiter watches its entry, and so
+learns that it has the lock. The value also lists the next entries, as far as they are known, so the
+new holder need not look them up.
 
-Programs of release 0.1.0 have no places: they try again and again. So that they get a turn, too,
-one release in four frees the lock, and tells the first place by adding "free" to its value. Only
-the first place takes a free lock. Any other waiter that finds the lock free gives it to the first.
+Clients of release 0.1.0 have no entries and only poll. To give them a turn, one release in four
+frees the lock instead, and notifies the first waiter by appending "free" to its entry. Only the
+first waiter takes a free lock. Any other waiter that finds the lock free hands it to the first.
 
-Programs with different releases of this library share these keys: never change what they mean.
+Clients of different releases share these keys, so never change their meaning.
 """
 
 from __future__ import annotations
@@ -43,50 +43,51 @@ if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient
 
 SIGN_TTL_S_MIN: Final = 10.0
-"""Waiters renew the sign more often than this. So one with a short TTL cannot let the sign expire
-while others still wait."""
+"""The marker's minimum TTL. Waiters renew it more often than this, so a waiter with a short TTL
+cannot make it expire while others still wait.
+"""
 _MARK: Final = b"/queue/"
 _ARRIVAL_DIGITS: Final = 16
 _OWNER_DIGITS: Final = 32
 _GIVEN: Final = b"given"
 _FREE: Final = b"free"
 _KNOWN_MAX: Final = 8
-"""Places that are looked for at once."""
+"""The number of entries that one lookup reads."""
 _TRIES_MAX: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """One waiter's place."""
+    """One waiter's entry in the queue."""
 
     key: bytes
     owner: bytes
-    """What the lock's key has while this waiter holds it."""
+    """The value of the lock's key while this waiter holds the lock."""
     ttl_s: float
 
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """The head of the queue at some time."""
+    """The front of the queue, as read at some point."""
 
     sign_revision: int = 0
-    """0: there was no sign, so nobody waited."""
+    """The marker's revision, or 0 if it was absent and so there were no waiters."""
     places: tuple[Place, ...] = ()
-    """The first ones; none: nobody waited."""
+    """The first entries. Empty if there were no waiters."""
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """What a waiter hears when its turn has come."""
+    """The notification that a waiter's turn has come."""
 
     token: int = 0
-    """With which it was given the lock; 0: the lock is free."""
+    """The fencing token of the handed-over lock, or 0 if the lock is free to take."""
     ahead: Head | None = None
-    """Who comes next, if that is known."""
+    """The next waiters, if known."""
 
 
 class LockQueue:
-    """The queue of the lock `name`, a key of `client`, which puts `prefix` before it."""
+    """The queue of the lock `name`. `prefix` is the key prefix of `client`."""
 
     def __init__(self, client: AsyncClient, prefix: bytes, name: bytes) -> None:
         self.name = name
@@ -97,44 +98,47 @@ class LockQueue:
 
     @property
     def is_possible(self) -> bool:
-        """Whether the name of the lock allows other keys in its partition."""
+        """Whether the lock's name allows queue keys in the same partition."""
         return bool(self._sign)
 
-    # --- for those who wait
+    # --- for waiters
 
     def last_place(self, owner: bytes) -> bytes:
-        """The key of a place behind all that there are."""
+        """Returns the key for a new entry at the end of the queue."""
         arrival = self._client.index_of(self.name)
         return self._sign + b"%0*x/%s" % (_ARRIVAL_DIGITS, arrival, owner.hex().encode())
 
     def is_empty(self, sign_revision: int = 0) -> list[Compare]:
-        """Whether nobody waits: there is no sign, or it is unchanged since a look at the queue
-        found it at `sign_revision` and without places."""
+        """Returns comparisons that hold if there are no waiters.
+
+        Either the marker is absent, or it is still at `sign_revision`, at which the queue was
+        empty.
+        """
         return [Compare.mod_revision(self._sign, "==", sign_revision)] if self._sign else []
 
     def get_sign(self) -> list[Operation]:
-        """Reads the sign, if the lock can have one. Its version counts the renewals of places."""
+        """Returns a Get of the marker, if the lock can have one. Its version counts renewals."""
         return [Get(self._sign)] if self._sign else []
 
     def full(self, place: bytes) -> bytes:
-        """The whole key of `place`."""
+        """Returns the key `place` with the client's prefix."""
         return self._prefix + place
 
     def keeping(self, place: bytes, ttl_s: float) -> list[Operation]:
-        """What keeps a place."""
+        """Returns the writes that create or renew the entry `place` and the marker."""
         return [Put(place, _kept(ttl_s), ttl_s), Put(self._sign, b"", max(ttl_s, SIGN_TTL_S_MIN))]
 
     async def give_to_first(self, head: Head, timeout_s: float) -> None:
-        """Gives the lock to the first place of `head`, if the lock is free and the place exists."""
+        """Hands the lock to the first entry of `head`, if the lock is free and the entry exists."""
         is_there, gives = self._next(head, is_free=False)
         may_give = [Compare.absent(self.name), is_there]
-        with suppress(OutcomeUnknown):  # the next try will tell
+        with suppress(OutcomeUnknown):  # the next attempt reveals the outcome
             await self._client.transaction(may_give, gives, timeout_s=timeout_s)
 
-    # --- for those who release the lock
+    # --- for holders that release the lock
 
     async def head(self, timeout_s: float | None = None) -> Head:
-        """As it is now."""
+        """Reads the current front of the queue."""
         found = self._client.scan_records(
             prefix=self._sign, limit=1 + _KNOWN_MAX, timeout_s=timeout_s
         )
@@ -147,9 +151,9 @@ class LockQueue:
         return Head(sign_revision, tuple(places))
 
     async def pass_on(self, owner: bytes, head: Head | None) -> None:
-        """Gives the lock of `owner` to the first in the queue, or frees it if nobody waits.
+        """Hands the lock of `owner` to the first waiter, or frees it if there is none.
 
-        `head` is how the queue was some time ago, if that is known.
+        `head` is an earlier read of the queue, if available.
         """
         is_held = Compare.value(self.name, "==", owner)
         for _ in range(_TRIES_MAX if self._sign else 0):
@@ -160,11 +164,11 @@ class LockQueue:
             holder = done.results[0]
             if done.succeeded or not isinstance(holder, Record) or holder.value != owner:
                 return
-            head = None  # it has changed meanwhile
+            head = None  # the queue has changed
         await self._client.delete(self.name, if_value=owner)
 
     def _next(self, head: Head, *, is_free: bool) -> tuple[Compare, list[Operation]]:
-        """What must hold for `head` to be still true, and what then follows on a release."""
+        """Returns the condition that `head` is still valid, and the operations of the handover."""
         if not head.places:
             (is_empty,) = self.is_empty(head.sign_revision)
             return is_empty, [Delete(self._sign)]
@@ -176,13 +180,13 @@ class LockQueue:
             known = [(each.key[len(self._sign) :], _kept(each.ttl_s)) for each in others]
             goes_on = [
                 Put(self.name, place.owner, place.ttl_s),
-                Put(place.key, b" ".join((_GIVEN, *chain(*known)))),  # the next revision
+                Put(place.key, b" ".join((_GIVEN, *chain(*known)))),  # the lock's revision + 1
                 Delete(place.key),
             ]
         return Compare.exists(place.key), goes_on
 
     def call_in(self, change: Change[bytes]) -> Call | None:
-        """What a change of its place tells a waiter; None: nothing new."""
+        """Returns the notification in a change of a waiter's entry, or None."""
         said, *words = (change.value or b"").split(b" ")
         if said == _GIVEN:
             pairs = zip(words[::2], words[1::2], strict=False)
@@ -197,7 +201,7 @@ def _kept(ttl_s: float) -> bytes:
 
 
 def _sign(prefix: bytes, name: bytes) -> bytes:
-    """The key of the sign, without `prefix`. Empty: the name of the lock allows none."""
+    """Returns the marker's key without `prefix`. Empty if the lock's name allows no queue."""
     full = prefix + name
     sign = name + _MARK
     if routing_key(full) == full:
@@ -208,7 +212,7 @@ def _sign(prefix: bytes, name: bytes) -> bytes:
 
 
 def _place(key: bytes, value: bytes) -> Place | None:
-    """None: another program has put something else there."""
+    """Parses a queue entry. Returns None if another program stored something else there."""
     try:
         owner, ttl_ms = bytes.fromhex(key[-_OWNER_DIGITS:].decode()), int(value.split()[0])
     except (ValueError, IndexError):

@@ -1,18 +1,18 @@
-"""How a lock is waited for.
+"""Acquires a lock, and waits in its queue while the lock is held.
 
-A caller that finds a lock held takes a place in its queue (lock_queue.py), and follows that place
-by the change stream, which tells when the lock was given to it. Programs of release 0.1.0 tell
-nobody when they release a lock, and neither do holders that die. So waiters also try now and then.
-Any waiter that finds the lock free passes it to the first, so in a long queue each can try less
-often.
+A caller that finds the lock held adds an entry (`place`) to its queue (lock_queue.py), and watches
+that entry to learn when the lock is handed over. Clients of release 0.1.0 notify nobody when they
+release a lock, and neither do holders that die. So waiters also poll. Any waiter that finds the
+lock free hands it to the first in the queue, so each can poll less often in a long queue.
 
-Places have to be renewed, so only the first few waiters of one client have one. The others wait in
-the client at no cost. A place sorts by its waiter's first try, so they keep their turn.
+Entries must be renewed, so only the first few waiters of each client have one. The others wait
+inside the client at no cost. Entries sort by their waiter's first attempt, so no waiter loses its
+turn.
 
-Where the cluster keeps no changes nobody has a place, and waiters only try again and again.
+If the cluster keeps no change history, there are no entries and waiters only poll.
 
-A waiter that has got the lock renews it at once with its fence. From then on the lock's partition
-refuses the writes of all former holders.
+A waiter that gets the lock immediately renews it with its fence. From then on, the lock's partition
+rejects the writes of all former holders.
 """
 
 from __future__ import annotations
@@ -43,26 +43,27 @@ if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient
 
 Moment = tuple[float, float]
-"""By the clock of the event loop, and by one that goes on while the machine sleeps."""
+"""A time on two clocks: the event loop's, and one that keeps running during suspend."""
 LONG_AGO: Final = (-math.inf, -math.inf)
 
 _PAUSE_S_MIN: Final = 0.02
 _PAUSE_S_MAX: Final = 0.5
 _QUEUED_PAUSE_S: Final = 1.0
-"""Between two tries of a waiter that will be told, in a short queue."""
+"""The polling interval of a waiter that watches its entry, in a short queue."""
 _QUEUED_PAUSE_S_MAX: Final = SIGN_TTL_S_MIN / 2
 _SHORT_QUEUE: Final = 8
-"""In a queue of more waiters, the pauses grow with their number."""
+"""In a longer queue, the polling interval grows with the number of waiters."""
 PLACES_MAX: Final = 32
-"""Of one client for one lock. It is well above the number of places that a holder looks ahead, so
-that the next waiter has taken its place before its turn is planned."""
+"""Queue entries per client and lock. It is well above the number of entries that a holder looks
+ahead, so the next waiter has its entry before its turn is planned.
+"""
 _CALL_S_MIN: Final = 0.001
 _CONFIRM_S_MIN: Final = 1.0
-"""A lock that came at the last moment still gets this much time to be fenced."""
+"""The minimum timeout for fencing a lock, even if it was acquired just before the deadline."""
 
 
 class Waiter:
-    """Waits for one lock, for one holder."""
+    """One attempt to acquire a lock, including the wait in its queue."""
 
     def __init__(
         self,
@@ -74,7 +75,7 @@ class Waiter:
         random: Random,
         now_s: Callable[[], Moment],
     ) -> None:
-        """`owner` is the value that the lock's key has while this holder has it."""
+        """`owner` is the value of the lock's key while this waiter holds the lock."""
         self._client = client
         self._queue = queue
         self._owner = owner
@@ -85,34 +86,35 @@ class Waiter:
         self._now_s = now_s
         self._pause_s = _PAUSE_S_MIN
         self._is_held = False
-        """The lock was not free for this waiter when it last tried."""
+        """Whether an attempt has found the lock unavailable."""
         self._revision = 0
-        """The partition's revision then, or soon after."""
+        """The partition's revision at the last failed attempt, or soon after."""
         self._sign_version = 0
-        """The version of the queue's sign then; 0: there was none."""
+        """The version of the queue's marker key at that attempt, or 0 if it was absent."""
         self._waiters = 1
-        """An estimate: how often places were renewed between this waiter's last two tries."""
+        """Estimates the queue's length: the renewals between this waiter's last two attempts."""
         self._news = LockNews(queue, self._give_up)
         self._interruption = asyncio.timeout(None)
         self._replaced: ClusterReplaced | None = None
         self._place = b""
         self._room: asyncio.Semaphore | None = None
-        """Counts the client's places for this lock; None: this waiter is not counted yet."""
+        """Limits the client's entries for this lock. None until this waiter has a slot."""
         self._turn: list[Compare] | None = None
-        """What must hold for the next try to take the free lock, if nobody is ahead of this waiter.
-        None: that is not known, so it takes the lock only if nobody waits."""
+        """The conditions for taking the free lock in the next attempt, if this waiter is first.
+        None if unknown: the attempt then takes the lock only if the queue is empty.
+        """
         self.had_place = False
-        """Whether it waited in the queue, where others may be."""
+        """Whether this waiter joined the queue, which may have other waiters."""
         self.alive_s = LONG_AGO
-        """The lock that `wait` gave has got its lifetime after that."""
+        """A time just before the TTL of the acquired lock was last set."""
         self.ahead: Head | None = None
-        """Who comes next, if that is known."""
+        """The next waiters, if known."""
         self.may_hold = False
-        """It may have the lock, or get it as long as it does not leave."""
+        """Whether this waiter may hold the lock, or may be handed it until it calls `leave`."""
 
     @property
     def _left_s(self) -> float:
-        """How long the next call may take."""
+        """The timeout for the next call."""
         return max(_CALL_S_MIN, self._deadline_s - self._now_s()[0])
 
     @property
@@ -120,7 +122,7 @@ class Waiter:
         return self._now_s()[0] >= self._deadline_s
 
     async def wait(self) -> int:
-        """Returns the token when it has the lock; raises LockTimeout where that takes too long."""
+        """Acquires the lock and returns its fencing token. Raises LockTimeout at the deadline."""
         try:
             async with self._interruption:
                 return await self._wait()
@@ -132,13 +134,13 @@ class Waiter:
                 self._room.release()
 
     async def leave(self) -> None:
-        """Gives up the place, and the lock if it was given to it."""
+        """Deletes the queue entry, and releases the lock if it was handed to this waiter."""
         if self._place:
             await self._client.delete(self._place)
         await self._queue.pass_on(self._owner, None)
 
     def _give_up(self, problem: ClusterReplaced) -> None:
-        """Ends `wait`, even during a call that would go on until the deadline."""
+        """Aborts `wait`, even during a call that would otherwise run until the deadline."""
         if self._replaced is None:
             self._replaced = problem
             self._interruption.reschedule(0)
@@ -162,8 +164,10 @@ class Waiter:
         )
 
     async def _try(self) -> int:
-        """Takes the lock if it is free and nobody is ahead, and returns the token. Otherwise it
-        takes or renews its place, and returns 0."""
+        """Takes the lock if it is free and no waiter is ahead, and returns the token.
+
+        Otherwise creates or renews this waiter's queue entry, and returns 0.
+        """
         queue, name = self._queue, self._queue.name
         turn, self._turn = self._turn, None
         may_take = [Compare.absent(name), *(queue.is_empty() if turn is None else turn)]
@@ -185,7 +189,7 @@ class Waiter:
         except OutcomeUnknown:
             if self._is_late:
                 raise
-            return 0  # the next try will tell
+            return 0  # the next attempt reveals the outcome
         except KVStoreError:
             self.may_hold = before
             raise
@@ -196,16 +200,16 @@ class Waiter:
         return await self._found(*cast("list[Record | None]", result.results[:2]))
 
     async def _found(self, lock: Record | None, sign: Record | None = None) -> int:
-        """Acts on what a failed try has read. Returns the token if the lock is this waiter's."""
+        """Handles what a failed attempt read. Returns the token if the lock is ours, or 0."""
         before, self._sign_version = self._sign_version, 0 if sign is None else sign.version
         self._waiters = self._sign_version - before if before else 1
         if lock is None:
             await self._serve_first()
         elif lock.value == self._owner:
-            # Got by a try whose answer was lost, or given to it just now.
+            # Taken by an attempt whose response was lost, or handed over just now.
             self.may_hold = True
             return lock.create_revision
-        elif not lock.expiry_ms:  # a lock's has a lifetime
+        elif not lock.expiry_ms:  # a lock's key always has a TTL
             raise InvalidArgument(
                 f"key {self._queue.name!r} holds a value that does not expire, and no lock: lock "
                 "another name"
@@ -213,7 +217,7 @@ class Waiter:
         return 0
 
     async def _serve_first(self) -> None:
-        """The lock is free, but others may be ahead: gives it to the first in the queue."""
+        """Hands the free lock to the first waiter, or prepares to take it if none is ahead."""
         head = await self._queue.head(self._left_s)
         if not head.places:
             self._turn = self._queue.is_empty(head.sign_revision)
@@ -223,7 +227,7 @@ class Waiter:
             await self._queue.give_to_first(head, self._left_s)
 
     async def _pause(self) -> int:
-        """Returns the token when it was given the lock, or 0 when it is time to try."""
+        """Waits for a handover and returns its token, or 0 when the next attempt is due."""
         if self._turn is not None:
             return 0
         if self._is_held and self._room is None:
@@ -246,7 +250,7 @@ class Waiter:
         return 0
 
     async def _wait_for_room(self) -> None:
-        """Chooses the place, and waits until the client has room for it."""
+        """Chooses the queue entry's key, and waits for one of the client's PLACES_MAX slots."""
         if self._queue.is_possible:
             self._place = self._queue.last_place(self._owner)
         rooms = self._client._core.lock_rooms
@@ -259,14 +263,16 @@ class Waiter:
         self._room = room
 
     def _next_pause_s(self, usual_s: float) -> float:
-        """About `usual_s`: longer in a long queue, but short enough to keep the place alive, and
-        with jitter, so that waiters do not try together."""
+        """Returns about `usual_s`, with jitter so that waiters do not poll together.
+
+        The pause grows in a long queue, but stays short enough to keep the entry alive.
+        """
         stretched_s = usual_s * max(1.0, self._waiters / _SHORT_QUEUE)
         pause_s = min(stretched_s, _QUEUED_PAUSE_S_MAX, self._ttl_s / 3)
         return min(self._random.uniform(0.5, 1.0) * pause_s, self._left_s)
 
     async def _confirm(self, token: int) -> bool:
-        """Renews the lock with its fence, and leaves the queue. False: the lock is lost already."""
+        """Renews the lock with its fence and leaves the queue. Returns False if already lost."""
         name = self._queue.name
         renews: list[Operation] = [Touch(name, self._ttl_s)]
         if self.had_place:
@@ -278,5 +284,5 @@ class Waiter:
         try:
             return (await renew(fence=Fence(self._queue.key, token))).succeeded
         except Fenced:
-            # A program has written with a larger token of its own, which fences former holders too.
+            # A program wrote with a larger token of its own, which fences former holders too.
             return (await renew()).succeeded

@@ -1,7 +1,7 @@
 """Counts and deletes ranges of keys, page by page.
 
-Neither is atomic: whoever reads meanwhile sees some keys gone, and a key that is put into the range
-meanwhile is deleted or stays. So a delete whose outcome is unknown is simply made again.
+Neither is atomic: concurrent readers see a partly deleted range, and a key that is written
+concurrently may or may not be deleted. So a delete with an unknown outcome is simply retried.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from kvstore.codec.scan import Page, Scan, encode_scan
 from kvstore.errors import OutcomeUnknown
 
 COUNTED_KEYS_MAX: Final = 4096
-"""In one page: a node counts them in one go, some milliseconds, while all else waits."""
+"""Keys per page. A node counts a page in one step, which blocks it for a few milliseconds."""
 COUNTED_BYTES_MAX: Final = 1 << 20
 COUNTED_AT_ONCE: Final = 8
-"""Partitions."""
+"""The number of partitions that are counted concurrently."""
 DELETED_KEYS_MAX: Final = 1000
-"""In one page."""
+"""Keys per page."""
 TRIES_MAX: Final = 5
-"""Of a page in which deletes had an unknown outcome."""
+"""Attempts per page, while some of its deletes have an unknown outcome."""
 
 CountProgress = Callable[[int], None]
-"""Told how many keys are counted so far."""
+"""Called with the number of keys counted so far."""
 DeleteProgress = Callable[[int], None]
-"""Told how many keys are deleted so far."""
+"""Called with the number of keys deleted so far."""
 
 _DELETE: Final = int(OperationKind.DELETE)
 
@@ -47,7 +47,7 @@ async def count_keys(
     receipts: list[Receipt] | None,
     timeout_s: float | None,
 ) -> int:
-    """How many keys are in `wanted`; `timeout_s` is for each page."""
+    """Returns the number of keys in `wanted`. `timeout_s` applies to each page."""
     effective_timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, _ = await core.begin(effective_timeout_s)
     if wanted.is_empty:
@@ -89,9 +89,9 @@ async def delete_keys(
     receipts: list[Receipt] | None,
     timeout_s: float | None,
 ) -> int:
-    """Deletes the keys in `wanted`, and says how many there were; `timeout_s` is for each page.
+    """Deletes the keys in `wanted`, and returns their number. `timeout_s` applies to each page.
 
-    Raises what a delete raises. Keys before those of which `progress` was told last are gone then.
+    Raises the error of a failed delete. The pages already reported to `progress` stay deleted.
     """
     effective_timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, _ = await core.begin(effective_timeout_s)
@@ -119,7 +119,7 @@ async def _delete_page(
             elif isinstance(outcome, BaseException):
                 raise outcome
             else:
-                # What is not there the second time was deleted the first time.
+                # If a retry finds the key absent, the earlier attempt deleted it.
                 deleted += outcome != 0 or turn > 1
         if not unknown:
             break

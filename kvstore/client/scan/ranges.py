@@ -1,4 +1,4 @@
-"""Which keys a scan, a count or a deletion is about, and in which direction."""
+"""The key range and direction of a scan, count or range delete."""
 
 from __future__ import annotations
 
@@ -21,20 +21,22 @@ class Range:
 
     start: bytes
     end: bytes | None
-    """None: to the last key."""
+    """The exclusive upper bound, or None for no bound."""
     limit: int | None = None
     keys_only: bool = False
     reverse: bool = False
-    """From the last key down to the first."""
+    """Whether the order is descending."""
 
     @property
     def is_empty(self) -> bool:
-        """No key can be in it."""
+        """Whether the range cannot contain any key."""
         return self.limit == 0 or (self.end is not None and self.end <= self.start)
 
     def partitions(self, count: int) -> Sequence[int]:
-        """Those of `count` that can have keys of it: one for a single key, and if all keys share a
-        part in braces."""
+        """Returns the partitions, out of `count`, that may have keys in this range.
+
+        That is one partition if the range is a single key, or if all its keys share a hash tag.
+        """
         if self.end == self.start + b"\0":
             return [partition_of_hash(key_hash(self.start), count)]
         tagged = self.start[: self.start.find(b"}") + 1]
@@ -44,18 +46,18 @@ class Range:
         return [partition_of_hash(key_hash(tagged), count)]
 
     def beyond(self, key: bytes) -> Range:
-        """What is left of it when `key` was the last one that was given."""
+        """Returns the rest of the range after `key`, in scan direction."""
         if self.reverse:
             return replace(self, end=key)
         return replace(self, start=key + b"\0")
 
     def cursor(self) -> Cursor:
-        """That of a scan which has not begun."""
+        """Returns the cursor at the start of a scan of this range."""
         return Cursor("", self.start, self.end, self.reverse, None)
 
 
 def is_within(prefix: bytes, start: bytes, end: bytes | None) -> bool:
-    """Whether all keys with start ≤ key < end begin with `prefix`."""
+    """Returns whether all keys with start ≤ key < end begin with `prefix`."""
     after = after_prefix(prefix)
     return start >= prefix and (after is None or (end is not None and end <= after))
 
@@ -63,10 +65,9 @@ def is_within(prefix: bytes, start: bytes, end: bytes | None) -> bool:
 def asked_range(
     within: bytes, prefix: object, start: object, end: object, limit: object = None
 ) -> Range:
-    """The keys that begin with `prefix` and are in start ≤ key < end, where given.
+    """Returns the range of keys with start ≤ key < end that begin with `prefix`; each is optional.
 
-    All of them begin with `within`, which the caller does not name. Raises InvalidArgument that
-    names what is wrong.
+    `within` is the client's prefix, which is prepended to all bounds. Raises InvalidArgument.
     """
     first, last = optional_bytes("start", start), optional_bytes("end", end)
     common = within + (optional_bytes("prefix", prefix) or b"")
@@ -89,9 +90,9 @@ def asked_scan(
     *,
     keys_only: bool = False,
 ) -> tuple[Range, Cursor]:
-    """The range of a scan, and where it begins; with a cursor, the range that it has.
+    """Returns a scan's range and starting position. A `cursor` supplies both.
 
-    Raises InvalidArgument where another is given beside it, or where it is none.
+    Raises InvalidArgument if the cursor is invalid, or is given together with a range or direction.
     """
     if cursor is None:
         wanted = asked_range(within, prefix, start, end, limit)
@@ -110,7 +111,7 @@ def asked_scan(
 
 
 def decoded_cursor(cursor: object) -> Cursor:
-    """The place in `cursor`; raises InvalidArgument where it is none."""
+    """Decodes a scan cursor. Raises InvalidArgument if it is invalid."""
     if not isinstance(cursor, str):
         raise InvalidArgument(f"cursor must be a str, not {type(cursor).__name__}")
     try:

@@ -1,11 +1,11 @@
-"""Scans over all partitions: pages of each, merged in byte order.
+"""Scans across all partitions, which merge the pages of each partition in byte order.
 
-Keys are spread over partitions by hash, so every partition has its share of any range. One page of
-each is asked for at first and one more as soon as a page begins to be used: what is held is bounded
-by two pages for each partition, and pages are smaller where there are many.
+Keys are hashed to partitions, so any range spans all of them. A scan requests one page per
+partition, and prefetches the next as soon as it starts on a page. So it buffers at most two pages
+per partition, and uses smaller pages if there are many partitions.
 
-A consistent scan has each partition's leader open a view, and reads all pages from it. Where a view
-is gone the scan ends with ScanExpired: it never goes on with what there is now.
+For a consistent scan, each partition's leader opens a snapshot (`view`) that serves all pages. If a
+snapshot is lost, the scan raises ScanExpired; it never falls back to current data.
 """
 
 from __future__ import annotations
@@ -34,17 +34,18 @@ from kvstore.operations.arguments import checked_flag
 T = TypeVar("T")
 
 HELD_BYTES_AIM: Final = 8 << 20
-"""By one scan: two pages for each partition, together."""
+"""The target for the bytes that one scan buffers: two pages per partition, in total."""
 PAGE_BYTES_MIN: Final = 32 << 10
 KEEP_AFTER_S: Final = 5.0
-"""A view of which nothing was asked for so long is kept alive by a word: keys need not come from
-all partitions in turn, and whoever reads them may pause."""
+"""A snapshot that was idle this long gets a keep-alive. A partition may have no keys in a long
+stretch of the range, and the reader may pause.
+"""
 PAUSE_S_MAX: Final = 600.0
-"""After that a reader counts as gone, and the nodes let go of what is kept for it."""
+"""After a pause this long, keep-alives stop and the nodes release the scan's snapshots."""
 
 
 class _Last:
-    """A key that comes first where it is greater: for scans in reverse."""
+    """A key that sorts in descending order, for reverse scans."""
 
     __slots__ = ("key",)
 
@@ -56,34 +57,34 @@ class _Last:
 
 
 class Merge:
-    """The parts of all partitions as one, and where it stands."""
+    """Merges the entries of all partitions into one ordered stream, and tracks its position."""
 
     def __init__(self, wanted: Range, since: Cursor, asking: Asking) -> None:
-        """`since` is where it goes on; that of a consistent scan has the number of its view."""
+        """`since` is the starting position. For a consistent scan, it includes the snapshot id."""
         self._wanted = wanted
         self._asking = asking
         self._since = since
         self.is_consistent = since.view != 0
         self.last = since.last
-        """The key that was given last."""
+        """The last key that was yielded."""
         self.revisions: dict[int, int] = {}
-        """As of which the views are, by partition; known from the first entry on."""
+        """The revision of each partition's snapshot, known from the first entry on."""
         self._is_pinned = False
-        """Another scan will go on in the view: it stays open when this one ends."""
+        """Whether the snapshots stay open after this scan ends, for another scan to resume."""
         self._is_over = False
         self.was_cancelled = False
         self._given = 0
         self._parts: list[Part] = []
         self._paused_s = 0.0
-        """For how long no entry was given."""
+        """The time since the last entry was yielded."""
         self._keeper: TimerHandle | None = None
 
     def cursor(self, last: bytes | None) -> str:
-        """Where it stands when `last` was given last."""
+        """Returns the cursor that resumes after the key `last`."""
         return encode_cursor(replace(self._since, last=last, view=0, revisions={}))
 
     def pin(self) -> str:
-        """A cursor with which another scan goes on in the views of this one."""
+        """Keeps the snapshots open, and returns a cursor that resumes in them."""
         if not self.is_consistent or not self.revisions or self._is_over:
             raise InvalidArgument(
                 "only a consistent scan can be pinned, while it is under way: after its first "
@@ -98,8 +99,7 @@ class Merge:
         convert: Callable[[bytes, bytes], T],
         cut: int,
     ) -> AsyncGenerator[T, None]:
-        """The results of `convert`, in order. It gets each key without its first `cut` bytes, and
-        the record."""
+        """Yields `convert(key, record)` in order, with the first `cut` bytes of keys removed."""
         try:
             dispatcher = await start()
         except asyncio.CancelledError:
@@ -111,7 +111,7 @@ class Merge:
         limit = self._wanted.limit
         order: Callable[[bytes], Any] = _Last if self._wanted.reverse else bytes
         try:
-            # Keys of different partitions differ: the numbers in the heap are never compared.
+            # Partitions share no keys, so the heap never compares the partition numbers.
             firsts = [(number, await part.load()) for number, part in enumerate(parts)]
             heap = [(order(row[0]), number, row) for number, row in firsts if row is not None]
             heapify(heap)
@@ -136,12 +136,12 @@ class Merge:
             self._close(dispatcher)
             raise
         finally:
-            # Where nodes take long to let go of views, they do it alone.
+            # Wait only briefly for slow nodes: they release the snapshots without us.
             if closing := self._close(dispatcher):
                 await asyncio.wait(closing, timeout=LAST_WORD_S)
 
     def _begin(self, dispatcher: Dispatcher) -> list[Part]:
-        """Asks for first pages; raises InvalidArgument where the cursor is of another cluster."""
+        """Requests the first pages. Raises InvalidArgument for a cursor of another cluster."""
         since, wanted, partitions = self._since, self._wanted, dispatcher.partitions
         cluster_id = dispatcher.routing.header[0]
         if since.cluster_id not in ("", cluster_id):
@@ -177,7 +177,7 @@ class Merge:
         )
 
     def _keep_alive(self, dispatcher: Dispatcher, given: int) -> None:
-        """`given` entries had been given KEEP_AFTER_S ago."""
+        """Renews idle snapshots. `given` is the number of entries yielded KEEP_AFTER_S ago."""
         self._paused_s = self._paused_s + KEEP_AFTER_S if given == self._given else 0.0
         if self._paused_s > PAUSE_S_MAX or dispatcher.closed:
             return
@@ -187,7 +187,7 @@ class Merge:
         self._keep_alive_later(dispatcher)
 
     def _close(self, dispatcher: Dispatcher) -> list[Future[Page]]:
-        """Lets go of pages and views; what the nodes were told of these."""
+        """Releases pages and snapshots. Returns the futures of the close requests."""
         self._is_over = True
         if self._keeper is not None:
             self._keeper.cancel()
@@ -200,26 +200,28 @@ class Merge:
 
 
 def interrupted() -> ScanExpired:
-    """The error of a scan that is asked for more after an interruption. To end in silence would
-    make it look complete."""
+    """Returns the error for reading on after a cancellation.
+
+    Ending silently instead would make the scan look complete.
+    """
     return ScanExpired(
         "the scan was interrupted, and cannot go on; continue with `scan(cursor=…)` and its cursor"
     )
 
 
 def close_views(dispatcher: Dispatcher, view: int, partitions: int) -> list[Future[Page]]:
-    """Tells the nodes to let go of the views of that number."""
+    """Asks all partitions to release the snapshot `view`. Returns the futures of the requests."""
     said: list[Future[Page]] = []
-    with contextlib.suppress(ResourceExhausted):  # this is no time to complain
+    with contextlib.suppress(ResourceExhausted):  # best effort: snapshots expire anyway
         said.extend(say(dispatcher, each, view, ViewAction.CLOSE) for each in range(partitions))
     return said
 
 
 class AsyncScan(Generic[T]):
-    """The entries of a scan, in order: `async for`. Made by AsyncClient's methods.
+    """An async iterator over the entries of a scan, in key order. `AsyncClient.scan` returns it.
 
-    `aclose` ends it early and lets go of pages fetched ahead and of views (`contextlib.aclosing`);
-    one that was used up, or that nobody holds any more, does so by itself.
+    `aclose` ends the scan early, and releases its prefetched pages and snapshots
+    (`contextlib.aclosing`). A scan that is exhausted or garbage-collected closes automatically.
     """
 
     def __init__(
@@ -233,14 +235,17 @@ class AsyncScan(Generic[T]):
         views: Random | None,
         prefix: bytes = b"",
     ) -> None:
-        """`since` is where it goes on; `views` draws a number for a consistent scan, None: it is
-        none, unless the cursor is of one. Entries name keys without `prefix`."""
+        """`since` is the starting position, and entries omit `prefix` from their keys.
+
+        `views` generates the snapshot id of a consistent scan. With None, the scan is consistent
+        only if `since` is a pinned cursor.
+        """
         if views is not None and not since.view:
             since = replace(since, view=views.getrandbits(63) + 1)
         self._prefix = prefix
         self._first = since.last
-        # Apart from the scan, so that it and its generator make no cycle: one that nobody holds any
-        # more ends at once.
+        # A separate object avoids a reference cycle between the scan and its generator, so an
+        # unreferenced scan closes immediately.
         self._merge = Merge(wanted, since, asking)
         self._entries = self._merge.entries(start, convert, len(prefix))
 
@@ -253,44 +258,49 @@ class AsyncScan(Generic[T]):
         return self._entries.__anext__()
 
     async def aclose(self) -> None:
-        """Ends it; may be called twice."""
+        """Ends the scan and releases its resources. Calling it again is harmless."""
         await self._entries.aclose()
 
     @property
     def cursor(self) -> str:
-        """Where it stands, behind the last entry that was given: hand it to `scan(cursor=…)` of any
-        client of the same cluster, at any time, and it goes on there. It holds range and direction,
-        not the limit; what was written meanwhile is seen or not as its place in the order says."""
+        """The position after the last entry returned. Pass it to `scan(cursor=…)` to resume.
+
+        A cursor works at any time, in any client of the same cluster. It includes the range and
+        direction, but not the limit. The resumed scan sees new writes only to keys that are still
+        ahead of the cursor.
+        """
         return self._merge.cursor(self._merge.last)
 
     @property
     def _first_cursor(self) -> str:
-        """`cursor`, as if no entry had been given yet."""
+        """The cursor at which this scan began."""
         return self._merge.cursor(self._first)
 
     def cursor_behind(self, key: bytes) -> str:
-        """`cursor`, as if `key` were the last one that was given."""
+        """Returns a cursor that resumes after `key`."""
         return self._merge.cursor(self._prefix + key)
 
     def pin(self) -> str:
-        """A cursor with which another scan goes on in this one, of the same revisions.
+        """Returns a cursor with which another scan resumes this one, at the same revisions.
 
-        For consistent scans, after an entry and before the end. The nodes keep the snapshot after
-        this scan closes, until the other scan ends or you call `unpin`. It expires after 30 s
-        without use; resuming then raises ScanExpired. Raises InvalidArgument if there is no
-        snapshot to keep.
+        Only for consistent scans, after the first entry and before the end. The nodes keep the
+        snapshot after this scan closes, until the other scan ends or you call `unpin`. It expires
+        after 30 s without use; resuming then raises ScanExpired. Raises InvalidArgument if there is
+        no snapshot to keep.
         """
         return self._merge.pin()
 
     @property
     def is_consistent(self) -> bool:
-        """Whether it was asked to be, or goes on in one that is."""
+        """Whether the scan reads from snapshots, due to `consistent=True` or a pinned cursor."""
         return self._merge.is_consistent
 
     @property
     def revisions(self) -> dict[int, int]:
-        """As of which revision a consistent scan shows each partition; known from the first entry
-        on, and empty for other scans."""
+        """The revision at which a consistent scan reads each partition.
+
+        It is known from the first entry on, and empty for other scans.
+        """
         return dict(self._merge.revisions)
 
 
@@ -304,7 +314,7 @@ def begin_scan(
     receipts: list[Receipt] | None = None,
     timeout_s: float | None = None,
 ) -> AsyncScan[T]:
-    """See AsyncClient.scan. `convert` makes an entry of a key, without `prefix`, and its record."""
+    """Implements `AsyncClient.scan`. `convert` builds an entry from unprefixed key and record."""
     wanted, since = asked
     has_view = checked_flag("consistent", consistent) or since.view != 0
     kind, bound = kind_of_scans(consistency, consistent=has_view)
@@ -318,12 +328,12 @@ def begin_scan(
 
 
 def only_key(key: bytes, _record: bytes) -> bytes:
-    """The key alone, as `scan_keys` gives it."""
+    """Returns just the key, as the entry of `scan_keys`."""
     return key
 
 
 async def next_of(scan: AsyncScan[T], count: int) -> list[T]:
-    """So many entries; fewer where there are no more."""
+    """Returns the next `count` entries of `scan`, or fewer at its end."""
     entries: list[T] = []
     async for entry in scan:
         entries.append(entry)

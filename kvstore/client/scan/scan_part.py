@@ -1,4 +1,4 @@
-"""One partition's part of a scan: the page in use and the one that is fetched ahead."""
+"""One partition's part of a scan: the current page and the prefetched page."""
 
 from __future__ import annotations
 
@@ -18,29 +18,32 @@ from kvstore.codec.scan import Page, Scan, ViewAction, encode_scan
 from kvstore.errors import ResourceExhausted, ScanExpired, Unavailable
 
 PAUSE_S_MIN: Final = 0.05
-"""Of a reader for whom a page is asked for again; else there would hardly be time for it."""
+"""A failed prefetch is retried only if the reader paused this long; else little time is left."""
 LAST_WORD_S: Final = 1.0
-"""For so long a node is told to let go of a view; then it does so by itself."""
+"""The timeout for closing or renewing a snapshot. A node that misses the request lets it expire."""
 
 Row = tuple[bytes, bytes]
-"""A key, and what is stored under it; empty when only keys were asked for."""
+"""A key and its stored record. The record is empty in a keys-only scan."""
 
 
 @dataclass(frozen=True, slots=True)
 class Asking:
-    """How the pages of a scan are asked for."""
+    """The options with which a scan requests its pages."""
 
     timeout_s: float
-    """For each page."""
+    """The timeout for each page."""
     kind: type[Section]
     bound: Bound
-    """The bound of the kind."""
+    """The consistency bound that goes with `kind`."""
     receipts: list[Receipt] | None
-    """Takes one of each page."""
+    """Collects one receipt per page."""
 
 
 class Part:
-    """See the module. A consistent scan reads from a *view*, which the partition's leader keeps."""
+    """Reads one partition's rows page by page, and prefetches one page.
+
+    A consistent scan reads from a snapshot (`view`) that the partition's leader keeps open.
+    """
 
     def __init__(
         self,
@@ -51,26 +54,28 @@ class Part:
         question: Scan,
         revision: int | None,
     ) -> None:
-        """`question` is asked again and again, for what is left of `rest`. `revision` is of a view
-        that is open already."""
+        """`question` is the request for every page, and `rest` the range that is left to read.
+
+        `revision` is the revision of a snapshot that is already open, or None.
+        """
         self._dispatcher = dispatcher
         self._partition = PartitionId(partition)
         self._asking = asking
         self._rest = rest
         self._question = question
         self.revision = revision
-        """None until the first page has come."""
+        """The snapshot's revision. None until the first page has arrived."""
         self.has_view = question.view != 0
-        """It was asked for, and has more than what has come."""
+        """Whether a snapshot was requested and still has pages to fetch."""
         self.rows: Iterator[Row] = iter(())
-        """Those that are left of the page in use."""
+        """The remaining rows of the current page."""
         self._asked_s = self._since_s = 0.0
         self._next: Future[Page] | None = self._fetch()
 
     async def load(self) -> Row | None:
-        """Goes to the next page, and gives its first row; None: there are no more."""
+        """Advances to the next page and returns its first row, or None at the end."""
         while self._next is not None:
-            self.rows = iter(())  # the next page takes the place of this one, not one beside it
+            self.rows = iter(())  # free the current page before waiting for the next
             page = await self._waited_for(self._next)
             self._next = None
             if self._question.view:
@@ -84,7 +89,7 @@ class Part:
         return None
 
     async def _waited_for(self, page: Future[Page]) -> Page:
-        """`page`, or another try: its time may have run out while nobody waited for it."""
+        """Awaits `page`, and retries once if the prefetch failed after the reader had paused."""
         since_s = self._dispatcher.loop.time()
         try:
             return await page
@@ -95,7 +100,7 @@ class Part:
             return await self._next
 
     def _check(self, page: Page) -> None:
-        """Raises ScanExpired where a page is of another moment than those before it."""
+        """Raises ScanExpired if `page` has a different revision than the earlier pages."""
         if self.revision is None:
             self.revision = page.revision
         elif page.revision != self.revision:
@@ -106,7 +111,7 @@ class Part:
         self.has_view = page.more
 
     def _fetch(self, since_s: float | None = None) -> Future[Page]:
-        """For somebody who waits since then; None: who may come from now on."""
+        """Requests the next page. The timeout counts from `since_s`, or from now."""
         self._asked_s = self._dispatcher.loop.time()
         self._since_s = self._asked_s if since_s is None else since_s
         action = ViewAction.NONE
@@ -124,21 +129,23 @@ class Part:
         )
 
     def keep_view(self, idle_s: float) -> None:
-        """Keeps the view alive if nothing was asked of it for so long."""
+        """Sends a keep-alive if the snapshot has been idle for `idle_s`."""
         now_s = self._dispatcher.loop.time()
         if self.has_view and now_s - self._asked_s >= idle_s:
             self._asked_s = now_s
             say(self._dispatcher, self._partition, self._question.view, ViewAction.KEEP)
 
     def close(self) -> None:
-        """Lets go of the page that is fetched ahead."""
+        """Discards the prefetched page."""
         if self._next is not None:
             _let_go(self._next)
 
 
 def say(dispatcher: Dispatcher, partition: int, view: int, action: ViewAction) -> Future[Page]:
-    """Says something of a view, without need of an answer. Where it does not arrive, the node lets
-    go of the view by itself, and a scan that goes on learns of it."""
+    """Sends a best-effort request to renew or close a snapshot.
+
+    If the request is lost, the snapshot expires, and a scan that still needs it gets an error.
+    """
     body = encode_scan(Scan(b"", None, 0, 0, view_action=action, view=view))
     deadline_s = dispatcher.loop.time() + LAST_WORD_S
     asked: Future[Page] = dispatcher.ask(ScanSection, PartitionId(partition), body, deadline_s)
@@ -147,6 +154,6 @@ def say(dispatcher: Dispatcher, partition: int, view: int, action: ViewAction) -
 
 
 def _let_go(future: Future[Page]) -> None:
-    """Nobody waits for `future` any more."""
+    """Cancels `future`, or discards its outcome if it is already done."""
     if not future.cancel() and not future.cancelled():
-        future.exception()  # looked at, so that nobody reports it as overlooked
+        future.exception()  # mark as retrieved, so that asyncio does not log it

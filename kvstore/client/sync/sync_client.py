@@ -70,12 +70,12 @@ class Client(ThreadedClient[V]):
     """
 
     def prefixed(self, prefix: bytes | str) -> Self:
-        """Returns a client for the keys that begin with `prefix`, which names them without it.
+        """Returns a client that prepends `prefix` to every key.
 
-        `kv.prefixed("app/").get("name")` reads "app/name". Scans, locks and errors also omit the
-        prefix. The new client uses the connections of this one, and does not close them. Cursors
-        continue in clients with the same prefix or without one. With "{app}/" all keys share one
-        partition.
+        `kv.prefixed("app/").get("name")` reads "app/name". Scans, locks and errors omit the prefix
+        too. The new client shares this client's connections, and does not close them. Its cursors
+        work in clients with the same prefix or with none. With a hash tag such as "{app}/", all
+        keys are in one partition.
         """
         view: Self = self._sharing(self._client.prefixed(prefix))
         return view
@@ -87,10 +87,10 @@ class Client(ThreadedClient[V]):
         consistency: Level = Consistency.LINEARIZABLE,
         timeout_s: float | None = None,
     ) -> V | None:
-        """Returns the value of `key`, or None.
+        """Returns the value of `key`, or None if the key does not exist.
 
-        The read sees every write that was acknowledged before it, unless `consistency` asks for
-        less.
+        By default the read is linearizable: it sees every write that was acknowledged before it
+        began. `consistency` selects a weaker level.
         """
         if self._calls is not None and consistency is _LINEARIZABLE:
             return self._calls.get(self._client, key, timeout_s)
@@ -120,12 +120,13 @@ class Client(ThreadedClient[V]):
         min_index: int | None = None,
         timeout_s: float | None = None,
     ) -> Answer:
-        """Returns the record of `key` or None, and a receipt: who answered, and from which state.
+        """Returns the record of `key` or None, with a receipt that names the node and log index.
 
-        `consistency` is "linearizable" (the leader answers), "session" or Stale(max_staleness_s)
-        (any replica that can). A session covers what this client did, and the tokens that it
-        merged. Programs that track indexes themselves pass `min_index`: the index that the replica
-        must have applied. `Seen` does the same for several partitions.
+        `consistency` is "linearizable" (served by the leader), "session" or Stale(max_staleness_s)
+        (served by any replica that is recent enough). A session covers this client's reads and
+        writes, and the tokens that it has merged. Programs that track log indexes themselves pass
+        `min_index`, the index that the replica must have applied. `Seen` does the same for several
+        partitions.
         """
         return self._background.run(
             self._client.read(
@@ -134,10 +135,10 @@ class Client(ThreadedClient[V]):
         )
 
     def ttl(self, key: bytes | str, *, timeout_s: float | None = None) -> float | None:
-        """Returns the seconds that `key` has left to live; None if it does not expire.
+        """Returns the remaining TTL of `key` in seconds, or None if the key does not expire.
 
-        Returns 0.0 if there is no such key. Raises Unavailable if the partition's leader runs an
-        earlier release, which does not tell lifetimes.
+        Returns 0.0 if the key does not exist. Raises Unavailable if the partition's leader runs an
+        older release that cannot report TTLs.
         """
         return self._background.run(self._client.ttl(key, timeout_s=timeout_s))
 
@@ -149,12 +150,12 @@ class Client(ThreadedClient[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> ByKey[V]:
-        """Returns the values of `keys` by key, in their order, without those that do not exist.
+        """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted.
 
-        Each read is linearizable, unless `consistency` asks for less. Different keys may be read at
-        different moments; use a `transaction` of Get for one moment. If one key cannot be read, the
-        call raises that error. The call appends a receipt to `receipts` for each request to a
-        partition.
+        Each read is linearizable, unless `consistency` selects a weaker level. Different keys may
+        be read at different times; use a `transaction` of Get operations for an atomic read. If any
+        key cannot be read, the call raises that error. The call appends a receipt to `receipts` for
+        each request to a partition.
         """
         return self._background.run(
             self._client.get_many(
@@ -170,7 +171,7 @@ class Client(ThreadedClient[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> ByKey[Record]:
-        """Like `get_many`, with each value's version, revisions and expiry."""
+        """Returns records (value, version, revisions and expiry); otherwise like `get_many`."""
         return self._background.run(
             self._client.get_many_records(
                 keys, consistency=consistency, receipts=receipts, timeout_s=timeout_s
@@ -178,22 +179,22 @@ class Client(ThreadedClient[V]):
         )
 
     def near_cache_status(self) -> NearCacheStatus | None:
-        """Returns how often the near cache answered, and what it holds; None if there is none."""
+        """Returns the near cache's hit counts and size, or None if the cache is disabled."""
         return self._client.near_cache_status()
 
     def token(self) -> str:
-        """Returns what this client has seen, as text for another client's `merge_token`.
+        """Returns a session token: what this client has seen, for another client's `merge_token`.
 
-        Session reads of that client then see everything that this one's would. A token is no
-        secret.
+        After the merge, that client's session reads see everything that this client's would. A
+        session token is not a secret.
         """
         return self._client.token()
 
     def merge_token(self, token: str, *, timeout_s: float | None = None) -> None:
-        """Continues from `token`, which another client of the same cluster gave.
+        """Merges a session token from `token()` of another client of the same cluster.
 
-        If the token claims more than this client has seen, the client asks the partitions whether
-        that can be true. If it cannot, the call raises InvalidArgument and changes nothing.
+        If the token is ahead of what this client has seen, the client verifies it with the
+        partitions. If the token is invalid, the call raises InvalidArgument and changes nothing.
         """
         return self._background.run(self._client.merge_token(token, timeout_s=timeout_s))
 
@@ -215,20 +216,21 @@ class Client(ThreadedClient[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> SyncScan[tuple[bytes, V]]:
-        """Returns keys and values in byte order: start ≤ key < end, and beginning with `prefix`.
+        """Iterates in byte order over keys and values with start ≤ key < end and the `prefix`.
 
-        `limit` bounds their number, and `reverse` starts from the last key. The client fetches
-        pages, and `timeout_s` applies to each. You may pause between entries.
+        `limit` caps the number of entries, and `reverse` starts from the last key. The client
+        fetches pages, and `timeout_s` applies to each page. You may pause between entries.
 
-        Each page is linearizable, or has the level that `consistency` names, but pages are read at
-        different moments. With `consistent`, each partition is read at one moment after the call,
-        and `revisions` of the scan names it. Such a scan raises ScanExpired if a partition changes
-        its leader, after a pause of ten minutes, or if the program blocks the event loop for 30 s.
+        Each page is linearizable, unless `consistency` selects a weaker level, but pages are read
+        at different times. With `consistent`, each partition is read from one snapshot taken after
+        the call, and the scan's `revisions` identifies the snapshots. Such a scan raises
+        ScanExpired if a partition's leader changes, after a pause of ten minutes, or if the program
+        blocks the event loop for 30 s.
 
-        `cursor` of the scan says where it stands. Pass it as `cursor` to continue there, with any
-        client of the cluster. If you leave the loop early, close the scan (`contextlib.closing`)
-        to release the pages fetched ahead. The call appends a receipt to `receipts` for each page;
-        you may empty the list at any time.
+        The scan's `cursor` is its current position. Pass it as `cursor` to resume from there, with
+        any client of the cluster. If you leave the loop early, close the scan
+        (`contextlib.closing`) to release prefetched pages. The call appends a receipt to
+        `receipts` for each page; you may clear the list at any time.
         """
         return SyncScan(
             self._client.scan(
@@ -260,7 +262,7 @@ class Client(ThreadedClient[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> SyncScan[bytes]:
-        """Like `scan`, without the values."""
+        """Iterates over keys without fetching their values; otherwise like `scan`."""
         return SyncScan(
             self._client.scan_keys(
                 prefix=prefix,
@@ -291,7 +293,7 @@ class Client(ThreadedClient[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> SyncScan[tuple[bytes, Record]]:
-        """Like `scan`, with each value's version and revisions."""
+        """Iterates over keys and records (value, version and revisions); otherwise like `scan`."""
         return SyncScan(
             self._client.scan_records(
                 prefix=prefix,
@@ -309,7 +311,7 @@ class Client(ThreadedClient[V]):
         )
 
     def unpin(self, cursor: str, *, timeout_s: float | None = None) -> None:
-        """Releases what AsyncScan.pin kept on the nodes. `cursor` cannot be used afterwards."""
+        """Releases the snapshots that the scan's `pin` kept, which invalidates `cursor`."""
         return self._background.run(self._client.unpin(cursor, timeout_s=timeout_s))
 
     def count(
@@ -324,9 +326,9 @@ class Client(ThreadedClient[V]):
     ) -> int:
         """Returns the number of keys with start ≤ key < end that begin with `prefix`.
 
-        The nodes count in pages. Each page is linearizable, but pages are read at different
-        moments. After each, the call tells `progress` the count so far, and appends a receipt to
-        `receipts`. `timeout_s` applies to each page.
+        The nodes count page by page. Each page is linearizable, but pages are read at different
+        times. After each page, the call passes the running count to `progress`, and appends a
+        receipt to `receipts`. `timeout_s` applies to each page.
         """
         return self._background.run(
             self._client.count(
@@ -351,18 +353,18 @@ class Client(ThreadedClient[V]):
         keys_only: bool = False,
         timeout_s: float | None = None,
     ) -> SyncWatch[V]:
-        """Gives the changes of `key`, or of a range of keys as in `scan`, as they happen.
+        """Streams the changes of `key`, or of a range of keys given as in `scan`.
 
-        `with kv.watch(prefix="user/") as changes` fixes the beginning: the watch gives every
-        change that somebody makes after that. Within a partition, changes come in their order, and
-        none comes twice. Keys of different partitions are independent.
+        Entering `with kv.watch(prefix="user/") as changes` sets the starting point: the watch
+        delivers every change made after that. Within a partition, changes arrive in order and
+        without duplicates. There is no order across partitions.
 
-        `cursor` of the watch says where it stands. Pass it as `cursor` to continue there. If the
-        cluster no longer keeps the changes that come next, the watch raises HistoryGone.
+        The watch's `cursor` is its current position. Pass it as `cursor` to resume from there. The
+        watch raises HistoryGone if the cluster no longer has the changes that come next.
 
-        With `previous`, changes have the record that they replaced; changes from before the first
-        such watch may lack it. With `keys_only` they have no values. `timeout_s` applies to the
-        beginning: after that, the watch waits until the cluster can be reached again.
+        With `previous`, each change includes the record that it replaced; changes from before the
+        first such watch may lack it. With `keys_only`, changes have no values. `timeout_s` applies
+        only to starting the watch: after that, the watch waits out any outage of the cluster.
         """
         return SyncWatch(
             self._client.watch(
@@ -389,13 +391,13 @@ class Client(ThreadedClient[V]):
         keys_only: bool = False,
         timeout_s: float | None = None,
     ) -> SyncWatch[V]:
-        """Gives all keys that there are, and then every change, without a gap.
+        """Streams all existing keys and then every change, without a gap.
 
-        The keys come first, in byte order, as changes of kind "put" with `is_snapshot`. If you
-        apply all changes to a dict in the order in which they come, it follows the cluster. While
-        a large snapshot is under way, it also gives changes of keys that it has already given.
+        The existing keys come first, in byte order, as "put" changes with `is_snapshot` set.
+        Applying all changes to a dict in order keeps a mirror of the cluster's data. During a large
+        snapshot, the watch also delivers changes to keys that it has already delivered.
 
-        `cursor` works as in `watch`, also during the snapshot. So do the other arguments.
+        The watch's `cursor` works as in `watch`, even during the snapshot. So do the arguments.
         """
         return SyncWatch(
             self._client.snapshot_and_watch(
@@ -418,48 +420,48 @@ class Client(ThreadedClient[V]):
         revision: int | None = None,
         timeout_s: float | None = None,
     ) -> Record | None:
-        """Waits until `key` exists, is "gone" or has "changed"; returns its record then, or None.
+        """Waits until `key` "exists", is "gone" or has "changed"; returns its record, or None.
 
-        "changed" means: since the call, or since `revision`, which an earlier read gave (0: there
-        was no such key). The call also returns if that was so for a moment only. It raises
-        DeadlineExceeded after `timeout_s`, or after the client's timeout.
+        "changed" means changed since the call, or since `revision` from an earlier read (0 if the
+        key did not exist). The call returns even if the condition held only briefly. It raises
+        DeadlineExceeded after `timeout_s`, which defaults to the client's timeout.
         """
         return self._background.run(
             self._client.wait_for(key, until, revision=revision, timeout_s=timeout_s)
         )
 
     def locate(self, key: bytes | str, *, timeout_s: float | None = None) -> Location:
-        """Returns the partition of `key`, its leader and its replicas, as the cluster says now."""
+        """Returns the partition of `key`, with its current leader and replicas."""
         return self._background.run(self._client.locate(key, timeout_s=timeout_s))
 
     def status(self, *, timeout_s: float | None = None) -> ClusterStatus:
-        """Returns what each node says of itself, and marks those that do not answer."""
+        """Returns the status of all nodes and partitions. Unreachable nodes are marked as such."""
         return self._background.run(self._client.status(timeout_s=timeout_s))
 
     def hot_keys(
         self, by: HotBy = "reads", *, limit: int = 10, timeout_s: float | None = None
     ) -> tuple[HotKey, ...]:
-        """Returns the keys that are asked for most, the hottest first.
+        """Returns the most heavily used keys, hottest first.
 
-        `by` is "reads", "writes" or "bytes", and `limit` is at most 64. The figures are estimates
-        of the last minute or two. Reads from a near cache do not count.
+        `by` is "reads", "writes" or "bytes", and `limit` is at most 64. The rates are estimates
+        over the last minute or two. Reads served by a near cache do not count.
         """
         return self._background.run(self._client.hot_keys(by, limit=limit, timeout_s=timeout_s))
 
     def node_metrics(self, *, timeout_s: float | None = None) -> tuple[NodeMetrics, ...]:
-        """Returns the metrics of all nodes (docs/metrics.md), and marks those that are down."""
+        """Returns the metrics of each node (docs/metrics.md). Unreachable nodes are marked."""
         return self._background.run(self._client.node_metrics(timeout_s=timeout_s))
 
     def cluster_map(self, *, timeout_s: float | None = None) -> ClusterMap:
-        """Returns the cluster's current map."""
+        """Returns the current cluster map: all nodes, and the partitions that they hold."""
         return self._background.run(self._client.cluster_map(timeout_s=timeout_s))
 
     def with_codec(self, codec: Codec[T]) -> Client[T]:
-        """Returns this client with values of another type: `Codec.JSON`, `Codec.TEXT` or your own.
+        """Returns a client that converts values with `Codec.JSON`, `Codec.TEXT` or your own codec.
 
-        The codec applies to all values that calls take and return. Records and operations in
-        transactions keep the stored bytes, and `append` adds bytes. Closing the new client closes
-        nothing.
+        The codec applies to all values that calls take and return. Records and the operations of
+        `transaction` still use the stored bytes, and `append` adds bytes. The new client shares
+        this client's connections, and closing it does not close them.
         """
         view: Client[T] = self._sharing(self._client.with_codec(codec))
         return view
@@ -525,14 +527,17 @@ class Client(ThreadedClient[V]):
     ) -> int | PutResult:
         """Stores `value` under `key`, and returns the revision of the write.
 
-        When the call returns, the write is on the disks of a majority of the partition's replicas.
+        When the call returns, the write is on disk on a majority of the partition's replicas.
 
-        `ttl` is a lifetime: seconds or a timedelta, up to a hundred years. Without it the key does
-        not expire, even if it did before. The call raises ConditionFailed if the key exists
-        (`if_absent`), has another revision (`if_revision`; 0 means absent) or another value
-        (`if_value`). With `return_previous` it returns a PutResult with the replaced record. With
-        `fence`, it raises Fenced if the partition knows a later holder of the lock (see Lock). It
-        appends a receipt to `receipts`, also if the partition refuses the write.
+        `ttl` is the time to live: seconds or a timedelta, up to 100 years. Without it the key does
+        not expire, even if it had a TTL before.
+
+        The call raises ConditionFailed if the key exists (`if_absent`), has a different revision
+        (`if_revision`; 0 means absent) or has a different value (`if_value`). With `fence`, it
+        raises Fenced if the partition has seen a later holder of the lock.
+
+        With `return_previous`, it returns a PutResult with the replaced record. It appends a
+        receipt to `receipts`, even if the partition rejects the write.
         """
         return self._do(
             lambda client: client.put(
@@ -596,11 +601,11 @@ class Client(ThreadedClient[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> bool | DeleteResult:
-        """Removes `key`. Returns False if there was no such key.
+        """Deletes `key`. Returns False if the key did not exist.
 
-        The call raises ConditionFailed if the key has another revision (`if_revision`) or another
-        value (`if_value`), or does not exist and you named one of them. With `return_previous` it
-        returns a DeleteResult with the removed record. `fence` and `receipts` work as in `put`.
+        With `if_revision` or `if_value`, the call raises ConditionFailed if the key has a different
+        revision or value, or does not exist. With `return_previous`, it returns a DeleteResult with
+        the deleted record. `fence` and `receipts` work as in `put`.
         """
         return self._do(
             lambda client: client.delete(
@@ -625,12 +630,12 @@ class Client(ThreadedClient[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> int:
-        """Adds `by` to the number under `key`, and returns the sum.
+        """Atomically adds `by` to the number under `key`, and returns the new value.
 
         An absent key counts as `initial`. Numbers are signed 64-bit integers, stored as decimal
         digits. The call raises NotANumber if the key holds something else, and CounterOverflow if
-        the sum does not fit. `ttl` starts a new lifetime; without it the key keeps its own. `fence`
-        and `receipts` work as in `put`.
+        the sum does not fit. `ttl` resets the key's TTL on every call; without it the expiry is
+        unchanged. `fence` and `receipts` work as in `put`.
         """
         return self._do(
             lambda client: client.increment(
@@ -654,11 +659,11 @@ class Client(ThreadedClient[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> int:
-        """Adds `suffix` to the end of the value under `key`, and returns the new length in bytes.
+        """Appends `suffix` to the value under `key`, and returns the new length in bytes.
 
         An absent key counts as empty. The call raises InvalidArgument if the value would exceed the
-        cluster's limit. `ttl` starts a new lifetime; without it the key keeps its own. `fence` and
-        `receipts` work as in `put`.
+        cluster's size limit. `ttl` resets the key's TTL; without it the expiry is unchanged.
+        `fence` and `receipts` work as in `put`.
         """
         return self._do(
             lambda client: client.append(
@@ -677,10 +682,10 @@ class Client(ThreadedClient[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> bool:
-        """Gives `key` a new lifetime, or none with None. Returns False if there is no such key.
+        """Sets the TTL of `key`, or removes it if `ttl` is None. Returns False for an absent key.
 
-        The value stays as it is. The call raises ConditionFailed if the key has another revision
-        (`if_revision`) or another value (`if_value`). `fence` and `receipts` work as in `put`.
+        The value is unchanged. The call raises ConditionFailed if the key has a different revision
+        (`if_revision`) or value (`if_value`). `fence` and `receipts` work as in `put`.
         """
         return self._do(
             lambda client: client.touch(
@@ -702,9 +707,10 @@ class Client(ThreadedClient[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> R:
-        """Does one operation (Put, Delete, Increment, Append or Touch) and returns its result.
+        """Executes one Put, Delete, Increment, Append or Touch, and returns its result.
 
-        It is the same as calling the method of that name. `fence` and `receipts` work as in `put`.
+        This is equivalent to calling the method of the same name. `fence` and `receipts` work as in
+        `put`.
         """
         return self._do(
             lambda client: client.apply(
@@ -720,12 +726,12 @@ class Client(ThreadedClient[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> ByKey[int]:
-        """Stores all `items`, and returns the revision of each by key.
+        """Stores all `items`, and returns each key's revision.
 
-        Each key is written by itself, so others may see some of them first. Use a `transaction` of
-        Put for all or none. If writes fail, the call raises BatchFailed, which says what became of
-        each key. `ttl` works as in `put`. The call appends one or more receipts to `receipts` for
-        each partition.
+        The call is not atomic, so readers may see some keys before others. Use a `transaction` of
+        Put operations for all or nothing. If any write fails, the call raises BatchFailed, which
+        has the outcome of each key. `ttl` works as in `put`. The call appends one or more receipts
+        per partition to `receipts`.
         """
         return self._background.run(
             self._client.put_many(items, ttl=ttl, receipts=receipts, timeout_s=timeout_s)
@@ -741,18 +747,19 @@ class Client(ThreadedClient[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> TransactionResult:
-        """Does `then` if all of `compare` hold, otherwise `otherwise`: all of it, or nothing.
+        """Atomically executes `then` if every comparison in `compare` holds, or else `otherwise`.
 
-        The operations are Put, Delete, Get, Increment, Append and Touch. Later ones see the results
-        of earlier ones, and nobody sees a part of them. If an operation is refused, the call raises
-        its error and changes nothing. `fence` applies to every write.
+        The operations are Put, Delete, Get, Increment, Append and Touch. Each sees the effects of
+        earlier ones, and readers never see a partial result. If an operation is rejected, the call
+        raises its error and changes nothing. `fence` applies to every write.
 
-        A transaction is cheapest if all keys are in one partition. Keys with the same part in
-        braces always are, such as `{user:7}/name` and `{user:7}/mail`. If they are in several, the
-        result of a Put is None, as its revision is not known yet. A Get after a write of its key
-        waits for that revision, and has 0 if the client could not learn it. The call raises
-        TransactionConflict if others were faster until the end of its time. It appends a receipt of
-        each partition to `receipts`.
+        A transaction is cheapest if all keys are in one partition. Keys with the same hash tag
+        always are, such as `{user:7}/name` and `{user:7}/mail`. Across partitions, the result of a
+        Put is None, because its revision is not known yet. A Get that follows a write of the same
+        key waits for that revision, and reports 0 if the client could not learn it.
+
+        The call raises TransactionConflict if conflicts persist until the timeout. It appends one
+        receipt per partition to `receipts`.
         """
         return self._background.run(
             self._client.transaction(
@@ -763,22 +770,23 @@ class Client(ThreadedClient[V]):
     def begin(
         self, *, fence: Fence | None = None, timeout_s: float | None = None
     ) -> Transaction[V]:
-        """Returns one try of a transaction: `with kv.begin() as txn: …`.
+        """Returns a transaction that is attempted once: `with kv.begin() as txn: …`.
 
-        It takes effect at the end of the block, which raises TransactionConflict if others have
-        changed what it had read. An error in the block ends it without effect. `run` tries again by
-        itself.
+        The transaction commits at the end of the block, which raises TransactionConflict if a key
+        that it read has changed. An exception in the block aborts it. Use `run` to retry conflicts
+        automatically.
         """
         return Transaction(self._client.begin(fence=fence, timeout_s=timeout_s), self._background)
 
     def lock(
         self, name: bytes | str, *, ttl: Ttl = LOCK_TTL_S, timeout_s: float | None = None
     ) -> SyncLock:
-        """Returns a lock for one holder at a time: `with kv.lock("nightly") as lock: …`.
+        """Returns a distributed mutex: `with kv.lock("nightly") as lock: …`.
 
-        The lock is the key `name`. The client keeps it alive, and it ends `ttl` after its holder
-        has died. Acquiring it raises LockTimeout after `timeout_s`, or after the client's timeout.
-        Lock explains how to stay safe when a holder is slow.
+        The lock is stored under the key `name`. The client renews it in the background, and it
+        expires within `ttl` if its holder dies. Acquiring it raises LockTimeout after `timeout_s`,
+        which defaults to the client's timeout. Pass `Lock.fence` to writes to stay safe if a holder
+        stalls.
         """
         return SyncLock(self._client.lock(name, ttl=ttl, timeout_s=timeout_s), self._background)
 
@@ -792,12 +800,13 @@ class Client(ThreadedClient[V]):
         timeout_s: float | None = None,
         progress: DeleteProgress = lambda _deleted: None,
     ) -> int:
-        """Deletes the keys with start ≤ key < end that begin with `prefix`; returns their number.
+        """Deletes the keys with start ≤ key < end that begin with `prefix`; returns the count.
 
-        You must name at least one bound. The deletion is not atomic: it goes page by page in order,
-        and calls `progress` with the count after each. If it fails, those keys stay deleted, and
-        you can repeat the call. A key that is put meanwhile may stay or go. `timeout_s` applies to
-        each page, and the call appends the receipts of the deletes to `receipts`.
+        At least one of `prefix`, `start` and `end` is required. The deletion is not atomic: it
+        proceeds page by page in key order, and calls `progress` with the running count after each
+        page. After a failure, the keys deleted so far stay deleted, and you can repeat the call. A
+        key that is written concurrently may or may not be deleted. `timeout_s` applies to each
+        page. The call appends the receipts of the deletes to `receipts`.
         """
         return self._background.run(
             self._client.delete_range(
@@ -817,29 +826,29 @@ class Client(ThreadedClient[V]):
         timeout_s: float | None = None,
         progress: ScrubProgress = lambda _done, _of: None,
     ) -> tuple[GroupScrub, ...]:
-        """Compares the replicas of `partitions`, or of all partitions and the meta group.
+        """Compares the replicas of `partitions`; by default, of all partitions and the meta group.
 
-        The replicas hash all that they hold as of one log entry, which takes as long as reading it.
-        `timeout_s` bounds how long a partition may lack a leader that works on it. The answer also
-        names what could not be compared. The call raises InvalidArgument if there is no such
-        partition.
+        Each replica hashes all its data as of the same log index, which takes as long as reading
+        the data. `timeout_s` limits how long a partition may be without a leader that runs the
+        scrub. The result also lists the groups that could not be compared. The call raises
+        InvalidArgument if a partition does not exist.
         """
         return self._background.run(
             self._client.scrub(partitions, timeout_s=timeout_s, progress=progress)
         )
 
     def gather_leaders(self, node_id: str, *, timeout_s: float | None = None) -> LeaderPlacement:
-        """Makes `node_id` lead every partition that it holds, and waits until it does.
+        """Makes `node_id` the leader of every partition that it holds, and waits until it is.
 
-        The choice stands in the cluster map, so it survives restarts until you call
-        `spread_leaders`. While the node is down or its disk is full or stuck, others lead. The
-        answer lists as `unsettled` what did not follow within `timeout_s`. The call raises
-        InvalidArgument if there is no such node.
+        The preference is stored in the cluster map, so it survives restarts until you call
+        `spread_leaders`. Other nodes lead while this node is down, or its disk is full or stuck.
+        The result lists as `unsettled` the partitions whose leader did not move within `timeout_s`.
+        The call raises InvalidArgument if the node does not exist.
         """
         return self._background.run(self._client.gather_leaders(node_id, timeout_s=timeout_s))
 
     def spread_leaders(self, *, timeout_s: float | None = None) -> LeaderPlacement:
-        """Makes all nodes lead about the same number of partitions, as at the first start."""
+        """Spreads the partition leaders evenly over all nodes, as in a new cluster."""
         return self._background.run(self._client.spread_leaders(timeout_s=timeout_s))
 
     def reshape(
@@ -850,16 +859,16 @@ class Client(ThreadedClient[V]):
         dry_run: bool = False,
         timeout_s: float | None = None,
     ) -> bool:
-        """Changes which nodes are to hold partitions.
+        """Drains or removes a node, or pauses rebalancing.
 
-        "drain" gives all that the node holds to others, and "undrain" takes that back. "remove"
-        forgets a node that holds nothing, and "remove-dead" one that will not come back. "pause"
-        ends moves for mere balance until "resume".
+        "drain" moves all of the node's partitions to other nodes, and "undrain" cancels that.
+        "remove" removes a node that holds nothing, and "remove-dead" a node that will not come
+        back. "pause" stops moves that only improve balance, until "resume".
 
-        The call returns when the cluster has taken the change. Partitions move after that: see
-        `status().shape`. It returns False while others take over what a dead node held; call it
-        again then. With `dry_run` nothing changes. It raises InvalidArgument if that cannot be
-        done.
+        The call returns once the cluster has accepted the change. Partitions move afterwards, and
+        `status().shape` shows the progress. The call returns False while other nodes are still
+        taking over a dead node's partitions; in that case, call it again. With `dry_run`, nothing
+        changes. The call raises InvalidArgument if the change is not possible.
         """
         return self._background.run(
             self._client.reshape(change, node_id, dry_run=dry_run, timeout_s=timeout_s)
@@ -879,18 +888,21 @@ class SyncLock(ThreadedLock):
 
     @property
     def token(self) -> int:
-        """Of this holder: larger than that of every earlier one. LockLost where it is not held."""
+        """The fencing token, larger than every earlier holder's. Raises LockLost if not held."""
         return self._lock.token
 
     @property
     def fence(self) -> Fence:
-        """Pass it to writes. The lock's partition refuses them once a later holder has acquired the
-        lock; other partitions, once a later holder has written there with its fence."""
+        """The value to pass as `fence` to the writes that this lock protects.
+
+        The lock's partition rejects these writes once a later holder has acquired the lock. Other
+        partitions reject them once a later holder has written there with its own fence.
+        """
         return self._lock.fence
 
     @property
     def is_lost(self) -> bool:
-        """Whether it was held, and others may hold it by now."""
+        """Whether the lock was acquired, but may have passed to another holder since."""
         return self._lock.is_lost
 
     def check(self) -> None:

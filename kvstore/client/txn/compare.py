@@ -1,7 +1,7 @@
-"""Transactions of comparisons and operations whose keys lie in several partitions.
+"""Compare-then-write transactions whose keys span partitions.
 
-The client reads the keys that are compared, and chooses the branch. The transaction then takes
-effect only if these keys are still as they were.
+The client reads the compared keys and chooses the branch. The transaction then commits only if
+these keys are still unchanged.
 """
 
 from __future__ import annotations
@@ -46,12 +46,12 @@ from kvstore.operations import Operation, TransactionResult
 from kvstore.operations.transaction import results_by_place
 
 ORDERED_FROM: Final = 3
-"""After so many tries, partitions prepare one after the other."""
+"""After this many attempts, partitions prepare one at a time."""
 PAUSE_S: Final = 0.002
-"""Before another try at least, about."""
+"""The minimum backoff before a retry, before jitter."""
 PAUSE_S_MAX: Final = 0.25
 REFUSALS: Final = (ConditionFailed, CounterOverflow, Fenced, InvalidArgument, NotANumber)
-"""Of operations. They may have come of reads that do not fit together."""
+"""The errors of rejected operations, which inconsistent reads may have caused."""
 
 
 async def transact(
@@ -62,8 +62,11 @@ async def transact(
     deadline_s: float,
     receipts: list[Receipt] | None,
 ) -> TransactionResult:
-    """See AsyncClient.transaction; `branches` are what `transaction` has, as the caller gave it.
-    `prefix` stands before all keys, and is not named."""
+    """Implements `AsyncClient.transaction` across partitions, and retries on conflicts.
+
+    `branches` are the caller's original operations, which `transaction` encodes. All keys begin
+    with `prefix`, which errors omit.
+    """
     dispatcher = (await core.begin(None))[0]
     require_level(dispatcher)
     turn, run, tries = Turn(core.lines), None, 0
@@ -91,7 +94,7 @@ async def transact(
             except TransactionConflict:
                 now_s = dispatcher.loop.time()
                 if 2 * now_s - began_s >= deadline_s:
-                    raise  # another try could end in the middle, and nobody would know how
+                    raise  # another attempt could time out with an unknown outcome
             else:
                 if _reads_own_write(branch):
                     await run.resolved()
@@ -104,7 +107,7 @@ async def transact(
                     for each, answer in answers.items()
                 ]
                 return TransactionResult(holds, results_by_place(branches[not holds], bodies))
-            if turn:  # another program was faster
+            if turn:  # the conflict was with another client
                 took_s = dispatcher.loop.time() - began_s
                 await asyncio.sleep(pause_s(tries, took_s, core.random))
     finally:
@@ -114,8 +117,10 @@ async def transact(
 def _parts_of(
     dispatcher: Dispatcher, found: Mapping[bytes, Record | None], branch: Operations
 ) -> tuple[dict[PartitionId, Part], dict[PartitionId, list[int]]]:
-    """The parts of a transaction that does `branch` while all is as it was `found`, and the places
-    of their operations in it."""
+    """Splits `branch` by partition, on the condition that the `found` records are unchanged.
+
+    Returns the parts, and the positions of each part's operations in `branch`.
+    """
     parts = parts_read(dispatcher, found)
     places: dict[PartitionId, list[int]] = {}
     for place, written in enumerate(zip(branch.kinds, branch.keys, branch.arguments, strict=True)):
@@ -126,7 +131,7 @@ def _parts_of(
 
 
 def _reads_own_write(branch: Operations) -> bool:
-    """Whether a Get follows a write of the same key."""
+    """Returns whether a Get follows a write of the same key."""
     written: set[bytes] = set()
     for kind, key in zip(branch.kinds, branch.keys, strict=True):
         if kind != OperationKind.GET:
@@ -139,8 +144,10 @@ def _reads_own_write(branch: Operations) -> bool:
 async def _find_last_revision(
     dispatcher: Dispatcher, part: Part, body: bytes, deadline_s: float
 ) -> int:
-    """The revision of the last write of a committed part that a node has resolved, or 0 if no key
-    proves it. `body` holds the provisional results of the prepare."""
+    """Returns the revision of the last write of a committed part that a node has resolved.
+
+    Returns 0 if no key proves the revision. `body` holds the provisional results of the prepare.
+    """
     provisional = ProvisionalRevisions(part, body)
     try:
         heads = await _read(dispatcher, TtlReads, 0, provisional.records, deadline_s)
@@ -152,15 +159,17 @@ async def _find_last_revision(
 
 
 def pause_s(tries: int, took_s: float, random: Random) -> float:
-    """How long to wait after so many tries that others were faster than; the last one `took_s`.
-    Those others take about as long, and the more there are, the more often that happens."""
+    """Returns the backoff after `tries` conflicts, where the last attempt took `took_s`.
+
+    Competing transactions take about as long, and more conflicts suggest more competitors.
+    """
     return random.uniform(0.5, 1.5) * min(max(took_s * tries / 2, PAUSE_S), PAUSE_S_MAX)
 
 
 async def read_records(
     dispatcher: Dispatcher, keys: Iterable[bytes], deadline_s: float
 ) -> dict[bytes, Record | None]:
-    """The records of `keys`, by key. Others may have changed them since: see ProvisionalReads."""
+    """Reads the records of `keys`. They may be outdated, so the commit must validate them."""
     answers = await _read(dispatcher, ProvisionalReads, None, keys, deadline_s)
     return {
         key: None if stored is None else record_of(key, stored)
@@ -174,9 +183,9 @@ async def changed_key(
     deadline_s: float,
     states: set[tuple[int, int]] | None = None,
 ) -> bytes | None:
-    """A key that is not any more as it was `found`; None: there is none.
+    """Returns a key whose record differs from the one in `found`, or None.
 
-    `states` takes the partition and the revision of each state that was read.
+    Adds the partition and revision of each state that was read to `states`.
     """
     answers = await _read(dispatcher, TtlReads, 0, found, deadline_s)
     for key, (stored, receipt) in answers.items():
@@ -195,7 +204,7 @@ async def _read(
     keys: Iterable[bytes],
     deadline_s: float,
 ) -> dict[bytes, tuple[bytes | None, Receipt]]:
-    """Reads `keys` in portions, so that the reads of other callers find room in the queue."""
+    """Reads `keys` in chunks, to leave space in the queue for the reads of other callers."""
 
     def ask(key: bytes, _argument: bytes) -> asyncio.Future[Any]:
         dispatcher._check_open()
@@ -211,7 +220,7 @@ async def _read(
 def parts_read(
     dispatcher: Dispatcher, found: Mapping[bytes, Record | None]
 ) -> dict[PartitionId, Part]:
-    """The parts of a transaction that needs all keys to be as they were `found`."""
+    """Returns parts whose comparisons require all `found` records to be unchanged."""
     parts: dict[PartitionId, Part] = {}
     for key, record in found.items():
         part = parts.setdefault(dispatcher.partition_of(key), Part())
@@ -220,11 +229,11 @@ def parts_read(
 
 
 def unchanged(key: bytes, record: Record | None) -> Comparison:
-    """Holds while `key` is as it was read."""
+    """Returns a comparison that holds while `key` is unchanged since `record` was read."""
     operand = number_operand(revision_of(record))
     return Comparison(key, Subject.MOD_REVISION, Relation.EQUAL, operand)
 
 
 def revision_of(record: Record | None) -> int:
-    """That of the last write; 0: there is no such key."""
+    """Returns the revision of the last write to a key, or 0 if the key is absent."""
     return 0 if record is None else record.mod_revision

@@ -1,12 +1,12 @@
-"""Transactions of one client that want the same keys try one after the other.
+"""Per-key queues, so that conflicting transactions of one client take turns.
 
-The first try of a transaction asks nobody. If others were faster, it stands in line for its keys,
-and so do later transactions that begin with one of these. Else many callers would hold each other
-up, and some would never be the fastest.
+A transaction's first attempt normally does not queue. After a conflict, the transaction queues for
+its keys, and so do later transactions that begin with one of these keys. Otherwise many callers
+would keep aborting each other, and some would starve.
 
-It is a courtesy, and nothing depends on it. Transactions of other programs do not stand in line. If
-a line does not move for TIMEOUT_S, nobody waits in it any longer: the first may wait for a
-transaction that runs inside of it, and that for its turn.
+The queues are only an optimization; correctness does not depend on them, and other clients do not
+take part. A transaction stops waiting if its queue has not moved for TIMEOUT_S, because the head of
+the queue may itself be waiting for a nested transaction that is queued behind it.
 """
 
 from __future__ import annotations
@@ -20,37 +20,37 @@ from typing import Final
 TIMEOUT_S: Final = 1.0
 
 Lines = dict[bytes, deque["Turn"]]
-"""By key, those that want it. It is the turn of the first."""
+"""The queue for each key. The first transaction in a queue has the turn."""
 
 
 class Turn:
-    """The place of one transaction in the lines for its keys."""
+    """One transaction's position in the queues for its keys."""
 
     __slots__ = ("_keys", "_lines", "_moved")
 
     def __init__(self, lines: Lines) -> None:
         self._lines = lines
         self._keys: dict[bytes, None] = {}
-        """Those in whose lines it stands: in an order, so that a simulation can be repeated."""
+        """The keys that it is queued for. Ordered, so that simulations are deterministic."""
         self._moved: Future[None] | None = None
-        """Done when it has become the first in a line; None: it does not wait."""
+        """Completes when this transaction reaches the head of a queue. None unless waiting."""
 
     def __bool__(self) -> bool:
-        """Whether it has the turn."""
+        """Returns whether this transaction has the turn."""
         return bool(self._keys)
 
     def is_wanted(self, keys: Iterable[bytes]) -> bool:
-        """Whether others stand in line for one of `keys`."""
+        """Returns whether any transaction is queued for one of `keys`."""
         return any(key in self._lines for key in keys)
 
     async def take(self, keys: Iterable[bytes], deadline_s: float) -> None:
-        """Waits until it is its turn for all of `keys`, while these lines move."""
+        """Waits for the turn on all `keys`. Gives up if the queues stall, or at the deadline."""
         wanted = dict.fromkeys(keys)
         if wanted.keys() <= self._keys.keys():
             return
         self.end()
         self._keys = wanted
-        for key in wanted:  # all at once, so that no two wait for each other
+        for key in wanted:  # join all queues at once, to avoid deadlock
             self._lines.setdefault(key, deque()).append(self)
         has_turn = False
         loop = asyncio.get_running_loop()
@@ -68,7 +68,7 @@ class Turn:
                 self.end()
 
     def _ahead(self) -> Turn | None:
-        """The first one of a line in which this one is not the first; None: it has the turn."""
+        """Returns the head of a queue that this transaction waits in; None if it has the turn."""
         for key in self._keys:
             first = self._lines[key][0]
             if first is not self:
@@ -76,14 +76,14 @@ class Turn:
         return None
 
     def end_after(self, is_free: Future[None] | None) -> None:
-        """Ends it as soon as the transaction holds no keys any more; None: it never held any."""
+        """Leaves the queues when `is_free` completes, or immediately if it is None."""
         if is_free is None or is_free.done():
             self.end()
         else:
             is_free.add_done_callback(lambda _: self.end())
 
     def end(self) -> None:
-        """Lets the next ones try."""
+        """Leaves all queues, and wakes the next transaction in each."""
         keys, self._keys = self._keys, {}
         for key in keys:
             line = self._lines[key]

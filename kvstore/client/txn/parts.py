@@ -1,4 +1,4 @@
-"""The part of a transaction in each partition, and the limits that the parts must keep."""
+"""A transaction's part in each partition, and the size limits of these parts."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from kvstore.errors import InvalidArgument
 from kvstore.operations.operation import operation_bytes_max
 
 TRANSACTION_BYTES_MAX: Final = OUTBOX_BYTES_MAX * 3 // 4
-"""Of all parts together. The rest of the client's queue stays free for other callers."""
+"""The size limit of all parts together. It leaves space in the client's queue for other callers."""
 _REFERENCE_BYTES: Final = 12
-"""What a step needs to refer to another partition, beside a key of that partition."""
+"""The bytes that a step needs to refer to another partition, in addition to one of its keys."""
 
 
 @dataclass(slots=True)
 class Part:
-    """What a transaction does in one partition."""
+    """The comparisons and operations of a transaction in one partition."""
 
     comparisons: list[Comparison] = field(default_factory=list)
     kinds: bytearray = field(default_factory=bytearray)
@@ -36,12 +36,12 @@ class Part:
 
     @property
     def key(self) -> bytes:
-        """One of its keys."""
+        """Any one key of this part, which identifies the partition."""
         return self.keys[0] if self.keys else self.comparisons[0].key
 
     @property
     def transaction(self) -> Transaction:
-        """As it travels."""
+        """This part in its wire form."""
         operations = Operations(bytes(self.kinds), self.keys, self.arguments)
         return Transaction(self.comparisons, operations, Operations())
 
@@ -56,15 +56,18 @@ Parts = Mapping[PartitionId, Part]
 
 
 def home_of(parts: Parts) -> PartitionId:
-    """The partition that decides. It is the highest, so transactions that prepare in order cannot
-    block each other for ever."""
+    """Returns the primary partition (`home`), which decides the transaction.
+
+    It is the highest partition, so transactions that prepare in order cannot block each other
+    forever.
+    """
     return max(parts)
 
 
 def check_limits(parts: Parts, limits: Limits, cut: int) -> None:
-    """Raises InvalidArgument if a node would refuse one of `parts`, or all of them are too large.
+    """Raises InvalidArgument if a node would reject a part, or if the total size is too large.
 
-    The error names a key without its first `cut` bytes.
+    The error omits the first `cut` bytes of keys.
     """
     home = home_of(parts)
     total = 0
@@ -72,7 +75,7 @@ def check_limits(parts: Parts, limits: Limits, cut: int) -> None:
         where = f"in the partition of key {part.key[cut:]!r}"
         _check(len(part.comparisons), OPERATIONS_MAX, f"reads {where}")
         _check(len(part.keys), OPERATIONS_MAX, f"writes {where}")
-        # A prepare names the home, and the commit names all other partitions.
+        # A prepare refers to the primary, and the commit refers to all other partitions.
         named = parts.keys() - {home} if partition == home else {home}
         size = len(part.key) + len(encode_transaction(part.transaction))
         size += sum(len(parts[each].key) + _REFERENCE_BYTES for each in named)

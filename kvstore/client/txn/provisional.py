@@ -1,7 +1,7 @@
-"""Works out the revisions of a transaction's part from the records that the part has left.
+"""Derives the final revisions of a transaction's part from the records that it wrote.
 
-A prepare numbers its writes provisionally. Their final revisions are higher by the number of writes
-that the partition applies in between, so one key that is still unchanged reveals all of them.
+A prepare assigns provisional revisions. The final revisions are higher by the number of writes that
+the partition applies in between, so one key that is still unchanged reveals all of them.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ class ProvisionalRevisions:
     """The provisional revisions of one prepared part."""
 
     def __init__(self, part: Part, body: bytes) -> None:
-        """`body` holds the results that the prepare has returned."""
+        """`body` holds the results that the prepare returned."""
         self.records: dict[bytes, Record] = {}
-        """What the part has written, for each key whose last operation is a Get."""
+        """The record that the part wrote, for each key whose last operation is a Get."""
         self._written: list[int] = []
         results = decode_results(body)
         if not isinstance(results, Results) or not results.extras:
@@ -34,13 +34,13 @@ class ProvisionalRevisions:
                     self.records[key] = record
 
     def last_revision(self, stored: Mapping[bytes, Record]) -> int:
-        """The final revision of the part's last write, or 0 if `stored` does not prove it.
+        """Returns the final revision of the part's last write, or 0 if `stored` does not prove it.
 
         `stored` holds the keys of `records` as they were read after the commit.
         """
         for key, now in stored.items():
             record, last = self.records[key], self._written[-1]
-            # A key that was created again after the part has a create revision beyond `last`.
+            # A key that was recreated after the commit has a create revision above `last`.
             if now.version == record.version and now.create_revision <= last:
                 return last + now.mod_revision - record.mod_revision
         return 0

@@ -1,4 +1,4 @@
-"""The steps of a transaction over several partitions, as calls to them."""
+"""Requests that inspect or abort cross-partition transactions, to resolve their intents."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ if TYPE_CHECKING:
 
 
 class TxnStatusReads(ReadSection):
-    """Each caller names a transaction by its id, and gets its fate as one partition knows it."""
+    """Reads the status of transactions by id, as one partition knows it."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_FATES
 
 
 class HolderReads(ReadSection):
-    """Each caller names a key, and gets the transaction that holds it."""
+    """Reads which transaction has an intent on each key."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_HOLDERS
 
 
 async def holder_of(client: AsyncClient[Any], key: bytes) -> Holder | None:
-    """The transaction over several partitions that holds `key`."""
+    """Returns the cross-partition transaction that has an intent on `key`, or None."""
     dispatcher, deadline_s = await client._core.begin(None)
     if dispatcher.routing.map.level < levels.ELASTIC:
         return None
@@ -49,7 +49,7 @@ async def holder_of(client: AsyncClient[Any], key: bytes) -> Holder | None:
 async def txn_statuses_of(
     client: AsyncClient, key: bytes, names: Sequence[bytes], timeout_s: float
 ) -> list[TxnStatus | None]:
-    """What the partition of `key` knows of the transactions `names`; None: nothing."""
+    """Returns the status of each transaction in `names` in the partition of `key`, or None."""
     dispatcher, deadline_s = await client._core.begin(timeout_s)
     partition = dispatcher.partition_of(key)
     asked = [dispatcher.ask(TxnStatusReads, partition, name, deadline_s) for name in names]
@@ -57,8 +57,10 @@ async def txn_statuses_of(
 
 
 async def abort(client: AsyncClient, home: bytes, name: bytes, timeout_s: float) -> TxnStatus:
-    """Has the partition of the key `home` abort the transaction `name`, unless that has ended.
-    Returns how it ended."""
+    """Aborts transaction `name` unless it is already decided, and returns its final status.
+
+    `home` is a key in the transaction's primary partition.
+    """
     dispatcher, deadline_s = await client._core.begin(timeout_s)
     step = encode_abort(name)
     _, answer = await dispatcher.write(OperationKind.ABORT, home, step, deadline_s)

@@ -1,4 +1,4 @@
-"""Transactions as functions: reads first, and writes that are held back until the end."""
+"""Interactive transactions, which read immediately and buffer their writes until the commit."""
 
 from __future__ import annotations
 
@@ -41,9 +41,9 @@ if TYPE_CHECKING:
 
 
 class AsyncTransaction(TransactionWrites[V]):
-    """Reads and writes that take effect at one moment, all or none. See `AsyncClient.run`.
+    """Reads and writes that take effect atomically. `AsyncClient.run` and `begin` create it.
 
-    A read sees the writes before it in the same transaction. Writes are held back until the end, so
+    Reads see the earlier writes of the same transaction. Writes are buffered until the commit, so
     they return nothing. Keys may be in any partitions.
     """
 
@@ -54,27 +54,27 @@ class AsyncTransaction(TransactionWrites[V]):
         timeout_s: float | None,
         turn: Turn | None = None,
     ) -> None:
-        """Made by `AsyncClient.begin` and `run`. `run` gives a `turn`, to queue for keys."""
+        """Called by `AsyncClient.begin` and `run`. `run` passes a `turn` to queue for keys."""
         self._client = client
         self._core: Core = client._core
         self._fence = fence
         self._timeout_s = timeout_s
         self._begun: Begun | None = None
         self._found: dict[bytes, Record | None] = {}
-        """What was read of the cluster, by key."""
+        """The records read from the cluster, by key."""
         self._writes: list[tuple[OperationKind, bytes, bytes]] = []
         self._mine: dict[bytes, list[Change]] = {}
-        """The writes to each key."""
+        """The buffered writes, by key."""
         self._is_over = False
         self._may_commit = turn is None
-        """False while a function of `run` has it."""
+        """False while the function passed to `run` is running."""
         self._has_sent_writes = False
         self._is_committed = False
         self._failure: Exception | None = None
-        """Why the commit has failed, or OutcomeUnknown while it is under way."""
+        """The error of a failed commit, or OutcomeUnknown while the commit is in flight."""
         self._turn = turn
         self._is_free: Future[None] | None = None
-        """Done when it holds no keys any more; None: it never held any."""
+        """Completes when the transaction's intents are released. None if it never had any."""
 
     def __repr__(self) -> str:
         state = "over" if self._is_over else "open"
@@ -94,14 +94,14 @@ class AsyncTransaction(TransactionWrites[V]):
             await self.commit()
         self._is_over = True
 
-    # --- what it reads
+    # --- reads
 
     async def get(self, key: bytes | str) -> V | None:
         """Returns the value of `key`, or None."""
         return (await self.get_many([key])).get(as_bytes("key", key))
 
     async def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
-        """Returns the values of `keys` by key, in their order, without those that do not exist."""
+        """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
         if isinstance(keys, bytes | str):
             raise InvalidArgument(f"keys must be several, in a list or the like, not {keys!r}")
         named = {as_bytes("key", key): self._client._full(key) for key in keys}
@@ -124,17 +124,17 @@ class AsyncTransaction(TransactionWrites[V]):
             now_s = dispatcher.loop.time()
             await self._turn.take(wanted, now_s + (deadline_s - now_s) / 2)
         records = await read_records(dispatcher, wanted, deadline_s)
-        self._open()  # another task may have ended it, and the commit has not checked these reads
+        self._open()  # another task may have committed meanwhile, without validating these reads
         for key, record in records.items():
-            self._found.setdefault(key, record)  # the first, if two tasks have read it at once
+            self._found.setdefault(key, record)  # of two concurrent reads, keep the first
 
     @property
     def _keys(self) -> list[bytes]:
-        """All that it has read or is going to write, with the client's prefix."""
+        """All keys that were read or will be written, including the client's prefix."""
         return [*self._found, *self._mine]
 
     def _present(self, key: bytes) -> bytes | None:
-        """The value of `key` after the writes so far; raises the error of one that is refused."""
+        """Returns the value of `key` after the buffered writes. Raises if a write would fail."""
         record = self._found[key]
         value = None if record is None else record.value
         for change in self._mine.get(key, ()):
@@ -144,13 +144,13 @@ class AsyncTransaction(TransactionWrites[V]):
         return value
 
     def _named(self, key: bytes) -> bytes:
-        """`key` as the program calls it."""
+        """Returns `key` without the client's prefix."""
         return key[len(self._client._prefix) :]
 
-    # --- what it writes
+    # --- writes
 
     def do(self, operation: Write[Any]) -> None:
-        """Does one operation: Put, Delete, Increment, Append or Touch."""
+        """Adds a Put, Delete, Increment, Append or Touch to the transaction."""
         dispatcher, _ = self._open()
         prefix = self._client._prefix
         if not isinstance(operation, Put | Delete | Increment | Append | Touch):
@@ -163,7 +163,7 @@ class AsyncTransaction(TransactionWrites[V]):
         kind, key, argument = written
         self._mine.setdefault(key, []).append(change_of(kind, argument))
 
-    # --- how it ends
+    # --- commit
 
     def _open(self) -> Begun:
         if self._is_committed:
@@ -178,11 +178,12 @@ class AsyncTransaction(TransactionWrites[V]):
         return self._begun
 
     async def commit(self, *, in_order: bool = False) -> None:
-        """Commits before the end of a `begin` block, which does so otherwise.
+        """Commits now, instead of at the end of the `begin` block.
 
-        Raises TransactionConflict if others have changed what was read, or are about to. A
-        transaction commits once: a second call, and the end of the block, report the same outcome
-        again. In a function of `run`, the call raises InvalidArgument: return instead.
+        Raises TransactionConflict if a key that was read has changed, or is about to. A transaction
+        commits only once: a second call, and the end of the block, report the same outcome. Inside
+        a function passed to `run`, the call raises InvalidArgument; return from the function
+        instead.
         """
         if not self._may_commit:
             raise InvalidArgument(
@@ -235,8 +236,10 @@ class AsyncTransaction(TransactionWrites[V]):
         await run.commit(in_order=in_order)
 
     async def _confirm_reads(self, *, in_order: bool) -> None:
-        """Ends it without writes. Raises TransactionConflict unless all that was read was there at
-        one moment."""
+        """Ends the transaction without writing anything.
+
+        Raises TransactionConflict unless all reads were valid at a single point in time.
+        """
         self._is_over = True
         dispatcher, deadline_s = self._context
         states: set[tuple[int, int]] = set()
@@ -245,7 +248,8 @@ class AsyncTransaction(TransactionWrites[V]):
             raise _has_changed(self._named(changed))
         if len(states) <= 1 or None not in self._found.values():
             return
-        # An absent key may have come and gone between two reads. Only the partitions can tell.
+        # An absent key may have been created and deleted between two reads. Only a commit through
+        # the partitions can confirm the reads.
         parts = parts_read(dispatcher, self._found)
         check_limits(parts, dispatcher.routing.limits, len(self._client._prefix))
         try:
@@ -256,11 +260,11 @@ class AsyncTransaction(TransactionWrites[V]):
 
     @property
     def _context(self) -> Begun:
-        """The dispatcher and the deadline, also after the end."""
+        """The dispatcher and the deadline, available even after the transaction has ended."""
         return self._begun or self._open()
 
     async def changed(self) -> bytes | None:
-        """A key that is not any more as it was read; None: there is none."""
+        """Returns a key that has changed since the transaction read it, or None."""
         if self._begun is None:
             return None
         dispatcher, deadline_s = self._begun
@@ -268,16 +272,16 @@ class AsyncTransaction(TransactionWrites[V]):
         return None if changed is None else self._named(changed)
 
     async def _surely_changed(self) -> bytes | None:
-        """The key that has changed, as the partition says one has; None: it cannot be found out."""
+        """Returns the key behind a conflict that the partition reported, or None if unknown."""
         if len(self._found) == 1:
             return self._named(*self._found)
         try:
             return await self.changed()
         except KVStoreError:
-            return None  # nothing was applied, whatever went wrong since
+            return None  # this failure does not alter the outcome: nothing was applied
 
     async def _commit_here(self, part: Part, dispatcher: Dispatcher, deadline_s: float) -> None:
-        """All keys are in one partition: one log entry is enough."""
+        """Commits a single-partition transaction with one log entry."""
         dispatcher._check_open()
         argument = encode_transaction(part.transaction)
         _, answered = await dispatcher.write(

@@ -1,4 +1,4 @@
-"""The writes of a transaction, which are the same with and without asyncio."""
+"""The write methods that sync and async transactions share."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class TransactionWrites(ABC, Generic[V]):
-    """Methods that make an operation of their arguments, and pass it to `do`."""
+    """Write methods that build an operation from their arguments and pass it to `do`."""
 
     _client: AsyncClient[V]
 
@@ -33,7 +33,7 @@ class TransactionWrites(ABC, Generic[V]):
         if_revision: int | None = None,
         if_value: V | str | None = None,
     ) -> None:
-        """Stores `value` under `key`; the options are those of `AsyncClient.put`."""
+        """Stores `value` under `key`. The options work as in `AsyncClient.put`."""
         client = self._client
         self.do(
             Put(
@@ -53,7 +53,7 @@ class TransactionWrites(ABC, Generic[V]):
         if_revision: int | None = None,
         if_value: V | str | None = None,
     ) -> None:
-        """Removes `key`, if it exists."""
+        """Deletes `key`, if it exists."""
         expected = self._client._condition(if_value)
         self.do(Delete(key, if_revision=if_revision, if_value=expected))
 
@@ -64,9 +64,9 @@ class TransactionWrites(ABC, Generic[V]):
         self.do(Increment(key, by, initial, ttl))
 
     def append(self, key: bytes | str, suffix: bytes | str, *, ttl: Ttl | None = None) -> None:
-        """Adds `suffix` to the end of the value under `key`."""
+        """Appends `suffix` to the value under `key`."""
         self.do(Append(key, suffix, ttl))
 
     def touch(self, key: bytes | str, ttl: Ttl | None) -> None:
-        """Gives `key` a new lifetime, or none with None, if it exists."""
+        """Sets the TTL of `key`, or removes it if `ttl` is None. Ignores an absent key."""
         self.do(Touch(key, ttl))

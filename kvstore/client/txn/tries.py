@@ -1,4 +1,4 @@
-"""Runs a function as a transaction, and tries again until it commits or its time is up."""
+"""Runs a function as a transaction, and retries it until it commits or times out."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 
 class Tries(Generic[V]):
-    """The tries of one transaction. Each begins with `next`, and ends with `commit` or `retries`.
+    """The attempts of one transaction. Each begins with `next`, and ends in `commit` or `retries`.
 
     Call `close` unless `commit` has returned True.
     """
@@ -47,10 +47,10 @@ class Tries(Generic[V]):
         self._began_s = 0.0
         self._turn = Turn(client._core.lines)
         self._keys: dict[bytes, None] = {}
-        """Of the tries so far."""
+        """The keys that earlier attempts read or wrote."""
 
     async def next(self) -> AsyncTransaction[V]:
-        """Begins the next try."""
+        """Begins the next attempt."""
         loop = asyncio.get_running_loop()
         if not self._count:
             self._until_s = loop.time() + self._timeout_s
@@ -64,14 +64,16 @@ class Tries(Generic[V]):
         return await self._last.__aenter__()
 
     def close(self) -> None:
-        """Ends the last try. Others get its keys as soon as it holds none any more."""
+        """Ends the last attempt. Queued transactions proceed once its intents are released."""
         if self._count:
             self._last._is_over = True
             self._turn.end_after(self._last._is_free)
 
     def check_finished(self, result: object, given: object) -> None:
-        """Raises InvalidArgument if the function, which got `given`, has not done its work but
-        returned a coroutine or generator that would do it."""
+        """Raises InvalidArgument if the function returned an unrun coroutine or generator.
+
+        `result` is the function's return value, and `given` the transaction that was passed to it.
+        """
         if isinstance(result, CoroutineType):
             frame, kind = result.cr_frame, "a coroutine"
         elif isinstance(result, GeneratorType):
@@ -92,7 +94,7 @@ class Tries(Generic[V]):
         )
 
     async def commit(self) -> bool:
-        """Commits the last try. False: others were faster, and it is time for the next try."""
+        """Commits the last attempt. Returns False after a conflict: the caller should retry."""
         self._last._may_commit = True
         try:
             await self._last.commit(in_order=self._is_ordered)
@@ -107,11 +109,13 @@ class Tries(Generic[V]):
         return True
 
     async def retries(self, problem: Exception) -> bool:
-        """Ends the last try, which has raised `problem`. True: its reads did not fit together, and
-        it is time for the next try. If that cannot be found out, or no time is left, the error that
-        says so has `problem` as its cause."""
+        """Ends the last attempt, which raised `problem`, and returns whether to retry.
+
+        Returns True if the attempt's reads were inconsistent. If they cannot be validated, or no
+        time is left, raises an error whose cause is `problem`.
+        """
         if isinstance(problem, Unavailable | OutcomeUnknown | ClientClosed):
-            return False  # no read has caused these
+            return False  # inconsistent reads cannot cause these errors
         try:
             try:
                 await self._last._confirm_reads(in_order=self._is_ordered)
@@ -128,8 +132,11 @@ class Tries(Generic[V]):
         return self._count > ORDERED_FROM
 
     async def _make_way(self, conflict: TransactionConflict) -> None:
-        """Waits before the next try, if another program was faster. Raises TransactionConflict if
-        that try could not end in time: nobody would know what became of it."""
+        """Backs off before the next attempt, if the conflict was with another client.
+
+        Raises TransactionConflict if another attempt is unlikely to finish before the deadline,
+        because a timeout would leave its outcome unknown.
+        """
         self._keys.update(dict.fromkeys(self._last._keys))
         now_s = asyncio.get_running_loop().time()
         took_s = now_s - self._began_s
@@ -146,7 +153,7 @@ async def run_until_done(
     fence: Fence | None,
     timeout_s: float | None,
 ) -> T:
-    """See `AsyncClient.run`."""
+    """Implements `AsyncClient.run`: calls `function` until its transaction commits."""
     tries = Tries(client, fence, timeout_s)
     try:
         while True:

@@ -1,9 +1,10 @@
-"""Commits a transaction over several partitions (docs/transactions.md).
+"""Two-phase commit of a transaction that spans partitions (docs/transactions.md).
 
-All partitions but one prepare: they hold the keys. Then the last one, the *home*, decides, with one
-log entry. That ends the transaction for its caller. The others do their parts right after it.
+All partitions but one prepare: they lock their keys with intents. The last one, the primary
+partition (`home`), then decides with one log entry, and the caller can continue. The other
+partitions resolve their intents right afterwards.
 
-If this program dies in between, the nodes end what it has left open.
+If the client dies in between, the nodes finish or abort the transaction.
 """
 
 from __future__ import annotations
@@ -42,19 +43,20 @@ from kvstore.errors import KVStoreError, OutcomeUnknown, TransactionConflict, Un
 from kvstore.operations.operation import refusal, unreadable
 
 TIMEOUT_MS_MAX = INTENT_MS_MAX
-"""If a transaction is not decided so long after its first step, others may abort it."""
+"""Others may abort a transaction that is still undecided this long after its first step."""
 _FORGET_EVERY_S: Final = 0.25
-"""Homes forget what is done so often: many transactions with one log entry."""
+"""How often primaries are told to forget finished transactions, many in one log entry."""
 _MANY: Final = 8
-"""With so many transactions open, their parts are done together, every _PARTS_EVERY_S. That saves
-calls and log entries, and holds the keys for longer."""
+"""With more open transactions than this, resolves are batched every _PARTS_EVERY_S. That saves
+calls and log entries, but keeps the keys locked for longer.
+"""
 _PARTS_EVERY_S: Final = 0.01
 _END_S: Final = 5.0
-"""The time that the parts have to be done after the decision. Then the nodes see to it."""
+"""The timeout for resolving intents after the decision. After that, the nodes take over."""
 
 
 class TwoPhase:
-    """One try; see the module."""
+    """One attempt at a two-phase commit: prepare, decide in the primary partition, then resolve."""
 
     def __init__(
         self,
@@ -65,8 +67,11 @@ class TwoPhase:
         endings: set[asyncio.Task[None]],
         cut: int = 0,
     ) -> None:
-        """`parts` have passed `check_limits`. `endings` takes what goes on after the decision.
-        Errors name keys without the first `cut` bytes."""
+        """`parts` must have passed `check_limits`.
+
+        `endings` collects the tasks that continue after the decision. Errors omit the first `cut`
+        bytes of keys.
+        """
         self._dispatcher = dispatcher
         self._parts = parts
         self._deadline_s = deadline_s
@@ -76,26 +81,27 @@ class TwoPhase:
         self._home = home_of(parts)
         self._others = sorted(parts.keys() - {self._home})
         self._asked: list[PartitionId] = []
-        """Those that may have prepared."""
+        """The partitions that may have prepared."""
         self._receipts: list[Receipt] | None = None
-        """Of all steps, in order; None: the caller wants none."""
+        """The receipts of all steps, in order. None if the caller wants none."""
         self.last_revisions: dict[PartitionId, int] = dict.fromkeys(self._others, 0)
-        """Of the last write in each prepared partition. It stays 0 until this client has resolved
-        the part, and also if a node has done that first."""
+        """The revision of the last write in each prepared partition. It is 0 until this client has
+        resolved that partition, and stays 0 if a node resolved it first.
+        """
         self.is_free: Future[None] = dispatcher.loop.create_future()
-        """Done when no partition holds keys for it any more, or the nodes see to that."""
+        """Completes when all intents are resolved, or left for the nodes to resolve."""
 
     async def commit(
         self, *, in_order: bool = False, receipts: list[Receipt] | None = None
     ) -> dict[PartitionId, StepAnswer]:
-        """Commits it, and returns the answers of all partitions.
+        """Commits the transaction, and returns the response of each partition.
 
-        `in_order`: one partition after the other prepares, so that of several transactions that
-        want the same keys one gets them all. Raises TransactionConflict if others were faster, the
-        errors of refused operations, and OutcomeUnknown.
+        With `in_order`, the partitions prepare one at a time, so that one of several competing
+        transactions gets all its keys. Raises TransactionConflict, OutcomeUnknown, or the error of
+        a rejected operation.
 
-        A partition's writes get their revisions when it resolves its part. So a caller that wants
-        `receipts` also waits for that, and gets the receipt of the last step in each partition.
+        Writes get their revisions when their partition resolves its intents. So with `receipts`,
+        the call also waits for that, and appends the receipt of each partition's last step.
         """
         if receipts is None:
             return await self._commit(in_order)
@@ -108,7 +114,7 @@ class TwoPhase:
             receipts += {each.partition: each for each in self._receipts}.values()
 
     async def resolved(self) -> None:
-        """Waits until the prepared partitions have done their parts, or until the deadline."""
+        """Waits until the prepared partitions have resolved their intents, or the deadline."""
         left_s = self._deadline_s - self._dispatcher.loop.time()
         await asyncio.wait((self.is_free,), timeout=max(0.0, left_s))
 
@@ -129,7 +135,7 @@ class TwoPhase:
             raise
         decided: Future[StepAnswer] = self._dispatcher.loop.create_future()
         self._begin(self._decide(ticket, answers, decided))
-        # Whoever stops waiting does not stop the transaction: it may have committed.
+        # Cancelling the caller must not stop the transaction, which may have committed.
         return answers | {self._home: await asyncio.shield(decided)}
 
     async def _prepare(self, partitions: Sequence[PartitionId]) -> dict[PartitionId, StepAnswer]:
@@ -155,7 +161,7 @@ class TwoPhase:
                     raise answer
                 answers[partition] = self._checked(partition, answer)
             except OutcomeUnknown:
-                # A prepare applies nothing, and the home is never asked to commit.
+                # A prepare applies nothing, and the primary will never be asked to commit.
                 raise not_applied(
                     self._dispatcher, f"partition {partition} did not prepare in time"
                 ) from None
@@ -167,8 +173,10 @@ class TwoPhase:
         answers: Mapping[PartitionId, StepAnswer],
         decided: Future[StepAnswer],
     ) -> None:
-        """Has the home decide, and tells `decided`. Then lets the others do their parts, or let go
-        of the keys."""
+        """Sends the commit to the primary partition, and reports the outcome to `decided`.
+
+        Then resolves the intents in the other partitions, by applying or discarding them.
+        """
         step = Commit(
             self._id,
             ticket,
@@ -183,9 +191,9 @@ class TwoPhase:
         except Exception as problem:
             if not decided.done():
                 decided.set_exception(problem)
-                decided.exception()  # it may be that nobody asks
+                decided.exception()  # mark as retrieved: the caller may be gone
             if isinstance(problem, OutcomeUnknown):
-                self.is_free.set_result(None)  # the nodes find out
+                self.is_free.set_result(None)  # the nodes resolve the intents
             else:
                 await self._do_parts({}, 0, 0)
             return
@@ -201,7 +209,7 @@ class TwoPhase:
     def _send_late(
         self, kind: OperationKind, partition: PartitionId, step: bytes, beat_s: float
     ) -> Future[Any]:
-        """The same after the decision."""
+        """Sends a step after the decision, with its own deadline, batched every `beat_s`."""
         self._dispatcher._check_open()
         deadline_s = self._dispatcher.loop.time() + _END_S
         key = self._parts[partition].key
@@ -209,7 +217,7 @@ class TwoPhase:
         return self._dispatcher.write_late(kind, key, step, deadline_s, beat_s, receipts)
 
     def _checked(self, partition: PartitionId, answered: tuple[int, bytes]) -> StepAnswer:
-        """The answer of a step that was done; raises what became of any other."""
+        """Decodes the response to a step. Raises the matching error unless the step succeeded."""
         part = self._parts[partition]
         try:
             answer = decode_step_answer(answered[1])
@@ -226,7 +234,7 @@ class TwoPhase:
         raise _conflict(part, answer, self._cut)
 
     def _begin(self, ending: Coroutine[Any, Any, None]) -> None:
-        """Does something that the caller does not wait for."""
+        """Runs `ending` in the background."""
         task = self._dispatcher.loop.create_task(ending)
         self._endings.add(task)
         task.add_done_callback(self._endings.discard)
@@ -234,9 +242,11 @@ class TwoPhase:
     async def _do_parts(
         self, answers: Mapping[PartitionId, StepAnswer], writes: int, index: int
     ) -> None:
-        """Has the others do their parts, and then the home forget the transaction. Without
-        `answers`, they let go of the keys."""
-        with contextlib.suppress(KVStoreError):  # then the nodes see to it
+        """Resolves the intents in the other partitions, then has the primary forget the status.
+
+        If `answers` is empty, the intents are discarded.
+        """
+        with contextlib.suppress(KVStoreError):  # on failure, the nodes take over
             ends: list[Awaitable[Any]] = []
             beat_s = _PARTS_EVERY_S if len(self._endings) > _MANY else 0.0
             try:
@@ -255,7 +265,7 @@ class TwoPhase:
 
 
 def require_level(dispatcher: Dispatcher) -> None:
-    """Raises Unavailable while some nodes cannot take part in such a transaction."""
+    """Raises Unavailable while any node's release lacks cross-partition transactions."""
     if dispatcher.routing.map.level < levels.ELASTIC:
         raise Unavailable(
             "some nodes run an earlier release, which knows transactions in one partition only: "
@@ -264,18 +274,18 @@ def require_level(dispatcher: Dispatcher) -> None:
 
 
 def not_applied(dispatcher: Dispatcher, problem: str) -> KVStoreError:
-    """The error for a step that got no answer, but cannot have applied any write."""
+    """Returns the error for a step that got no response, but cannot have applied a write."""
     return closed() if dispatcher.closed else Unavailable(f"{problem}; nothing was applied")
 
 
 def _ignore(done: Future[Any]) -> None:
-    """Nobody needs to know what came of it."""
+    """Retrieves a future's exception, so that asyncio does not log it."""
     if not done.cancelled():
         done.exception()
 
 
 def _conflict(part: Part, answer: StepAnswer, cut: int) -> TransactionConflict:
-    """Why a step was not done."""
+    """Returns the TransactionConflict that explains why a step failed."""
     key: bytes | None = None
     if answer.status is StepStatus.HELD:
         key = answer.rest[cut:]
