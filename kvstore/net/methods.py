@@ -1,7 +1,7 @@
-"""RPCs as values. proto/ alone says which there are; whoever calls one names its messages:
+"""RPCs as values. They are defined only in proto/; a caller identifies one by its messages:
 
 SCRUB = Method(admin_pb2.ScrubRequest, admin_pb2.ScrubResponse)
-answer = await channel.call(SCRUB, request, timeout_s)
+response = await channel.call(SCRUB, request, timeout_s)
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ _WORD: Final = re.compile(r"(?<!^)(?=[A-Z])")
 
 
 def python_name(method: str) -> str:
-    """The name of the function that answers `method` of proto/: get_map for GetMap."""
+    """Returns the name of the handler for an RPC: get_map for GetMap."""
     return _WORD.sub("_", method).lower()
 
 
 class Method(Generic[Q, R]):
-    """The RPC that takes a `request` and answers with a `response`, or with a stream of them."""
+    """The RPC that takes a `request` and returns a `response`, or a stream of them."""
 
     __slots__ = ("headers", "name", "path", "request", "response")
 
@@ -40,10 +40,10 @@ class Method(Generic[Q, R]):
         self.request = request
         self.response = response
         self.headers: tuple[tuple[str, str], ...] = ()
-        """Sent with each call."""
+        """Extra headers, sent with each call."""
 
     def with_header(self, name: str, value: str) -> Method[Q, R]:
-        """The same RPC, whose calls carry one more header."""
+        """Returns a copy of this RPC whose calls carry one more header."""
         method = copy(self)
         method.headers = (*self.headers, (name, value))
         return method

@@ -1,4 +1,4 @@
-"""The error of a failed call, and gRPC's status codes. Its library has both, but loads slowly."""
+"""gRPC's status codes and the error of a failed call. grpcio has both, but is slow to import."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ OUTCOME_KEY: Final = "kvstore-outcome"
 REASON_KEY: Final = "kvstore-reason"
 NUMBER_KEY: Final = "kvstore-number"
 PUSHBACK_KEY: Final = "grpc-retry-pushback-ms"
-"""When to try again: known to every gRPC library that retries (gRFC A6)."""
+"""How long to wait before a retry. Every gRPC library that retries honors it (gRFC A6)."""
 
 NODE_KEY: Final = "kvstore-node"
 """A request header: the node that a call through a proxy is meant for."""
 OTHER_NODE: Final = "other-node"
-"""The value of REASON_KEY where a call has reached another node than NODE_KEY names."""
+"""The value of REASON_KEY when a call reached a node other than the one in NODE_KEY."""
 
-# Values of REASON_KEY where a node refuses a caller for who it is.
+# Values of REASON_KEY when authentication or authorization fails.
 STRANGER: Final = "unauthenticated"
 DENIED: Final = "permission-denied"
 
@@ -57,4 +57,4 @@ class CallFailed(Exception):
         self.code = code
         self.details = details or code.name
         self.trailers = trailers
-        """Further facts from the node, such as whether a write may have been applied."""
+        """The trailing metadata, which says for example whether a write may have been applied."""

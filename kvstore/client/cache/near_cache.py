@@ -1,17 +1,17 @@
-"""What a client has read, kept near it, and kept right by the change stream.
+"""A client-side cache of reads, invalidated by the change stream.
 
-A session has seen each partition up to an index, its *floor*. Once the stream has come that far,
-what is cached is what a replica would answer that has applied the log up to the floor, and no
-further. So reads from here and from replicas make one session.
+A session has seen each partition up to a log index, its *floor*. Once the stream has reached the
+floor, the cache holds what a replica would return that has applied the log up to the floor and no
+further. So reads from the cache and from replicas form one session.
 
-An entry that was read at the floor is new enough even before the stream has come that far, unless
-the stream is behind the session's writes. One of those may have prepared a transaction that has
-committed since, and the stream passes a prepare only when its transaction is resolved.
+An entry that was read at the floor is fresh enough even before the stream gets there, unless the
+stream is behind the session's writes. Such a write may have prepared a transaction that has since
+committed, and the stream passes a prepare only when its transaction is resolved.
 
-A stale read may be answered from here, too, if the stream has come as far as the partition was a
-short time ago. No progress of the stream says so: whoever told it may lag behind, or may not lead
-any more. But each stale read that a replica answers does, because its receipt has an age. So of all
-stale reads of a partition, one goes to a replica from time to time.
+The cache also serves stale reads, if the stream has reached a state that the partition had recently
+enough. The stream's progress cannot prove that, because the polled node may lag or may no longer be
+the leader. A stale read from a replica does prove it, because its receipt has an age. So from time
+to time, one of a partition's stale reads goes to a replica.
 """
 
 from __future__ import annotations
@@ -37,42 +37,43 @@ if TYPE_CHECKING:
 
 NEAR_CACHE_BYTES_MAX: Final = 1 << 40
 SILENT_S: Final = 8.0
-"""A partition of which the stream has not told anything for so long is read from replicas. Nodes
-tell at least every four seconds how far they are."""
+"""If the stream is silent on a partition for this long, its reads go to replicas. Nodes report
+their progress at least every four seconds."""
 ENTRY_COST_BYTES: Final = 600
-"""What an entry takes beside its key and value."""
+"""The memory overhead of an entry, in addition to its key and value."""
 HITS_IN_A_ROW_MAX: Final = 1024
-"""Then the event loop has its turn. A program that only reads from here would never wait, and keep
-the stream from coming in."""
+"""After this many hits, a read yields to the event loop. Otherwise a program that only reads cached
+keys would starve the change stream."""
 
 _LINEARIZABLE: Final = Consistency.LINEARIZABLE
 _SESSION: Final = Consistency.SESSION
 
 Entry = tuple[bytes | None, bytes, int, NearPartition]
-"""The value of a key, or None if it does not exist, what stands before it in its record, the index
-as of which it was read, and its partition."""
+"""A key's value (None if the key does not exist), the header of its record, the log index at which
+it was read, and its partition."""
 
 
 @dataclass(frozen=True, slots=True)
 class NearCacheStatus:
-    """How a near cache does."""
+    """The statistics and health of a client's near cache."""
 
     hits: int
-    """Reads that it answered."""
+    """The number of reads served from the cache."""
     misses: int
-    """Reads that it might have answered, and the cluster did."""
+    """The number of session and stale reads that went to the cluster instead."""
     keys: int
     size_bytes: int
-    """An estimate, of keys, values and what holds them."""
+    """The estimated memory use of keys, values and overhead."""
     problem: str
-    """Why it answers nothing now; empty: it does."""
+    """Why the cache cannot serve reads at the moment; empty if it can."""
 
 
 class NearCache:
-    """See the module. One serves all views of a client."""
+    """Caches the results of reads, and serves session and stale reads from them. All views of a
+    client share one cache."""
 
     def __init__(self, core: Core, size_bytes: int) -> None:
-        """It holds about `size_bytes`."""
+        """Creates a cache that holds about `size_bytes`."""
         self.size_bytes = checked_whole("near_cache_bytes", size_bytes, 1, NEAR_CACHE_BYTES_MAX)
         self._core = core
         self._clock_s = core.boot_time
@@ -81,17 +82,17 @@ class NearCache:
         self.hits = 0
         self.misses = 0
         self.pause_at = HITS_IN_A_ROW_MAX
-        """When there are so many hits, it is time to `pause`."""
+        """The value of `hits` at which the caller should `pause`."""
 
     @property
     def status(self) -> NearCacheStatus:
-        """How it does."""
+        """The current statistics and health of the cache."""
         self._entries.run_pending_tasks()
         keys, size_bytes = self._entries.count(), self._entries.weighted_size()
         return NearCacheStatus(self.hits, self.misses, keys, size_bytes, self.stream.problem)
 
     def find(self, key: bytes, level: Level) -> Entry | None:
-        """The entry of `key`, if a read at `level` may be answered with it now."""
+        """Returns the entry of `key` if it is fresh enough for a read at `level`, or else None."""
         entry = self._entries.get(key)
         if entry is not None:
             _, _, read_at, partition = entry
@@ -111,21 +112,21 @@ class NearCache:
         return None
 
     def find_from_thread(self, key: bytes, level: Level) -> Entry | None:
-        """As `find`, for other threads than that of the event loop."""
+        """Returns a fresh enough entry, like `find`, but is safe off the event loop's thread."""
         turn = self.stream.turns
         entry = self.find(key, level)
-        # Changes that came in meanwhile may be why the entry looks new enough.
+        # The entry may look fresh only because of an update that arrived during the lookup.
         return entry if turn == self.stream.turns else None
 
     def answer(self, key: bytes, level: Level) -> tuple[bytes | None, Receipt] | None:
-        """The stored record and a receipt, if a read at `level` may be answered with them now."""
+        """Returns the cached record and a receipt, or None if a read at `level` cannot use them."""
         entry = self.find(key, level)
         if entry is None:
             return None
         _, _, read_at, partition = entry
         if read_at > partition.index:
-            return None  # the stream has not told of that state
-        # Nothing that the session reads later may come from before this receipt.
+            return None  # the stream has not reached that state yet
+        # Later reads of the session must not be older than this receipt.
         partition.note_index(PartitionId(partition.number), partition.index)
         seen = (partition.number, 0, partition.index_revision, partition.index)
         if isinstance(level, Stale):
@@ -134,25 +135,25 @@ class NearCache:
         return self.record(entry), Receipt("", *seen, Consistency.SESSION)
 
     def records(self, keys: Iterable[bytes], level: Level) -> dict[bytes, bytes | None]:
-        """The stored records of those of `keys` that it may answer, as `find` does."""
+        """Returns the stored records of the `keys` whose entries are fresh enough for `level`."""
         entries = {key: self.find(key, level) for key in keys}
         return {key: self.record(entry) for key, entry in entries.items() if entry is not None}
 
     @staticmethod
     def record(entry: Entry) -> bytes | None:
-        """The stored record of which `entry` was made."""
+        """Returns the stored record from which `entry` was made."""
         value, head = entry[:2]
         return None if value is None else head + value
 
     async def pause(self) -> None:
-        """Lets others on the event loop have their turn."""
+        """Yields to the other tasks on the event loop."""
         self.pause_at = self.hits + HITS_IN_A_ROW_MAX
         await asyncio.sleep(0)
 
     async def read(
         self, dispatcher: Dispatcher, key: bytes, asked: Future[tuple[bytes | None, Receipt]]
     ) -> tuple[bytes | None, Receipt]:
-        """Waits for the answer to a read that was just begun, and keeps it."""
+        """Awaits the result of a read that has just been sent, caches it and returns it."""
         began_s = self._clock_s()
         answer = await asked
         self.keep(dispatcher, key, answer, began_s)
@@ -165,34 +166,34 @@ class NearCache:
         answer: tuple[bytes | None, Receipt],
         began_s: float,
     ) -> None:
-        """Takes the answer to a read that began at `began_s`, if it is still true."""
+        """Caches the result of a read that began at `began_s`, unless it may be outdated."""
         record, receipt = answer
         self.misses += receipt.level != _LINEARIZABLE
         if not self.stream.follows(dispatcher, key):
             return
         partition = self.stream.partitions[receipt.partition]
         if receipt.index > partition.index:
-            # Only the stream knows how far all is told: what a transaction over several partitions
-            # has written may be missing in the state that was read.
+            # Only the stream knows up to which index the changes are complete: the state that was
+            # read may lack the writes of a cross-partition transaction.
             self.stream.hurry()
         if receipt.level != _SESSION:
-            # A linearizable read has no age: it sees what was acknowledged before it.
+            # A linearizable read has no age: it sees every write acknowledged before it.
             partition.know(receipt.index, began_s - (receipt.age_s or 0.0))
         if self.stream.has_changed(key, partition, receipt.revision):
             return
         if record is None:
             self._entries.set(key, (None, b"", receipt.index, partition))
         elif not record_expiry_ms(record):
-            # A key that expires is hidden when its time is over, and the stream tells it later.
+            # Keys with a TTL are not cached: they vanish on expiry, before the stream says so.
             head, value = record[:HEADER_BYTES], record[HEADER_BYTES:]
             self._entries.set(key, (value, head, receipt.index, partition))
 
     def anew(self) -> NearCache:
-        """Another one like it, for the child of a fork: this one follows the parent's stream."""
+        """Returns an empty cache for a forked child, since this one uses the parent's stream."""
         return NearCache(self._core, self.size_bytes)
 
     async def close(self) -> None:
-        """Answers nothing more."""
+        """Closes the change stream, after which the cache serves no reads."""
         await self.stream.close()
 
 

@@ -1,4 +1,4 @@
-"""Which keys a near cache hears of: as few prefixes as will do for what it has read."""
+"""The prefixes that a near cache watches: a small set that covers the keys it has read."""
 
 from __future__ import annotations
 
@@ -10,27 +10,27 @@ from kvstore.client.watch.key_index import KeyRange
 from kvstore.codec.scan import after_prefix
 
 PREFIXES_MAX: Final = 32
-"""Beyond this, the two that have most in common become one."""
+"""Beyond this number, the two most similar prefixes are replaced by their common prefix."""
 
 
 class Prefixes:
-    """See the module. None of them begins with another one."""
+    """A bounded set of prefixes that covers the added keys. No prefix begins with another."""
 
     def __init__(self) -> None:
         self._sorted: list[bytes] = []
 
     @property
     def ranges(self) -> list[KeyRange]:
-        """The keys that begin with one of them."""
+        """The key range of each prefix."""
         return [(each, after_prefix(each)) for each in self._sorted]
 
     def cover(self, key: bytes) -> bool:
-        """Whether `key` begins with one of them."""
+        """Returns whether `key` begins with one of the prefixes."""
         place = bisect_right(self._sorted, key) - 1
         return place >= 0 and key.startswith(self._sorted[place])
 
     def add(self, key: bytes) -> None:
-        """Has them cover `key`, and some keys like it if there are many."""
+        """Extends the set to cover `key`, merging prefixes if there are too many."""
         if self.cover(key):
             return
         self._put(key)
@@ -38,7 +38,7 @@ class Prefixes:
             self._put(max(map(_common, self._sorted, self._sorted[1:]), key=len))
 
     def _put(self, prefix: bytes) -> None:
-        """In place of those that begin with it."""
+        """Inserts `prefix`, replacing the longer prefixes that begin with it."""
         first = last = bisect_left(self._sorted, prefix)
         while last < len(self._sorted) and self._sorted[last].startswith(prefix):
             last += 1
@@ -46,6 +46,6 @@ class Prefixes:
 
 
 def _common(one: bytes, other: bytes) -> bytes:
-    """What both begin with."""
+    """Returns the longest common prefix."""
     pairs = zip(one, other, strict=False)
     return one[: sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1], pairs))]

@@ -1,7 +1,7 @@
-"""The changes that a near cache hears of, and how far each partition has come by them.
+"""The change stream of a near cache, and its progress in each partition.
 
-It follows the keys that were read, and some like them. So a client that reads little of a cluster
-costs its nodes little, however much others write there.
+The stream watches only the keys that were read, and keys with similar prefixes. So a client that
+reads a small part of a cluster costs the nodes little, however much others write.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ if TYPE_CHECKING:
     from kvstore.client.watch.subscribers import PartitionProgress
 
 CHANGES_MAX: Final = 8192
-"""So many of the last changes are remembered at least, for answers that were under way."""
+"""At least this many recent changes are remembered, to check reads that were in flight."""
 OTHERS_MAX: Final = 1024
 HURRY_S: Final = 0.1
 WIDEN_S_MIN: Final = 0.02
 WIDEN_S_MAX: Final = 5.0
-"""Keys of other kinds are followed after so long: soon in the beginning, and later together, so
-that questions to nodes are not begun anew all the time."""
+"""Bounds on the delay before the watch is widened to new keys. The delay starts short and grows, so
+that new keys are batched and the polls are not restarted all the time."""
 
 
 class NearPartition:
-    """How far the stream has come in one partition."""
+    """The progress of the change stream in one partition."""
 
     __slots__ = (
         "complete_from",
@@ -55,33 +55,33 @@ class NearPartition:
     def __init__(self, number: int, revision: int, routing: Routing) -> None:
         self.number = number
         self.floors = routing.floors
-        """Of all partitions: the index up to which the client has seen each; see Routing."""
+        """`Routing.floors`: the highest log index that the client has seen in each partition."""
         self.write_floors = routing.write_floors
         self.note_index = routing.note_index
         self.revision = revision
-        """All changes up to here were taken."""
+        """All changes up to this revision have been processed."""
         self.index = 0
-        """There are no others up to this index of the log."""
+        """The log index up to which the processed changes are complete."""
         self.index_revision = 0
-        """The partition's revision as of that index."""
+        """The partition's revision at `index`."""
         self.heard_s = -math.inf
-        """When the stream last told anything; minus infinity: it is interrupted."""
+        """When the stream last reported; minus infinity while it is interrupted."""
         self.known_s = -math.inf
-        """All changes were taken that were acknowledged before this time."""
+        """All changes acknowledged before this time have been processed."""
         self.next_known = (0, -math.inf)
-        """An index, and the time for which that holds once the stream has come to it."""
+        """A log index, and the value that `known_s` takes once the stream reaches it."""
         self.complete_from = self.next_complete_from = revision
-        """All keys are remembered that changed after this revision; see NearStream.has_changed."""
+        """`NearStream.has_changed` remembers every key that changed after this revision."""
 
     def reach(self, index: int, revision: int) -> None:
-        """All changes up to `index` were taken, at which the partition's revision was that."""
+        """Records that all changes up to `index`, which has `revision`, have been processed."""
         if index > self.index:
             self.index, self.index_revision = index, revision
             if self.next_known[0] <= index:
                 self.known_s = max(self.known_s, self.next_known[1])
 
     def know(self, index: int, as_of_s: float) -> None:
-        """What was acknowledged before `as_of_s` stands in the log up to `index`."""
+        """Records that the log up to `index` has all writes acknowledged before `as_of_s`."""
         if index <= self.index:
             self.known_s = max(self.known_s, as_of_s)
         elif self.next_known[0] <= self.index:
@@ -89,41 +89,41 @@ class NearPartition:
 
 
 class NearStream:
-    """See the module."""
+    """Watches the keys that a near cache has read, and invalidates those that change."""
 
     def __init__(self, core: Core, drop: Callable[[bytes], object]) -> None:
         """`drop` is called for each key that changes."""
         self.partitions: list[NearPartition] = []
-        """Empty while it follows nothing."""
+        """Empty while the stream is not running."""
         self.turns = 0
-        """How often changes came in."""
+        """The number of updates received, by which other threads detect a concurrent update."""
         self._core = core
         self._clock_s = core.boot_time
         self._drop = drop
         self._changed: dict[int, int] = {}
-        """Hashes of keys that changed lately, with the revision of their last change."""
+        """The hashes of recently changed keys, with the revision of their last change."""
         self._changed_before: dict[int, int] = {}
-        """Of those before."""
+        """The previous generation of `_changed`."""
         self._prefixes = Prefixes()
-        """Of the keys that are followed."""
+        """The prefixes that are watched."""
         self._others: dict[bytes, None] = {}
-        """Keys that are not, and were read."""
+        """Keys that were read but are not watched yet."""
         self._following: Following | None = None
         self._feed: Feed | None = None
         self._problem = "nothing was read yet"
-        """Why it follows nothing."""
+        """Why the stream is not running."""
         self._hurried_s = -math.inf
         self._task: Task[None] | None = None
 
     @property
     def problem(self) -> str:
-        """Why it hears nothing; empty: it does, of some partitions at least."""
+        """Why the stream receives nothing; empty if at least one partition reports."""
         if self._feed is None or any(each.heard_s > 0 for each in self.partitions):
             return self._problem
         return self._problem or self._feed.problem
 
     def follows(self, dispatcher: Dispatcher, key: bytes) -> bool:
-        """Whether it hears of changes of `key`; else it will soon."""
+        """Returns whether `key` is watched. If not, arranges for it to be watched soon."""
         if self._task is None:
             self._task = dispatcher.loop.create_task(self._run(dispatcher))
         if self._prefixes.cover(key):
@@ -133,21 +133,21 @@ class NearStream:
         return False
 
     def hurry(self) -> None:
-        """Finds out soon how far the partitions are. Changes of keys that it does not follow move
-        them, too, and nodes do not tell of those at once."""
+        """Polls the partitions for their progress soon. Changes to unwatched keys advance them too,
+        and nodes do not report those immediately."""
         now_s = self._clock_s()
         if self._following is not None and now_s - self._hurried_s > HURRY_S:
             self._hurried_s = now_s
             self._following.hurry()
 
     def has_changed(self, key: bytes, partition: NearPartition, revision: int) -> bool:
-        """Whether `key` may have changed after `revision`, by what came in so far."""
+        """Returns whether `key` may have changed after `revision`, given the changes so far."""
         name = hash(key)
         last = max(self._changed.get(name, 0), self._changed_before.get(name, 0))
         return revision < max(last, partition.complete_from)
 
     async def close(self) -> None:
-        """Ends it."""
+        """Stops the stream."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait((self._task,))
@@ -166,7 +166,7 @@ class NearStream:
             await asyncio.sleep(backoff_s(failures, self._core.random))
 
     async def _follow(self, dispatcher: Dispatcher) -> None:
-        """Follows all partitions from now on; raises why it could not go on."""
+        """Watches all partitions from their current revisions, until an error is raised."""
         feeds = feeds_of(self._core, dispatcher)
         deadline_s = dispatcher.loop.time() + self._core.timeout_s
         positions = await feeds.now(range(dispatcher.partitions), deadline_s)
@@ -190,12 +190,12 @@ class NearStream:
                 self._following = None
 
     def _widen(self, feed: Feed, failed: Future[None]) -> None:
-        """Follows the keys that were read since, too. It goes on where it stands."""
+        """Resubscribes at the current positions, adding the keys that were read since."""
         for key in self._others:
             self._prefixes.add(key)
         self._others.clear()
         for each in self.partitions:
-            # Of the others, it has not heard before.
+            # Earlier changes to the new keys are unknown.
             each.complete_from = each.next_complete_from = each.revision
         positions = {each.number: each.revision for each in self.partitions}
         if self._following is not None:
@@ -205,7 +205,7 @@ class NearStream:
         )
 
     def _end(self, problem: str) -> None:
-        """Changes may be missed from now on."""
+        """Marks the stream as stopped, so that no cached entry counts as fresh."""
         self._problem = problem
         for partition in self.partitions:
             partition.heard_s = -math.inf
@@ -219,7 +219,7 @@ class NearStream:
         for change in news.events:
             self._drop(change.key)
             self._changed[hash(change.key)] = change.revision
-        # Behind what was dropped, and before anything is new enough for it: see find_from_thread.
+        # `find_from_thread` needs this after the drops, and before the progress advances.
         self.turns += 1
         partition.revision = news.through_revision
         partition.reach(news.through_index, news.through_revision)
@@ -229,7 +229,7 @@ class NearStream:
         return True
 
     def _forget_changes(self) -> None:
-        """Forgets the older half."""
+        """Forgets the older half of the remembered changes."""
         self._changed, self._changed_before = {}, self._changed
         for partition in self.partitions:
             partition.complete_from = partition.next_complete_from

@@ -1,4 +1,4 @@
-"""What the clients of one connection share: how to connect, the dispatcher, and their end."""
+"""The state that a client and its views share: connection settings, dispatcher and shutdown."""
 
 from __future__ import annotations
 
@@ -32,15 +32,15 @@ ENDPOINTS_DEFAULT: Final = "127.0.0.1:7001"
 ENDPOINTS_MAX: Final = 64
 TIMEOUT_S_DEFAULT: Final = 5.0
 ENDINGS_S_MAX: Final = 1.0
-"""A client that is closed waits so long for the parts of its transactions. Then the nodes see to
-them."""
+"""How long `close` waits for decided transactions to finish in their other partitions. The nodes
+resolve whatever is left."""
 
 Begun = tuple[Dispatcher, float]
 """A dispatcher that has a map, and the deadline of a call on its loop's clock."""
 
 
 class Core:
-    """Connects at the first call; after `close` every call raises ClientClosed."""
+    """The shared state of a client. Connects on first use; raises ClientClosed after `close`."""
 
     def __init__(
         self,
@@ -55,18 +55,18 @@ class Core:
         login: Login = NO_LOGIN,
         traces: ClientTraces | None = None,
     ) -> None:
-        """See AsyncClient."""
+        """Validates and stores the options of AsyncClient, without connecting."""
         self.endpoints = parsed_endpoints(endpoints)
         self.timeout_s = checked_timeout_s(timeout_s)
         # Processes that fork must not write under the same identity.
         self.random = SystemRandom() if random is None else random
         self.boot_time = boot_time
         self.tls = _credentials(tls)
-        """Of all its connections; None: they are not encrypted."""
+        """The TLS credentials of all connections; None if they are not encrypted."""
         if self.tls is not None and open_channel is DirectChannel:
             open_channel = partial(DirectChannel, tls=self.tls)
         self.login = login
-        """What it shows with each call."""
+        """The credentials sent with each call."""
         if login is not NO_LOGIN:
             open_channel = partial(cast("Any", open_channel), login=login)
         if metrics is not None:
@@ -77,27 +77,27 @@ class Core:
         if traces is not None:
             self._connect = traces._connecting(self.endpoints, suspects, open_channel)
         self.dispatcher: Dispatcher | None = None
-        """None: no call has begun yet."""
+        """None until the first call."""
         self.feeds: Feeds | None = None
-        """Of the dispatcher; None: nothing was watched yet."""
+        """The change feeds; None until the first watch."""
         self.near_cache: NearCache | None = None
-        """None: the client was asked for none."""
+        """None unless the client was given `near_cache_bytes`."""
         self.endings: set[Task[None]] = set()
-        """Of transactions that are decided, and have parts that are not done yet."""
+        """The tasks that finish decided transactions in their remaining partitions."""
         self.lines: Lines = {}
-        """Of transactions that want the same keys."""
+        """The queues of this client's transactions that contend for the same keys."""
         self.lock_rooms: WeakValueDictionary[bytes, Semaphore] = WeakValueDictionary()
-        """By lock, while somebody waits for it: bounds the client's places in its queue."""
+        """For each lock being waited for, limits this client's entries in the lock's queue."""
         self.behind_callers: Callable[[Callable[[], object]], object] | None = None
-        """See Dispatcher. `Client` sets it, because its callers are threads and not on the loop."""
+        """Overrides `Dispatcher.behind_callers`. Set by `Client`, whose callers are threads."""
         self.survives_forks = False
-        """The child of a fork connects anew: whoever owns this gives it another event loop."""
+        """Whether a forked child reconnects. The owner must then provide a new event loop."""
         self._is_inherited = False
-        """The connections are the parent's, from which this process was forked."""
+        """True in a forked child whose connections belong to the parent."""
         self._seen: tuple[str, list[int]] | None = None
-        """What the parent had seen: its cluster, and how far each partition was."""
+        """The parent's cluster id and session floors at the time of the fork."""
         self._thread = 0
-        """In which the dispatcher's event loop was seen last."""
+        """The thread on which the dispatcher's event loop was last seen."""
         self._is_closed = False
         tell_in_child(self, Core._on_fork)
 
@@ -110,12 +110,12 @@ class Core:
         return f"{','.join(self.endpoints)}, {state}"
 
     def begun(self, timeout_s: float | None) -> Begun | None:
-        """What `begin` gives; None where that has to be waited for, as by the first call."""
+        """Returns the result of `begin` without waiting, or None if `begin` must be awaited."""
         dispatcher = self.dispatcher
         if dispatcher is None or not dispatcher.is_started:
             return None
         loop = dispatcher.loop
-        # In Python 3.11, `get_running_loop` makes a system call: a twentieth of a get.
+        # In Python 3.11, `get_running_loop` makes a system call that costs 5% of a get.
         if self._thread != get_ident() or current_task(loop) is None:
             return None
         if timeout_s is None:
@@ -123,7 +123,10 @@ class Core:
         return dispatcher, loop.time() + checked_timeout_s(timeout_s)
 
     async def begin(self, timeout_s: float | None) -> Begun:
-        """Connects where needed. `timeout_s` is that of the whole call, None: the client's."""
+        """Connects if necessary, and returns the dispatcher and the deadline of the call.
+
+        `timeout_s` covers the whole call; None means the client's default.
+        """
         if self._is_closed:
             raise ClientClosed("the client is closed; nothing was done")
         if self._is_inherited:
@@ -143,17 +146,17 @@ class Core:
         return self.dispatcher, deadline_s
 
     async def refreshed(self, timeout_s: float | None) -> Begun:
-        """Like `begin`, with a map that was asked for anew."""
+        """Connects if necessary, refreshes the map, and returns the dispatcher and the deadline."""
         dispatcher, deadline_s = await self.begin(timeout_s)
         await dispatcher.refresh(deadline_s)
         return dispatcher, deadline_s
 
     def checked_timeout_s(self, timeout_s: float | None) -> float:
-        """How long a call may take that is given `timeout_s`."""
+        """Returns `timeout_s` after validating it, or the client's default if it is None."""
         return self.timeout_s if timeout_s is None else checked_timeout_s(timeout_s)
 
     async def close(self) -> None:
-        """Ends all calls and connections; may be called twice."""
+        """Ends all calls and closes all connections. Idempotent."""
         if self.dispatcher is not None and not self._is_inherited:
             _check_loop(self.dispatcher, get_running_loop())
             if self.near_cache is not None:
@@ -170,7 +173,7 @@ class Core:
             await wait(self.endings, timeout=ENDINGS_S_MAX)
 
     def _on_fork(self) -> None:
-        # Else parent and child would write under the same identities.
+        # Otherwise parent and child would write under the same client ids.
         self.random = SystemRandom()
         self.feeds = None
         self.endings = set()
@@ -205,7 +208,7 @@ def _check_loop(dispatcher: Dispatcher, loop: AbstractEventLoop) -> None:
 
 
 def parsed_endpoints(endpoints: str | Sequence[str]) -> tuple[str, ...]:
-    """The "host:port" addresses in `endpoints`, in order, each once; else InvalidArgument."""
+    """Returns the distinct "host:port" addresses in `endpoints`, or raises InvalidArgument."""
     if isinstance(endpoints, str):
         endpoints = (endpoints,)
     elif not isinstance(endpoints, Sequence) or not all(

@@ -1,13 +1,12 @@
-"""Deadlines without a timer for each operation.
+"""Enforces deadlines without a timer for each operation.
 
-There is one timer, set to the earliest deadline that was noted since it last ran. When it runs,
-everything that waits is looked through once, and the timer is set to the earliest deadline that is
-left. While operations are answered in time this happens once per timeout, whatever their number. It
-never happens twice within RESOLUTION_S, so a deadline is kept to about that.
+A single timer is set to the earliest deadline noted since it last fired. When it fires, one sweep
+checks all pending operations and sets the timer to the earliest remaining deadline. While
+operations complete in time, there is one sweep per timeout, however many operations there are.
+Sweeps are at least RESOLUTION_S apart, so deadlines are accurate to about that.
 
-A program may keep the event loop busy until long after a deadline, while answers lie in the
-sockets, or before anything was sent. So what is overdue is ended only after a while in which that
-can be made up for.
+A program may block the event loop until long after a deadline, while responses wait in the sockets
+or before anything was sent. So overdue operations get a grace period in which to catch up.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ from typing import Final
 
 RESOLUTION_S: Final = 0.01
 CATCH_UP_S_MAX: Final = 1.0
-"""What the program itself kept from being done in time is given as much time again, up to this."""
+"""The grace period is as long as the program delayed the event loop, up to this limit."""
 
 
 class Deadlines:
-    """Calls `sweep(now_s)`, which ends what is overdue and gives the earliest deadline left."""
+    """Schedules `sweep(now_s)`, which fails overdue operations and returns the next deadline."""
 
     def __init__(self, loop: AbstractEventLoop, sweep: Callable[[float], float]) -> None:
         self._loop = loop
@@ -34,7 +33,7 @@ class Deadlines:
         """When the timer runs, on the loop's clock. Only earlier deadlines need be noted."""
 
     def note(self, deadline_s: float) -> None:
-        """Sees to it that a sweep happens once `deadline_s` is past."""
+        """Ensures that a sweep happens once `deadline_s` has passed."""
         when_s = max(deadline_s, self._not_before_s)
         if when_s >= self.next_s:
             return
@@ -44,13 +43,13 @@ class Deadlines:
         self._timer = self._loop.call_at(when_s, self._run)
 
     def close(self) -> None:
-        """Sweeps no more."""
+        """Cancels the next sweep."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def _run(self) -> None:
-        # A loop may run a timer a moment early; what it was set for is overdue all the same.
+        # A timer may fire slightly early; its deadline still counts as passed.
         now_s = max(self._loop.time(), self.next_s)
         late_s = now_s - self.next_s
         self._timer = self._loop.call_later(min(late_s, CATCH_UP_S_MAX), self._end_overdue, now_s)
@@ -65,7 +64,7 @@ class Deadlines:
 
 
 def time_left(loop: AbstractEventLoop, deadline_s: float) -> Iterator[float]:
-    """For those who wait in turns: how long the next one may take, 0 when the time is up."""
+    """Yields the timeout for each successive wait: the time left, one grace period, then 0."""
     while (left_s := deadline_s - loop.time()) > 0:
         yield left_s
     yield min(-left_s, CATCH_UP_S_MAX)

@@ -1,12 +1,12 @@
-"""The heart of the client, one per event loop: takes operations, and brings them to whom to ask.
+"""The dispatcher, one per client and event loop: queues operations and routes them to nodes.
 
-An operation that is not done is in the queue of its partition (`outbox`), or in a call under way
-(`lane`); in both, or in two calls, only a write that is sent a second time while nobody knows what
-became of the first (`write_queue`). So whether a write was sent is never in doubt, and with it what
-an error says.
+A pending operation is either in the queue of its partition (`outbox`) or in a call in flight
+(`lane`). Only a write that is resent while its first attempt is unresolved can be in both, or in
+two calls (`write_queue`). So the client always knows whether a write was sent, and its errors say
+so.
 
-A queue that holds operations is in one of two places: with the lane to the node to ask, or parked
-until a backoff is over or another leader is known.
+A non-empty queue is either listed on the lane to its node, or parked until its backoff ends or
+another leader is known.
 """
 
 from __future__ import annotations
@@ -52,12 +52,15 @@ from kvstore.net.wire.map import leaders_from_wire
 
 HELD_S_MIN: Final = 0.002
 HELD_S_MAX: Final = 0.03
-"""Between two tries of a write whose key a transaction holds, give or take a half. A leader keeps
-new readers away from such a key only briefly, so the write has to come back soon."""
+"""Bounds on the retry delay of a write whose key is locked by an intent, before 50% jitter. A
+leader keeps new readers away from such a key only briefly, so the write must be retried soon."""
 
 
 class Dispatcher:
-    """See the module. There are no queues until a first map is adopted."""
+    """Queues operations by partition, assigns the queues to lanes, and enforces deadlines.
+
+    The queues exist only once the first cluster map has been adopted.
+    """
 
     writes: Outbox[WriteSection]
     reads: Outbox[ReadSection]
@@ -71,20 +74,20 @@ class Dispatcher:
         random: Random,
         seen: tuple[str, list[int]] | None,
     ) -> None:
-        """`seen`: the id of a cluster, and what sessions know of it from the beginning."""
+        """`seen` is a cluster id and the session floors with which to start in that cluster."""
         self.loop = asyncio.get_running_loop()
         self.behind_callers: Callable[[Callable[[], object]], object] = self.loop.call_soon
-        """Calls a function when the callers that were just woken have asked for more."""
+        """Schedules a function to run after the callers just woken have queued more operations."""
         self.connections = Connections(suspects, open_channel)
         self.routing = Routing(random, self.loop.time, self.connections.is_down)
         self.refresher = Refresher(self.connections, self._addresses, self.adopt, random)
         self.partitions = 0
-        """Their number; 0: no map is known."""
+        """The number of partitions; 0 until a map is known."""
         self.is_started = False
-        """A map is known, and the client is open: operations may come in."""
+        """A map is known and the client is open, so operations may be queued."""
         self.closed = False
         self.other_sessions: list[tuple[PartitionId, Session]] = []
-        """Sessions that threads have used without the dispatcher, and left to it at the end."""
+        """Sessions that threads used without the dispatcher, to be released on close."""
         self._endpoints = endpoints
         self._random = random
         self._make_lane = make_lane
@@ -95,21 +98,20 @@ class Dispatcher:
         """Lanes to nodes that left the map."""
         self._deadlines = Deadlines(self.loop, self._sweep)
         self._held: dict[asyncio.Future[Any], int] = {}
-        """How often a transaction held the key of a write, by the write's future."""
+        """How often each write, identified by its future, has found its key locked by an intent."""
         self._paused: dict[WriteSection, asyncio.TimerHandle] = {}
-        """Writes that wait until their keys are free, each with the time when they are sent again.
-        """
+        """Writes that wait for their keys to be unlocked, each with its retry timer."""
 
     @property
     def lanes(self) -> list[Lane]:
-        """All of them."""
+        """All lanes, including the retiring ones."""
         return [*self._lanes.values(), *self._retiring]
 
     @property
     def _queues(self) -> list[Queue]:
         return [queue for outbox in self._outboxes.values() for queue in outbox.queues]
 
-    # --- what callers ask
+    # --- queueing operations
 
     def write(
         self,
@@ -119,9 +121,10 @@ class Dispatcher:
         deadline_s: float,
         receipts: list[Receipt] | None = None,
     ) -> asyncio.Future[Any]:
-        """Queues a write. `receipts` takes a receipt.
+        """Queues a write. Its receipt is appended to `receipts`, if given.
 
-        The result of a put or delete is its revision; of others, the revision and the answer.
+        The future yields the revision for a put or delete, and otherwise the revision and the
+        encoded result.
         """
         queue = self.writes.queues[partition_of_hash(key_hash(key), self.partitions)]
         future = self._add(queue, key, len(argument), deadline_s, receipts)
@@ -139,8 +142,8 @@ class Dispatcher:
         beat_s: float,
         receipts: list[Receipt] | None = None,
     ) -> asyncio.Future[Any]:
-        """The same for a write that no caller waits for. With all others of that kind it is sent at
-        the next multiple of `beat_s`; 0: at once."""
+        """Queues a background write, which no caller waits for. Such writes are sent together at
+        the next multiple of `beat_s`, or at once if `beat_s` is 0."""
         queue = self._outbox(LateSection).queues[self.partition_of(key)]
         if beat_s:
             self._send_by(queue, self.loop.time() // beat_s * beat_s + beat_s)
@@ -152,7 +155,7 @@ class Dispatcher:
         return future
 
     def take_over(self, partition: PartitionId, section: WriteSection) -> None:
-        """Sends a write again, which may have been applied: its stamp says whose it is."""
+        """Resends a write that may have been applied, under its original request id."""
         queue = self.writes.queues[partition]
         queue.give_back(section)
         self._deadlines.note(min(section.deadlines))
@@ -160,7 +163,7 @@ class Dispatcher:
             self._lane_for(queue).enlist(queue)
 
     def _send_by(self, queue: Queue, due_s: float) -> None:
-        """Has `queue` wait until then, unless it is to be sent sooner or is parked."""
+        """Schedules `queue` for `due_s`, unless it is already due sooner or is parked."""
         if queue.timer is not None and not queue.failures and due_s < queue.due_s:
             queue.timer.cancel()
             queue.listed = False
@@ -170,7 +173,7 @@ class Dispatcher:
             queue.timer = self.loop.call_at(due_s, self.resubmit, queue)
 
     def read(self, key: bytes, deadline_s: float) -> asyncio.Future[bytes | None]:
-        """Queues a read; the result is the stored record."""
+        """Queues a linearizable read. The future yields the stored record, or None."""
         queue = self.reads.queues[partition_of_hash(key_hash(key), self.partitions)]
         return self._add(queue, key, 0, deadline_s)
 
@@ -183,9 +186,9 @@ class Dispatcher:
         bound: Bound = 0,
         receipts: list[Receipt] | None = None,
     ) -> asyncio.Future[Any]:
-        """Queues a key to be read, or an encoded scan; the result is what `kind` gives.
+        """Queues a key to read, or an encoded scan. `kind` defines what the future yields.
 
-        `bound` is what the kind asks for at least.
+        `bound` is the freshness required: a minimum log index, or a maximum age for stale reads.
         """
         floor = self.routing.floors[partition]
         if bound is None:
@@ -199,7 +202,7 @@ class Dispatcher:
         return future
 
     def partition_of(self, key: bytes) -> PartitionId:
-        """Where `key` lives."""
+        """Returns the partition of `key`."""
         return partition_of_hash(key_hash(key), self.partitions)
 
     def _add(
@@ -232,7 +235,7 @@ class Dispatcher:
         return future
 
     def _outbox(self, kind: type[Section]) -> Outbox[Any]:
-        """The queues of a kind, made when it is first needed."""
+        """Returns the outbox for `kind`, creating it on first use."""
         outbox = self._outboxes.get(kind)
         if outbox is None:
             make_queue = self._make_write_queue if kind.is_write else PartitionQueue
@@ -248,7 +251,7 @@ class Dispatcher:
             knows_intents=lambda: self.routing.map.level >= levels.ELASTIC,
         )
 
-    # --- where queues are
+    # --- assigning queues to lanes
 
     def _lane_for(self, queue: Queue) -> Lane:
         kind, routing = queue.outbox.kind, self.routing
@@ -259,7 +262,7 @@ class Dispatcher:
         return lane
 
     def resubmit(self, queue: Queue) -> None:
-        """Brings a queue to the lane of whom to ask now, wherever it is."""
+        """Moves a queue, whether parked or listed, to the lane of its current target node."""
         if queue.timer is not None:
             queue.timer.cancel()
             queue.timer = None
@@ -270,8 +273,8 @@ class Dispatcher:
             self._lane_for(queue).enlist(queue)
 
     def park(self, queue: Queue, at_least_s: float = 0.0) -> None:
-        """Keeps a queue whose partition failed off every lane until its backoff is over, which is
-        behind `at_least_s`, so that not all come back together."""
+        """Keeps a failed queue off all lanes for `at_least_s` plus a random backoff, so that
+        clients do not all retry together."""
         if queue.lane is not None:
             queue.lane.unlist(queue)
         if queue.timer is None and queue.waits:
@@ -280,8 +283,9 @@ class Dispatcher:
             queue.timer = self.loop.call_later(delay_s, self.resubmit, queue)
 
     def pause(self, queue: Queue, section: WriteSection, usual_s: float) -> None:
-        """Keeps operations whose keys a transaction holds for about as long as it takes to end:
-        `usual_s` is what a call takes. Those that come back again wait for longer."""
+        """Delays writes whose keys are locked by an intent for about as long as a transaction takes
+        to finish. The delay starts at `usual_s`, the usual call latency, and doubles with each
+        retry."""
         held = self._held
         for future in section.futures:
             if future not in held:
@@ -299,7 +303,7 @@ class Dispatcher:
         self.resubmit(queue)
 
     def learn(self, leaders: Mapping[PartitionId, ReplicaId]) -> None:
-        """Takes hints of who leads, and moves queues that this concerns, parked ones too."""
+        """Records leader hints and reroutes the affected queues, including parked ones."""
         for partition in self.routing.learn(leaders):
             for kind, outbox in self._outboxes.items():
                 queue = outbox.queues[partition]
@@ -317,7 +321,7 @@ class Dispatcher:
             )
 
     async def refresh(self, deadline_s: float) -> None:
-        """Asks for the map anew; raises Unavailable when nobody answers before `deadline_s`."""
+        """Refreshes the map. Raises Unavailable if no node responds before `deadline_s`."""
         await self.start(deadline_s)
         await self._ask_for_map("no answer before the deadline", deadline_s)
 
@@ -340,12 +344,12 @@ class Dispatcher:
             raise ClientClosed("the client is closed; nothing was done")
 
     def _addresses(self) -> list[str]:
-        """The addresses to ask for the map: the user's endpoints, then the nodes of the map."""
+        """Returns the addresses to ask for the map: the user's endpoints, then the map's nodes."""
         nodes = (node.address for node in self.routing.nodes.values())
         return list(dict.fromkeys((*self._endpoints, *nodes)))
 
     def adopt(self, message: map_pb2.ClusterMap) -> str | None:
-        """Takes a map where it is newer, and its leaders; else says what is wrong with it."""
+        """Adopts a map if it is newer, and its leader hints. Returns why it is unusable, if so."""
         before = self.routing.header
         problem = self.routing.adopt(message)
         if problem is None:
@@ -367,13 +371,13 @@ class Dispatcher:
         self.is_started = not self.closed
 
     def _follow(self) -> None:
-        """There is a newer map."""
+        """Updates the fallback routes, lanes and queues for a new map."""
         routing = self.routing
         self.connections.fallback_routes.follow(self._endpoints, routing.map)
         for (replica, kind), lane in list(self._lanes.items()):
             node = routing.nodes.get(replica)
             if node is None or node.address != lane.connection.address:
-                # Calls under way end by themselves; nothing new goes this way.
+                # Calls in flight finish normally; nothing new is sent on this lane.
                 del self._lanes[replica, kind]
                 self._retiring[lane] = self.loop.create_task(self._retire(lane))
         for queue in self._queues:
@@ -388,10 +392,10 @@ class Dispatcher:
 
     @property
     def seen(self) -> tuple[str, list[int]] | None:
-        """For another one of the same client to begin with."""
+        """The cluster id and session floors, with which a successor of this dispatcher starts."""
         return (self.routing.header[0], self.routing.floors) if self.partitions else self._seen
 
-    # --- deadlines and the end
+    # --- deadlines and closing
 
     def _sweep(self, now_s: float) -> float:
         earliest_s = math.inf
@@ -422,7 +426,7 @@ class Dispatcher:
             await asyncio.gather(*releases, return_exceptions=True)
 
     async def close(self) -> None:
-        """Ends every operation with an error that says whether it was sent, and all connections."""
+        """Closes all connections. Pending operations fail, saying whether they were sent."""
         if self.is_started:
             await self._release_results()
         if self.closed:

@@ -1,12 +1,12 @@
-"""A lane: carries the queues of one kind to one node, in as few calls as there is need for.
+"""A lane sends the queues of one kind of operation to one node, in as few calls as possible.
 
-It sends at once when nothing is under way and gathers while a call is: batching needs no delay. The
-call that gathers behind it is the *main* call. Where very many operations wait there are two, each
-with half of the partitions: nodes work on one while the client sees to the callers of the other.
+An idle lane sends at once, and operations accumulate while a call is in flight, so batching needs
+no delay. A call that carries such a batch is a *main* call. Under heavy load there are two, each
+with half of the partitions: the node works on one while the client serves the callers of the other.
 
-When a main call is under way for longer than calls usually take, one of its partitions may be stuck
-and hold back the answers of all. It then no longer stops the next main call; its partitions become
-*suspects*, and each of them travels alone, as a *probe*, until a call that carries it is answered.
+If a main call takes longer than usual, one of its partitions may be stuck and delay the results of
+all the others. That call then stops blocking the next main call, and its partitions become
+*suspects*. Each suspect is sent alone, as a *probe*, until a call that carries it completes.
 """
 
 from __future__ import annotations
@@ -29,45 +29,46 @@ from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2
 
 CALLS_MAX: Final = 8
-"""Under way at once on one lane; probes leave one of them to the main call."""
+"""The most calls in flight on one lane. Probes leave one slot free for the main call."""
 MAINS_MAX: Final = 2
 CALL_BYTES_MAX: Final = 8 << 20
 SMALL_CALLS_S: Final = 60.0
-"""After a proxy has refused a large call, calls stay smaller for so long."""
+"""After a proxy has refused a large call, calls stay smaller for this long."""
 CALL_OPERATIONS_MAX: Final = 16_384
 HALVES_OPERATIONS_MIN: Final = 512
-"""Where so many wait, a main call takes half of the partitions; what a call costs by itself does
-not show any more then."""
+"""With this many operations waiting, a main call takes only half of the partitions. The overhead
+per call is negligible at that size."""
 SECOND_OPERATIONS_MIN: Final = 192
-"""So many have to wait for other partitions than those of a main call, for a second beside it."""
+"""A second main call needs this many waiting operations in partitions that the first one lacks."""
 READ_ANSWER_BYTES_AIM: Final = 8 << 20
 OVERDUE_S_MIN: Final = 0.02
 OVERDUE_S_MAX: Final = 0.5
 OVERDUE_FACTOR: Final = 4
-"""A call is overdue when it takes this many times the usual; busy clusters are no stuck ones."""
+"""A call is overdue at this multiple of the usual latency, so that busy is not taken for stuck."""
 LAST_TRY_S: Final = 0.1
-"""A write that was refused so far, for certain, and has less time left than this or than a call may
-take, is not sent again: under way when its time runs out, a certain answer would turn into an
-unknown one. Where it is unknown already, another try can only help."""
+"""A write that was definitely refused is not retried with less time left than this, or than a call
+may take: timing out in flight would turn a definite outcome into an unknown one. A write whose
+outcome is already unknown is always retried."""
 OUTLIVES_S: Final = 0.1
-"""A call ends behind its callers: they are told who has what they asked for."""
+"""A call times out this much later than its callers, so that their errors can name the node."""
 SLOW_S: Final = 0.5
-"""A call under way for so long makes the client ask others who leads, and send its writes there."""
+"""After a call has been in flight this long, the client refreshes the map and resends the call's
+writes to any new leader."""
 WRITE_TIMEOUT_S: Final = 2.0
-"""Of a first try, and twice as much of each that follows: a write cannot be sent in smaller parts
-the second time, and on a slow way it would never get through."""
+"""The timeout of a write's first attempt. It doubles with each retry, because a write cannot be
+split when it is resent and would otherwise never get through a slow network."""
 WRITE_BYTES_PER_S: Final = 1 << 20
-"""What the way to a node is expected to carry; large calls get so much more time."""
+"""The assumed bandwidth to a node, by which the timeout of a large call is extended."""
 
 Queue = PartitionQueue[Any]
 Parts = list[tuple[Queue, Section]]
-"""The load of a call: sections, each with its queue."""
+"""The contents of a call: sections, each with its queue."""
 
 
 def batch_request(
     routing: Routing, kind: int, partitions: list[PartitionId], bodies: list[bytes]
 ) -> kv_pb2.BatchRequest:
-    """A request with a section of one kind for each partition."""
+    """Builds a request with one section of `kind` for each partition."""
     cluster_id, epoch = routing.header
     return kv_pb2.BatchRequest(
         cluster_id=cluster_id,
@@ -79,7 +80,7 @@ def batch_request(
 
 
 class Call:
-    """One Batch call under way."""
+    """One Batch call in flight."""
 
     __slots__ = ("answer", "parts", "started_s")
 
@@ -90,8 +91,8 @@ class Call:
 
 
 class Lane(ABC):
-    """One kind of operations to one node; see the module. `AnsweredLane` knows what
-    answers mean."""
+    """Batches one kind of operation into calls to one node. The subclass `AnsweredLane` handles the
+    responses and failures."""
 
     def __init__(
         self,
@@ -101,24 +102,24 @@ class Lane(ABC):
         node: NodeInfo,
         behind_callers: Callable[[Callable[[], object]], object],
     ) -> None:
-        """`behind_callers` is that of Dispatcher."""
+        """`behind_callers` schedules a flush for after the woken callers have queued more work."""
         self._routing = routing
         self._loop = asyncio.get_running_loop()
         self.kind = kind
         self.node = node
         self.name = f"{node.node_id} ({node.address})"
-        """For messages."""
+        """The name of the node in error messages."""
         self.connection = connection
         self.operations_max = CALL_OPERATIONS_MAX
-        """In one call. For reads and scans it follows the size of the answers."""
+        """The most operations in one call. For reads and scans it adapts to the response size."""
         self._bytes_max = CALL_BYTES_MAX
-        """Of one call, unless it has a single section that cannot be split."""
+        """The size limit of a call, unless its only section cannot be split."""
         self._small_until_s = 0.0
         self._queues: dict[PartitionId, Queue] = {}
         self._calls: dict[Call, None] = {}
         self._mains: dict[Call, None] = {}
         self._suspects: dict[PartitionId, Call | None] = {}
-        """With the probe that is under way for each."""
+        """The suspect partitions, each with its probe in flight, if any."""
         self._usual_s = 0.0
         self._watch: asyncio.TimerHandle | None = None
         self._connecting: asyncio.Task[None] | None = None
@@ -127,40 +128,40 @@ class Lane(ABC):
 
     @property
     def under_way(self) -> Parts:
-        """All sections under way, in the order in which they were sent."""
+        """All sections in flight, in the order in which they were sent."""
         return [part for call in self._calls for part in call.parts]
 
     def enlist(self, queue: Queue) -> None:
-        """Will come for this queue, at the end of this turn of the event loop if it can."""
+        """Adds `queue` to the lane, to be sent at the end of this event loop turn if possible."""
         queue.listed = True
         queue.lane = self
         self._queues[queue.partition] = queue
         self._schedule_flush()
 
     def unlist(self, queue: Queue) -> None:
-        """Will not come for this queue any more."""
+        """Removes `queue` from the lane."""
         del self._queues[queue.partition]
         queue.listed = False
         queue.lane = None
 
     @abstractmethod
     def _answered(self, parts: Parts, response: kv_pb2.BatchResponse) -> None:
-        """The node answered."""
+        """Handles the node's response to a call."""
 
     @abstractmethod
     def _failed(self, parts: Parts, error: BaseException) -> None:
-        """The call raised `error`."""
+        """Handles a call that raised `error`."""
 
     @abstractmethod
     def _unreachable(self, queues: list[Queue]) -> None:
-        """There is no connection; nothing of `queues`, which are off the lane, was sent."""
+        """Handles a failure to connect. `queues` are off the lane, and nothing was sent."""
 
     @abstractmethod
     def _slow(self, parts: Parts) -> None:
-        """These are under way for long; said again and again while they are."""
+        """Handles sections that have been in flight for SLOW_S. Called until they complete."""
 
     async def close(self) -> None:
-        """Ends what is under way; the callers were told."""
+        """Cancels the calls in flight. Their callers must already have been notified."""
         if self._watch is not None:
             self._watch.cancel()
         self._queues.clear()
@@ -169,7 +170,7 @@ class Lane(ABC):
         await self.drain()
 
     async def drain(self) -> None:
-        """Waits until nothing is under way any more."""
+        """Waits until no call or connection attempt is in flight."""
         while tasks := self._tasks():
             await asyncio.wait(tasks)
 
@@ -189,8 +190,8 @@ class Lane(ABC):
         if not self._queues or self._connecting is not None:
             return
         if not self.connection.is_ready():
-            # What is handed to a channel without a connection may or may not go out later. Held
-            # back here, it is certain that it was not sent.
+            # A call handed to an unconnected channel may or may not be sent later. Operations that
+            # stay queued here are known not to have been sent.
             self._connecting = self._loop.create_task(self._connect())
             return
         if self._bytes_max < CALL_BYTES_MAX and self._loop.time() >= self._small_until_s:
@@ -206,7 +207,7 @@ class Lane(ABC):
             self._watch = self._loop.call_later(self._overdue_s, self._check_overdue)
 
     def _gather(self) -> Parts:
-        """What the next main call carries: a section of each queue, within bounds."""
+        """Takes the sections for the next main call from the queues, within the size limits."""
         parts: Parts = []
         free = self._free()
         room = self._bytes_max
@@ -218,7 +219,7 @@ class Lane(ABC):
         count = min(self.operations_max, self._pages_max()) if is_single else self.operations_max
         for queue in free:
             if waiting <= rest_min:
-                break  # they go with the other call
+                break  # the rest go with the second main call
             while count > 0 and (not parts or queue.least_cost_bytes() < room):
                 section = self._take(queue, room, 1 if is_single else count)
                 if section is None:
@@ -232,13 +233,13 @@ class Lane(ABC):
         return parts
 
     def _pages_max(self) -> int:
-        """How many fit in half a message, at their largest."""
+        """Returns how many pages of the maximum size fit in half a message."""
         limits = self._routing.limits
         record_bytes_max = limits.value_bytes_max + limits.key_bytes_max
         return max(1, MESSAGE_BYTES_MAX // 2 // max(PAGE_BYTES_MAX, record_bytes_max))
 
     def _free(self) -> list[Queue]:
-        """Those that wait, and are neither in a main call nor suspects."""
+        """Returns the listed queues that are neither in a main call nor suspects."""
         queues, suspects = self._queues, self._suspects
         if not self._mains and not suspects:
             return list(queues.values())
@@ -248,18 +249,19 @@ class Lane(ABC):
 
     def _take(self, queue: Queue, room: int, count: int) -> Section | None:
         if queue.failures and self.kind.is_write:
-            # What is in doubt is left to those who see to deadlines: another try can only help.
+            # Writes in doubt are left to the deadline sweep, since a retry can only help them.
             now_s = self._loop.time() - CATCH_UP_S_MAX
             queue.expire(now_s, CATCH_UP_S_MAX + max(LAST_TRY_S, self._overdue_s))
             if not queue.waits:
-                # All were in a hurry. The next one finds out anew how it is, or none ever would.
+                # All have expired. Reset the count, or writes with short timeouts would never be
+                # sent again.
                 queue.failures = 0
         room = min(room, self._routing.limits.batch_bytes_max)
         if queue.operations_max:
             count = min(count, queue.operations_max)
         section: Section | None = queue.take(room, count)
         if queue.waits:
-            # The others first next time.
+            # Serve the other queues first next time.
             self._queues[queue.partition] = self._queues.pop(queue.partition)
         elif queue.listed:
             self.unlist(queue)
@@ -272,14 +274,14 @@ class Lane(ABC):
         call = Call(parts, now)
         latest = max([max(section.deadlines) for _, section in parts])
         self._calls[call] = None
-        # What is overdue and has not ended yet was kept back by the program itself.
+        # Operations that are overdue but still pending were delayed by the program itself.
         left_s = latest - now + OUTLIVES_S if latest > now else CATCH_UP_S_MAX
         try:
             request = self._request(parts)
             timeout_s = min(left_s, self._timeout_s(parts, request))
             answer = self.connection.call(BATCH, request, timeout_s)
             call.answer = asyncio.ensure_future(answer, loop=self._loop)
-        except Exception as error:  # as below
+        except Exception as error:  # reported like any failed call
             call.answer = self._loop.create_future()
             call.answer.set_exception(error)
         call.answer.add_done_callback(partial(self._settle, call))
@@ -292,7 +294,7 @@ class Lane(ABC):
             error = answer.exception()
             if error is None:
                 self._answered(call.parts, answer.result())
-            else:  # every way to fail is one of the callers' outcomes
+            else:  # any failure becomes an outcome for the callers
                 self._failed(call.parts, error)
         finally:
             self._ended(call)
@@ -303,7 +305,7 @@ class Lane(ABC):
         return batch_request(self._routing, self.kind.wire, partitions, bodies)
 
     def _timeout_s(self, parts: Parts, request: kv_pb2.BatchRequest) -> float:
-        """How long to wait for an answer before the operations are sent again."""
+        """Returns how long to wait for a response before the operations are retried."""
         if not self.kind.is_write:
             return self.kind.timeout_s
         first_s = WRITE_TIMEOUT_S + sum(map(len, request.bodies)) / WRITE_BYTES_PER_S
@@ -320,7 +322,7 @@ class Lane(ABC):
                 if self._suspects.get(queue.partition) in (None, call):
                     self._suspects.pop(queue.partition, None)
         if not self._flush_scheduled:
-            # What the callers that were just woken ask for next goes with it.
+            # Flush after the callers just woken have run, to include their next operations.
             self._flush_scheduled = True
             self._behind_callers(self._flush)
 
@@ -339,7 +341,7 @@ class Lane(ABC):
             self.unlist(queue)
         self._unreachable(queues)
 
-    # --- calls that take long
+    # --- slow calls
 
     @property
     def _overdue_s(self) -> float:
@@ -376,10 +378,10 @@ class Lane(ABC):
             if section is not None:
                 self._suspects[partition] = self._send([(queue, section)])
 
-    # --- sizes of calls
+    # --- call sizes
 
     def _learn_request_too_large(self, parts: Parts) -> bool:
-        """A proxy has refused a call; whether its operations can go in smaller ones."""
+        """Lowers the size limit after a proxy refused a call. Returns whether it can be split."""
         first = parts[0][1]
         if len(parts) == 1 and (len(first) == 1 or first.doubt is not None):
             return False
@@ -389,13 +391,13 @@ class Lane(ABC):
         return True
 
     def _learn_answer_size(self, operations: int, answer_bytes: int) -> None:
-        """Reads and scans: aims at answers of READ_ANSWER_BYTES_AIM, by halves and doubles."""
+        """Halves or doubles the read batch size to aim at responses of READ_ANSWER_BYTES_AIM."""
         if answer_bytes > READ_ANSWER_BYTES_AIM:
             self.operations_max = max(1, operations // 2)
         elif operations >= self.operations_max and answer_bytes < READ_ANSWER_BYTES_AIM // 4:
             self.operations_max = min(CALL_OPERATIONS_MAX, self.operations_max * 2)
 
     def _learn_too_large(self, operations: int) -> bool:
-        """Reads and scans: an answer of so many was too large; whether fewer can be asked for."""
+        """Halves the read batch size after a failed call. Returns whether the call can be split."""
         self.operations_max = max(1, min(self.operations_max, operations) // 2)
         return operations > 1

@@ -27,7 +27,7 @@ RELEASE_TIMEOUT_S: Final = 1.0
 
 
 def releasing_write(session: Session, loop: AbstractEventLoop) -> WriteSection | None:
-    """A sealed command of `session` that changes no key; None if it has no large result."""
+    """Returns a sealed no-op command that releases the session's large result, if it has one."""
     if session.large is None or session.open:
         return None
     _, key = session.large
@@ -41,5 +41,5 @@ def releasing_write(session: Session, loop: AbstractEventLoop) -> WriteSection |
     section.deadlines.append(loop.time() + RELEASE_TIMEOUT_S)
     section.futures.append(loop.create_future())
     session.seal(section, 0)
-    section.lost = "the client is closing"  # only a section in doubt keeps its session for certain
+    section.lost = "the client is closing"  # only a section in doubt never changes its session
     return section

@@ -1,6 +1,7 @@
-"""Many keys in one call: queued in one pass, without a task for each.
+"""Reads and writes of many keys, queued in one pass without a task per key.
 
-Where this is compiled, arguments that break a rule get as far as their checks only as Any.
+Unchecked arguments are typed Any. Otherwise compiled code would reject a wrong type before the
+checks could.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from kvstore.operations.arguments import as_bytes, checked_ttl_ms
 from kvstore.operations.operation import encoded, result_of
 
 AT_ONCE_BYTES: Final = OUTBOX_BYTES_MAX // 8
-"""Of keys and values that one call has under way: it leaves room for others."""
+"""The bytes of keys and values that one call has pending at a time, leaving space for others."""
 
 _PUT: Final = int(OperationKind.PUT)
 
@@ -31,8 +32,10 @@ _PUT: Final = int(OperationKind.PUT)
 async def get_each(
     core: Core, prefix: bytes, keys: Any, consistency: Any, receipts: Any, timeout_s: Any
 ) -> dict[bytes, bytes]:
-    """The records of those of `keys` that exist; see AsyncClient.get_many. `prefix` stands before
-    all keys, and is not named."""
+    """Implements `AsyncClient.get_many`: returns the stored records of the `keys` that exist.
+
+    `prefix` is added to each key, and stripped from the result.
+    """
     kind, bound = kind_of_reads(consistency)
     receipts = checked_receipts(receipts)
     is_plain = kind is ReceiptReads and receipts is None
@@ -75,7 +78,7 @@ async def get_each(
 async def put_each(
     core: Core, prefix: bytes, items: Any, ttl: Any, receipts: Any, timeout_s: Any
 ) -> dict[bytes, int]:
-    """The revisions of all `items`, or BatchFailed; see AsyncClient.put_many."""
+    """Implements `AsyncClient.put_many`: returns each key's revision, or raises BatchFailed."""
     if not isinstance(items, Mapping):
         raise InvalidArgument(f"items must be a mapping, not {type(items).__name__}")
     pairs = {
@@ -119,7 +122,7 @@ async def put_each(
 
 
 def _settled(key: bytes, answer: Any) -> int | KVStoreError:
-    """The revision of a put with a lifetime, whose `answer` may be a refusal."""
+    """Returns the revision of a put with a TTL, or the error if the put failed or was refused."""
     if isinstance(answer, KVStoreError):
         return answer
     try:
@@ -132,9 +135,9 @@ def _settled(key: bytes, answer: Any) -> int | KVStoreError:
 async def for_each(
     pairs: dict[bytes, bytes], ask: Callable[[bytes, bytes], Future[Any]]
 ) -> dict[bytes, Any]:
-    """Asks for each key with its argument, a part of them at a time.
+    """Calls `ask` for each key and its argument, in batches of about AT_ONCE_BYTES.
 
-    Gives what came of each, in order: an answer, or a KVStoreError.
+    Returns each key's outcome, in order: a result or a KVStoreError.
     """
     outcomes: dict[bytes, Any] = {}
     refused: KVStoreError | None = None
@@ -148,7 +151,7 @@ async def for_each(
             try:
                 asked[key] = ask(key, argument)
             except KVStoreError as problem:
-                # The queue is full of what others do: the rest would fare no better.
+                # Other callers have filled the queue, so the remaining keys would fail too.
                 refused = problem
                 break
         await _collect(asked, outcomes)

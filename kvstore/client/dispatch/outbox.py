@@ -15,26 +15,27 @@ from kvstore.errors import ResourceExhausted
 S = TypeVar("S", bound=Section)
 
 OUTBOX_BYTES_MAX: Final = 64 << 20
-"""The bound for one kind; with OPERATION_COST_BYTES this is at most half a million operations."""
+"""The limit for one kind. With OPERATION_COST_BYTES, it allows about half a million operations."""
 COMPACT_INTERVAL_S: Final = 0.05
-"""A full outbox takes some milliseconds to look through: not for each refusal."""
+"""Compacting a full outbox takes milliseconds, so it is done at most once in this interval."""
 
 
 class Carrier(Protocol):
-    """What comes for a queue's operations."""
+    """The part of a lane that a queue uses."""
 
     def enlist(self, queue: PartitionQueue[Any]) -> None:
-        """Will come for this queue soon."""
+        """Adds `queue` to the lane, to be sent soon."""
 
     def unlist(self, queue: PartitionQueue[Any]) -> None:
-        """Will not come for this queue any more."""
+        """Removes `queue` from the lane."""
 
 
 class PartitionQueue(Generic[S]):
-    """Operations of one kind on one partition that are not under way.
+    """The operations of one kind on one partition that wait to be sent.
 
-    It is *listed* while a lane or a timer will come for it. A queue whose partition failed is
-    *parked*: it stays off every lane until its backoff is over, and with it what joins meanwhile.
+    A queue is *listed* while a lane or a timer is responsible for it. After a failure it is
+    *parked*: it stays off all lanes until its backoff ends, together with operations added
+    meanwhile.
     """
 
     __slots__ = (
@@ -59,25 +60,25 @@ class PartitionQueue(Generic[S]):
         self.timer: TimerHandle | None = None
         """Set while parked."""
         self.due_s = 0.0
-        """Of writes that no caller waits for: when the timer goes off."""
+        """For background writes, when the timer fires."""
         self.failures = 0
-        """In a row, since the partition last answered this kind."""
+        """Consecutive failures since the partition last served this kind."""
         self.failure: Failure | None = None
-        """The last of them."""
+        """The most recent failure."""
         self.operations_max = 0
-        """In one section, to keep operations apart from one that nodes refuse; 0: any number."""
+        """Limits a section's length, to isolate an operation that nodes refuse; 0: no limit."""
 
     @property
     def waits(self) -> bool:
-        """Whether there is anything in it."""
+        """Whether any operation is waiting to be sent."""
         return bool(self.section.futures)
 
     def least_cost_bytes(self) -> int:
-        """What the next section counts for at least."""
+        """Returns the minimum cost of the next section."""
         return self.section.first_cost_bytes()
 
     def take(self, cost_bytes_max: int, count_max: int) -> S | None:
-        """The next operations, at least one, to be sent now; None when nobody waits."""
+        """Takes the next operations to send, at least one. Returns None if no caller is waiting."""
         section = self.section
         self.outbox.cost_bytes -= section.drop_done()
         if not section.futures:
@@ -93,7 +94,7 @@ class PartitionQueue(Generic[S]):
         return section
 
     def give_back(self, section: S) -> None:
-        """Puts operations that were taken, and not applied, before those that came since."""
+        """Requeues operations that were taken but not applied, ahead of newer ones."""
         section.drop_done()
         if section.futures:
             self.outbox.cost_bytes += section.cost_bytes()
@@ -101,12 +102,12 @@ class PartitionQueue(Generic[S]):
             self.section = section
 
     def failed(self, failure: Failure) -> None:
-        """The partition did not do what it was asked to."""
+        """Records a failed attempt."""
         self.failures += 1
         self.failure = failure
 
     def succeeded(self) -> None:
-        """The partition has answered a section."""
+        """Records a success, which resets the backoff and relaxes `operations_max`."""
         self.failures = 0
         self.failure = None
         if self.operations_max:
@@ -114,19 +115,19 @@ class PartitionQueue(Generic[S]):
             self.operations_max = doubled if doubled < len(self.section) else 0
 
     def returned(self, section: S, doubt: str | None) -> bool:
-        """One try of `section` has failed; whether the next step is up to who learns that.
+        """Records a failed attempt, and returns whether the caller must retry or fail `section`.
 
-        `doubt` says why it may have been applied, if so.
+        `doubt` says why the attempt may have been applied, if it may have been.
         """
         return True
 
     def settle(self, section: S) -> None:
-        """The callers of `section` were told, and it is not sent again."""
+        """Marks `section` as finished: its callers were notified, and it is not sent again."""
 
     def expire(self, now_s: float, margin_s: float = 0.0) -> float:
-        """Ends what is overdue at `now_s`; gives the earliest deadline that is left.
+        """Fails the operations overdue at `now_s`, and returns the earliest remaining deadline.
 
-        What was certainly not applied is ended `margin_s` before its time.
+        Operations that were definitely not applied fail `margin_s` early.
         """
         section = self.section
         if not section.futures:
@@ -137,11 +138,11 @@ class PartitionQueue(Generic[S]):
         return min(section.deadlines, default=math.inf)
 
     def compact(self) -> None:
-        """Drops what nobody waits for."""
+        """Drops the operations that no caller waits for."""
         self.outbox.cost_bytes -= self.section.drop_done()
 
     def close(self) -> None:
-        """Ends all that is in it."""
+        """Fails all queued operations with ClientClosed."""
         self.section.fail(closed)
 
 
@@ -158,12 +159,12 @@ class Outbox(Generic[S]):
     ) -> None:
         self.kind = kind
         self.cost_bytes = 0
-        """Of all queues together, at most OUTBOX_BYTES_MAX but for what was given back."""
+        """The total cost of all queues. Only requeued operations can exceed OUTBOX_BYTES_MAX."""
         self._compacted_s = -math.inf
         self.queues = [make_queue(PartitionId(i), self) for i in range(partitions)]
 
     def make_room(self, cost_bytes: int, now_s: float) -> None:
-        """Raises ResourceExhausted unless operations that nobody waits for can make way."""
+        """Drops abandoned operations. Raises ResourceExhausted if `cost_bytes` still do not fit."""
         if now_s - self._compacted_s >= COMPACT_INTERVAL_S:
             self._compacted_s = now_s
             for queue in self.queues:

@@ -1,7 +1,7 @@
-"""Reads and scans of keys, a section for each level that can be asked for (docs/consistency.md).
+"""The sections for reads and scans, one class per consistency level (docs/consistency.md).
 
-Plain reads pay for none of the others; and what one caller asks for never costs those of another
-level anything.
+Because the levels are kept apart, plain reads pay for no other level, and one caller's choice never
+slows down callers at another level.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.operations.arguments import checked_whole
 
 Bound = int | Mapping[int, int] | None
-"""The bound of a level: an index, or an age in milliseconds; indexes by partition; None: the index
-that the client has seen."""
+"""The freshness that a read requires: a log index, an age in milliseconds, or indexes by partition.
+None stands for the index that the client has seen."""
 
 
 class ReadSection(Section):
-    """Each caller gets the stored record of its key, or None."""
+    """Linearizable reads. Each caller gets the stored record of its key, or None."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_READ
     timeout_s: ClassVar[float] = 2.0
 
     def body(self) -> bytes:
-        """A list of keys."""
+        """Returns the encoded list of keys."""
         return encode_list(self.keys)
 
     def answer(self, result: bytes) -> Section | None:
-        """`result` holds a list of records, of the first keys where there is room for no more."""
+        """Resolves the callers with the records, and returns the reads that did not fit, if any."""
         records, end = decode_optional_list(result)
         if end != len(result):
             raise CodecError("a list of records is followed by more bytes")
@@ -49,7 +49,7 @@ class ReadSection(Section):
 
 
 class ReceiptReads(ReadSection):
-    """Linearizable. Each caller gets a pair: the stored record or None, and the receipt."""
+    """Linearizable reads. Each caller gets a pair: the stored record or None, and the receipt."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -62,13 +62,13 @@ class ReceiptReads(ReadSection):
 
 
 class TtlReads(ReceiptReads):
-    """Records without values, and with the time that they have left in place of their expiry."""
+    """Reads of TTLs. The records have no value, and the remaining TTL in place of the expiry."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_LIFETIMES
 
 
 class SessionReads(ReceiptReads):
-    """`bounds` are indexes, of which the highest serves all."""
+    """Session reads. `bounds` are minimum log indexes, and the highest is sent for all."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_READ_SESSION
     timeout_s: ClassVar[float] = 1.0
@@ -76,36 +76,36 @@ class SessionReads(ReceiptReads):
     level: ClassVar[Consistency] = Consistency.SESSION
 
     def body(self) -> bytes:
-        """The least index, and the keys."""
+        """Returns the encoded minimum index and keys."""
         return encode_level_read(max(self.bounds), self.keys)
 
 
 class ProvisionalReads(SessionReads):
-    """What the leader has applied, without asking others whether it still leads: for transactions,
-    which see at their end whether that was right."""
+    """Reads of the leader's applied state, without confirming its leadership. Transactions use
+    them, and validate the reads at commit."""
 
     is_anywhere: ClassVar[bool] = False
 
 
 class AheadReads(SessionReads):
-    """Session reads that name an index of which this client has not heard: there may be none, and
-    others must not wait for it."""
+    """Session reads at an index beyond what this client has seen. The index may not exist, so they
+    are kept apart from other reads, which must not wait for it."""
 
     is_single: ClassVar[bool] = True
 
 
 class StaleReads(SessionReads):
-    """`bounds` are ages in milliseconds, of which the least serves all."""
+    """Stale reads. `bounds` are maximum ages in milliseconds, and the lowest is sent for all."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_READ_STALE
     level: ClassVar[Consistency] = Consistency.STALE
 
     def body(self) -> bytes:
-        """The greatest age, and the keys."""
+        """Returns the encoded maximum age and keys."""
         return encode_level_read(min(self.bounds), self.keys)
 
     def answer(self, result: bytes) -> Section | None:
-        """`result` holds an age, and records."""
+        """Moves the age in `result` to the receipt, and resolves the callers with the records."""
         self.receipt, records = _with_age(self.receipt, result)
         return super().answer(records)
 
@@ -119,31 +119,31 @@ class StaleReads(SessionReads):
 
 
 class ScanSection(Section):
-    """One page of one partition. `keys` holds the question, encoded."""
+    """A scan of one page of one partition. `keys` holds the encoded request."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_SCAN
     timeout_s: ClassVar[float] = 5.0
     is_single: ClassVar[bool] = True
 
     def body(self) -> bytes:
-        """A scan."""
+        """Returns the encoded scan."""
         (question,) = self.keys
         return question
 
     def answer(self, result: bytes) -> Section | None:
-        """`result` holds a page."""
+        """Resolves the caller with the page in `result`."""
         settle(self.futures, [decode_page(result)], self.receipt)
         return None
 
 
 class IndexScans(ScanSection):
-    """Scans that only ask how far a partition is: the client's session has seen nothing by them."""
+    """Scans that only ask for a partition's position. They do not raise the session's floor."""
 
     timeout_s: ClassVar[float] = 2.0
 
 
 class SessionScans(ScanSection):
-    """`bounds` holds the least index."""
+    """Session scans. `bounds` holds the minimum log index."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_SCAN_SESSION
     timeout_s: ClassVar[float] = 3.0
@@ -151,28 +151,28 @@ class SessionScans(ScanSection):
     level: ClassVar[Consistency] = Consistency.SESSION
 
     def body(self) -> bytes:
-        """The bound, and a scan."""
+        """Returns the encoded bound and scan."""
         return with_bound(self.bounds[0], super().body())
 
 
 class AheadScans(SessionScans):
-    """As AheadReads are."""
+    """Session scans at an index beyond what this client has seen, kept apart from other scans."""
 
 
 class StaleScans(SessionScans):
-    """`bounds` holds the greatest age in milliseconds."""
+    """Stale scans. `bounds` holds the maximum age in milliseconds."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_SCAN_STALE
     level: ClassVar[Consistency] = Consistency.STALE
 
     def answer(self, result: bytes) -> Section | None:
-        """`result` holds an age and a page."""
+        """Moves the age in `result` to the receipt, and resolves the caller with the page."""
         self.receipt, page = _with_age(self.receipt, result)
         return super().answer(page)
 
 
 def _with_age(receipt: Receipt | None, result: bytes) -> tuple[Receipt | None, bytes]:
-    """The receipt of a stale answer, and the answer without its age."""
+    """Splits the age off a stale result. Returns the receipt with that age, and the rest."""
     age_ms, rest = split_bound(result)
     return receipt and replace(receipt, age_s=age_ms / 1000), rest
 
@@ -181,20 +181,20 @@ AHEAD: Final[dict[type[Section], type[Section]]] = {
     SessionReads: AheadReads,
     SessionScans: AheadScans,
 }
-"""The kind for what names an index of which the client has not heard."""
+"""The kind to use instead when the required index is beyond what the client has seen."""
 
 _SCANS: Final[dict[type[Section], type[Section]]] = {
     ReceiptReads: ScanSection,
     SessionReads: SessionScans,
     StaleReads: StaleScans,
 }
-"""The scans of the same level."""
+"""For each kind of read, the kind of scan with the same consistency level."""
 
 
 def kind_of_reads(consistency: object, min_index: object = None) -> tuple[type[Section], Bound]:
-    """The kind of reads of that level, and its bound.
+    """Returns the section class and the bound for reads at a consistency level.
 
-    Raises InvalidArgument where the two do not say what is wanted.
+    Raises InvalidArgument if an argument is invalid, or if the two conflict.
     """
     kind: type[Section] = SessionReads
     bound: Bound = None
@@ -217,9 +217,9 @@ def kind_of_reads(consistency: object, min_index: object = None) -> tuple[type[S
 
 
 def kind_of_scans(consistency: object, *, consistent: bool) -> tuple[type[Section], Bound]:
-    """The kind of scans of that level, and its bound.
+    """Returns the section class and the bound for scans at a consistency level.
 
-    Raises InvalidArgument where a scan cannot be both: a view is opened by a leader.
+    Raises InvalidArgument if a `consistent` scan is not linearizable: only a leader opens a view.
     """
     kind, bound = kind_of_reads(consistency)
     if consistent and kind is not ReceiptReads:

@@ -1,18 +1,18 @@
-"""What a node's answer, or its silence, means for the operations that were sent to it.
+"""Decides what a node's response, or its absence, means for the operations that were sent.
 
 | what happened | writes | reads |
 | --- | --- | --- |
-| refused by the node, or never sent | tried again, then definite | tried again |
-| sent, and no answer | tried again under the same stamp, then unknown | tried again elsewhere |
-| answered, but no room for it in the message | the same | tried again |
+| refused, or never sent | retried, then a definite error | retried |
+| no response | retried with the same request id, then unknown | retried elsewhere |
+| no space in the response | retried with the same request id, then unknown | retried |
 | invalid, or too large for a proxy | halved, until one fails alone | the same |
 
-And of writes alone, where the partition itself refuses a command:
+If the partition's state machine refuses a write:
 
-| it says | never in doubt | in doubt: an earlier try may have been applied |
+| refusal | never in doubt | in doubt: an earlier attempt may have been applied |
 | --- | --- | --- |
-| session unknown | a new session, and tried again at once | SessionExpired |
-| window full | tried again | tried again |
+| session unknown | retried at once in a new session | SessionExpired |
+| window full | retried | retried |
 | forgotten | unknown | unknown |
 """
 
@@ -45,7 +45,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.status import CallFailed
 
 REDIRECTS_MAX: Final = 2
-"""Followed at once, in a row; then with backoff, so that nodes that disagree are not hammered."""
+"""Consecutive redirects followed at once. Further ones back off, to spare nodes that disagree."""
 
 _OK: Final = int(kv_pb2.SECTION_STATUS_OK)
 _VERDICTS: Final[dict[int, Verdict]] = {
@@ -55,11 +55,11 @@ _VERDICTS: Final[dict[int, Verdict]] = {
     kv_pb2.SECTION_STATUS_EXPIRED: Verdict.EXPIRED,
     kv_pb2.SECTION_STATUS_DENIED: Verdict.DENIED,
 }
-"""What a section's status means; UNKNOWN where a newer node says what is not listed."""
+"""The verdict for each section status. An unlisted status from a newer node counts as UNKNOWN."""
 
 
 class AnsweredLane(Lane):
-    """Settles callers, or gives operations back for another try."""
+    """A lane that handles responses: completes the callers' futures, or requeues for a retry."""
 
     def __init__(self, dispatcher: Dispatcher, kind: type[Section], node: NodeInfo) -> None:
         connection = dispatcher.connections.to(node.address)
@@ -72,7 +72,7 @@ class AnsweredLane(Lane):
     # --- whole calls
 
     def _unreachable(self, queues: list[Queue]) -> None:
-        """See Lane. Others are tried."""
+        """Implements `Lane._unreachable`: parks the queues, to be retried on other nodes."""
         failure = Failure(f"no connection to {self.name}{self.connection.advice}")
         for queue in queues:
             self._blame(queue)
@@ -81,7 +81,7 @@ class AnsweredLane(Lane):
         self._ask_for_map()
 
     def _slow(self, parts: Parts) -> None:
-        """See Lane. Others may lead by now: what waits can go there, and writes that were sent."""
+        """Implements `Lane._slow`: refreshes the map, and resends writes if the leader changed."""
         self._ask_for_map()
         for queue, section in parts:
             leader = self._routing.routes[queue.partition].leader
@@ -93,7 +93,7 @@ class AnsweredLane(Lane):
                     self._dispatcher.resubmit(queue)
 
     def _failed(self, parts: Parts, error: BaseException) -> None:
-        """See Lane."""
+        """Implements `Lane._failed`: splits an oversized call, or fails or retries each section."""
         if not isinstance(error, CallFailed) and any(_why_not_encoded(each) for _, each in parts):
             self._not_encoded(parts)
             return
@@ -103,7 +103,7 @@ class AnsweredLane(Lane):
                 self._regroup(queue, section)
             return
         if not self.kind.is_write:
-            # Also where it took too long: the answer may have been on its way for all that time.
+            # Shrink after a timeout too: a large response may have been in transit all that time.
             fewer = self._learn_too_large(sum([len(section) for _, section in parts]))
             if failure.too_large and fewer:
                 for queue, section in parts:
@@ -117,7 +117,7 @@ class AnsweredLane(Lane):
         self._ask_for_map()
 
     def _not_encoded(self, parts: Parts) -> None:
-        """The call was not sent, because some of its sections cannot be encoded."""
+        """Handles a call that was not sent because some of its sections cannot be encoded."""
         for queue, section in parts:
             problem = _why_not_encoded(section)
             if problem:
@@ -126,7 +126,7 @@ class AnsweredLane(Lane):
                 self._regroup(queue, section)
 
     def _answered(self, parts: Parts, response: kv_pb2.BatchResponse) -> None:
-        """See Lane. Each section is answered for itself."""
+        """Implements `Lane._answered`: settles or retries each section independently."""
         statuses, results = response.statuses[:], response.results[:]
         if not len(statuses) == len(results) == len(parts):
             problem = f"{len(statuses)} sections answered of {len(parts)}"
@@ -164,7 +164,7 @@ class AnsweredLane(Lane):
                 self._dispatcher.resubmit(queue)
 
     def _note_index(self, partition: PartitionId, index: int) -> None:
-        """Later session reads must not see less than this answer."""
+        """Raises the session floors, so that later reads see nothing older than this response."""
         if self.kind is not IndexScans:
             self._routing.note_index(partition, index)
         if self.kind.is_write:
@@ -175,14 +175,14 @@ class AnsweredLane(Lane):
     def _receipt(
         self, partition: PartitionId, response: kv_pb2.BatchResponse, number: int
     ) -> Receipt | None:
-        """Where an answer stands; None: the node does not say."""
+        """Returns the receipt for section `number`, or None if the node sent no data for one."""
         if not len(response.indexes) == len(response.terms) == len(response.revisions):
             return None
         term, revision = response.terms[number], response.revisions[number]
         index, level = response.indexes[number], self.kind.level
         return Receipt(self.node.node_id, partition, term, revision, index, level)
 
-    # --- sections that were not done
+    # --- failed sections
 
     def _refused(
         self, queue: Queue, section: Section, response: kv_pb2.BatchResponse, number: int
@@ -200,14 +200,14 @@ class AnsweredLane(Lane):
             self._invalid(queue, section, said)
         elif status == kv_pb2.SECTION_STATUS_NO_ROOM:
             if queue.returned(section, said):
-                # Others of the call were answered: each try gets further than the one before.
+                # Other sections of the call were served, so every retry makes progress.
                 self._try_again(queue, section, Failure(said, Verdict.OVERLOADED), at_once=True)
         elif status == kv_pb2.SECTION_STATUS_BEHIND:
             queue.failed(Failure(said))
             least_bound = min(section.bounds, default=0)
             queue.give_back(section)
             if isinstance(queue.section, StaleReads):
-                # The replica may be fresh enough for those that shared the section.
+                # The replica may be fresh enough for the more lenient reads in the section.
                 queue.operations_max = queue.section.put_lenient_first(least_bound)
             self._routing.behind(queue.partition, self.node.replica)
             if self._routing.has_readers(queue.partition):
@@ -221,8 +221,8 @@ class AnsweredLane(Lane):
                 self._ask_for_map()
 
     def _invalid(self, queue: Queue, section: Section, said: str) -> None:
-        """An operation breaks a rule, and the answer does not say which. So the section is sent in
-        halves until that operation is alone."""
+        """Handles an invalid section. The response does not say which operation is invalid, so the
+        section is halved until that operation fails alone."""
         if len(section) > 1 and section.doubt is None:
             queue.operations_max = len(section) // 2
             self._regroup(queue, section)
@@ -230,8 +230,8 @@ class AnsweredLane(Lane):
             self._section_failed(queue, section, Failure(said, Verdict.INVALID))
 
     def _regroup(self, queue: Queue, section: Section) -> None:
-        """A try was not applied. Its operations go again at once, in new sections unless an earlier
-        try may have been applied."""
+        """Retries the operations of an attempt that was not applied, at once. They go into new
+        sections, unless an earlier attempt may have been applied."""
         if not queue.returned(section, None):
             return
         if section.doubt is None:
@@ -241,8 +241,7 @@ class AnsweredLane(Lane):
         self._dispatcher.resubmit(queue)
 
     def _denied(self, queue: Queue, section: Section, result: bytes, said: str) -> None:
-        """The user may not do all of a section: those who asked for that are told, and the others
-        go on without them."""
+        """Fails the denied operations of a section with PermissionDenied, and retries the rest."""
         failure = Failure(said, Verdict.DENIED)
         places = frozenset(decode_places(result))
         if section.doubt is not None:
@@ -265,7 +264,7 @@ class AnsweredLane(Lane):
             self._routing.blame(partition, replica)
             self._dispatcher.learn(hint)
             return
-        # A leader that said why it cannot serve tells the user more than others that do not lead.
+        # Keep an earlier failure: a leader's reason tells the user more than "does not lead".
         not_leader = Failure(f"{self.name} does not lead partition {partition}")
         self._blame(queue)
         queue.failed(queue.failure or not_leader)
@@ -280,7 +279,7 @@ class AnsweredLane(Lane):
             self._dispatcher.park(queue)
 
     def _not_applied(self, queue: Queue, section: Section, refusal: Refusal) -> None:
-        """The partition's state machine refused a command, for certain and for all replicas."""
+        """Handles a command that the state machine refused, definitely and on all replicas."""
         wanted = queue.returned(section, None)
         if not isinstance(queue, WriteQueue) or not isinstance(section, WriteSection):
             raise InvariantViolation(f"{section!r} was answered with {refusal}")
@@ -305,7 +304,7 @@ class AnsweredLane(Lane):
             self._try_again(queue, section, failure, at_once=is_unknown)
 
     def _section_failed(self, queue: Queue, section: Section, failure: Failure) -> None:
-        """Tells the callers, or keeps the operations for another try."""
+        """Fails the section's callers, or requeues the operations for a retry."""
         verdict = failure.verdict
         if not queue.returned(section, failure.detail if verdict is Verdict.UNKNOWN else None):
             if verdict in (Verdict.AGAIN, Verdict.UNKNOWN):
@@ -318,9 +317,9 @@ class AnsweredLane(Lane):
             self._try_again(queue, section, failure)
 
     def _blame(self, queue: Queue) -> None:
-        """The node did not serve a partition."""
+        """Records that this node did not serve the queue's partition."""
         if self.kind.is_anywhere:
-            # The leader is known as well as before.
+            # The failure says nothing about who the leader is.
             self._routing.silent(self.node.replica)
         else:
             self._routing.blame(queue.partition, self.node.replica)
@@ -336,7 +335,7 @@ class AnsweredLane(Lane):
             self._dispatcher.park(queue, failure.again_in_s)
 
     def _end(self, queue: Queue, section: Section, error: Callable[[], KVStoreError]) -> None:
-        """It is not sent again: tells the callers what is known."""
+        """Fails a section for good: with `error`, or with OutcomeUnknown if it is in doubt."""
         if section.doubt is not None:
             problem = error()
             if not isinstance(problem, OutcomeUnknown):
@@ -349,7 +348,7 @@ class AnsweredLane(Lane):
 
 
 def _why_not_encoded(section: Section) -> str:
-    """Empty if `section` can be encoded."""
+    """Returns why `section` cannot be encoded, or an empty string if it can."""
     try:
         section.body()
     except Exception as problem:  # codecs raise several kinds, such as struct.error

@@ -1,4 +1,4 @@
-"""The cluster map, and whom to ask by it and by what was learned since. It does no I/O."""
+"""Chooses the node for each request from the cluster map and later leader hints. Does no I/O."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.wire.map import map_from_wire
 
 BEHIND_S: Final = 0.25
-"""For how long a replica that was behind is passed over, for its partition."""
+"""How long a lagging replica is skipped for reads of its partition."""
 SILENT_S: Final = 2.0
-"""For how long a node that did not serve is, for all."""
+"""How long a node that failed to serve is skipped for reads of all partitions."""
 REPLACED_S: Final = 3.0
 """The cluster counts as replaced when only nodes of another one have answered for so long. A single
 foreign answer proves nothing: an address may have been reused."""
 
 
 class Route:
-    """The way to one partition, as far as it is known."""
+    """What the client knows about one partition's replicas and leader."""
 
     __slots__ = ("behind_until_s", "leader", "reader_turn", "replicas", "turn")
 
@@ -32,24 +32,24 @@ class Route:
         self.replicas: tuple[ReplicaId, ...] = ()
         self.leader: ReplicaId | None = None
         self.turn = 0
-        """Which replica is asked next while no leader is known."""
+        """The position of the replica to try next while no leader is known."""
         self.reader_turn: int | None = None
-        """Which is asked next for what any of them may serve; None: nobody has asked yet."""
+        """The position of the replica for the next session or stale read; None before the first."""
         self.behind_until_s: dict[ReplicaId, float] = {}
 
     def in_turn(self, turn: int) -> list[ReplicaId]:
-        """All replicas, from one on."""
+        """Returns all replicas, rotated to begin at position `turn`."""
         first = turn % len(self.replicas)
         return [*self.replicas[first:], *self.replicas[:first]]
 
 
 class Routing:
-    """Empty until a first map is adopted."""
+    """A client's cluster map, known leaders and session floors. Empty until a map is adopted."""
 
     def __init__(
         self, random: Random, now_s: Callable[[], float], is_down: Callable[[str], bool]
     ) -> None:
-        """`is_down`: whether the node at an address cannot be reached now."""
+        """`is_down` reports whether the node at an address is currently unreachable."""
         self._random = random
         self._now_s = now_s
         self._is_down_at = is_down
@@ -59,18 +59,18 @@ class Routing:
         self.routes: list[Route] = []
         """By partition."""
         self.floors: list[int] = []
-        """By partition: the greatest index that an answer has named. Sessions see all up to it."""
+        """By partition, the highest log index in any response. Session reads see at least this."""
         self.write_floors: list[int] = []
-        """By partition: the greatest index of this client's writes and of the tokens that it
-        merged. A transaction that was prepared up to there may have committed in another partition,
-        and that does not raise the floor here."""
+        """By partition, the highest log index of this client's writes and merged tokens. A
+        transaction prepared up to there may have committed in another partition, which does not
+        raise the floor here."""
         self._noting = Lock()
-        """Threads take note of indexes, too (direct.py)."""
+        """Guards `floors`, which other threads update too (client/sync/direct.py)."""
         self.limits = Limits()
         self.header = ("", 0)
         """Cluster id and map epoch, for requests."""
         self._foreign_since_s: float | None = None
-        """When a node of another cluster first answered; None: one of ours has answered since."""
+        """When a node of another cluster first responded; reset when one of ours responds."""
         self._replaced_by = ""
 
     @property
@@ -81,7 +81,7 @@ class Routing:
         return self._map
 
     def adopt(self, message: map_pb2.ClusterMap) -> str | None:
-        """Takes a map where it is newer; else says what is wrong with it."""
+        """Adopts the map if it is newer. Returns why the map is unusable, or None."""
         cluster_id, epoch = self.header
         if not message.partitions:
             return "the cluster is still starting: its map has no partitions yet"
@@ -109,7 +109,7 @@ class Routing:
             self._replaced_by = cluster_id
 
     def note_own_cluster(self) -> None:
-        """A node of the client's cluster has answered, so that cluster still exists."""
+        """Records that a node of the client's cluster responded, so the cluster still exists."""
         self._foreign_since_s, self._replaced_by = None, ""
 
     def require_own_cluster(self) -> None:
@@ -136,7 +136,7 @@ class Routing:
                 route.leader = None
 
     def note_index(self, partition: PartitionId, index: int) -> None:
-        """Later session reads must not see less than the answer that has named `index`."""
+        """Raises the floor of `partition` to `index`, so that session reads see nothing older."""
         if index > self.floors[partition]:
             with self._noting:
                 self.floors[partition] = max(self.floors[partition], index)
@@ -146,10 +146,10 @@ class Routing:
         self.write_floors[partition] = max(self.write_floors[partition], index)
 
     def learn(self, leaders: Mapping[PartitionId, ReplicaId]) -> list[PartitionId]:
-        """Takes hints of who leads; gives the partitions for which they are news.
+        """Records leader hints, and returns the partitions whose leader changed.
 
-        One that names no replica of the partition is of another epoch. One that names a replica
-        that is down is of somebody who has not noticed yet.
+        Outdated hints are ignored: a hint that names no replica of the partition is from another
+        epoch, and a hint that names an unreachable replica is from a node that has not noticed yet.
         """
         news = []
         for partition, leader in leaders.items():
@@ -161,11 +161,11 @@ class Routing:
                 news.append(partition)
         return news
 
-    # --- what the leader serves
+    # --- requests for the leader
 
     def target(self, partition: PartitionId) -> NodeInfo:
-        """The node to ask next: the leader's where one is known, else those of the replicas in
-        turn: one of them leads or knows who does. Replicas that are down come last."""
+        """Returns the leader's node if known. Otherwise returns the replicas in turn, since one of
+        them is the leader or knows it. Unreachable replicas come last."""
         route = self.routes[partition]
         if route.leader is not None:
             return self.nodes[route.leader]
@@ -173,18 +173,18 @@ class Routing:
         return self.nodes[next((each for each in in_turn if not self._is_down(each)), in_turn[0])]
 
     def blame(self, partition: PartitionId, replica: ReplicaId) -> None:
-        """`replica` did not serve the partition: others are asked first."""
+        """Records that `replica` did not serve the partition, so that others are tried first."""
         route = self.routes[partition]
         if route.leader == replica:
             route.leader = None
         if replica in route.replicas:
             route.turn = route.replicas.index(replica) + 1
 
-    # --- what any replica may serve
+    # --- requests for any replica
 
     def reader(self, partition: PartitionId) -> NodeInfo:
-        """The node to ask next: replicas in turn, from a random one on, without those that did not
-        serve lately. Where none is left, the leader is asked: it lacks the least."""
+        """Returns the replicas round-robin from a random start, skipping those that failed
+        recently. If none is left, returns the leader, which is the most up to date."""
         route = self.routes[partition]
         if route.reader_turn is None:
             route.reader_turn = self._random.randrange(len(route.replicas))
@@ -196,7 +196,7 @@ class Routing:
         return self.nodes[(fit or leader or up or in_turn)[0]]
 
     def has_readers(self, partition: PartitionId) -> bool:
-        """Whether there is a replica that may serve at once."""
+        """Returns whether some replica is reachable and has not failed recently."""
         route = self.routes[partition]
         return any(
             not self._is_down(each) and not self._is_passed_over(route, each)
@@ -204,15 +204,15 @@ class Routing:
         )
 
     def behind(self, partition: PartitionId, replica: ReplicaId) -> None:
-        """`replica` cannot serve the partition as it was asked to."""
+        """Records that `replica` lags too far to serve a read of `partition`."""
         self.routes[partition].behind_until_s[replica] = self._now_s() + BEHIND_S
 
     def silent(self, replica: ReplicaId) -> None:
-        """The node of `replica` did not answer, or cannot serve."""
+        """Records that the node of `replica` did not respond, or cannot serve."""
         self._silent_until_s[replica] = self._now_s() + SILENT_S
 
     def answered(self, replica: ReplicaId) -> None:
-        """The node of `replica` has served."""
+        """Records that the node of `replica` has served a read."""
         self._silent_until_s.pop(replica, None)
 
     def _is_passed_over(self, route: Route, replica: ReplicaId) -> bool:

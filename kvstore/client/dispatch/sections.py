@@ -1,11 +1,11 @@
-"""Operations as columns: those of one kind on one partition that travel together.
+"""Sections: batches of operations of one kind on one partition, stored as columns.
 
-A section is a set of parallel lists rather than a list of objects: adding an operation is a few
-appends, and a whole section is encoded, answered and handed on without an object per operation.
-The caller awaits its future and nothing else; a caller that is cancelled cancels that future, so a
-future that is done is an operation that nobody waits for.
+A section is a set of parallel lists rather than a list of objects. Adding an operation takes a few
+appends, and a section is encoded, answered and requeued without an object per operation. A caller
+awaits only its future, and cancelling the caller cancels the future. So a future that is done marks
+an operation that nobody waits for.
 
-The class of a section is the kind of its operations: only those of one kind share calls.
+A section's class is the kind of its operations. Only sections of the same kind share a call.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 T = TypeVar("T")
 
 OPERATION_COST_BYTES: Final = 128
-"""What an operation is counted for beside its key and argument. More than it takes on the wire, so
-that bounds in bytes bound the wire too, and enough that they bound the number of operations."""
+"""The cost counted for an operation in addition to its key and argument. It exceeds the overhead on
+the wire, so that byte limits bound both the message size and the number of operations."""
 
 PAGE_BYTES_MAX: Final = 1 << 20
-"""What a scan asks for in one page of one partition, at most."""
+"""The largest page that a scan requests from one partition."""
 
 _STEP_FAILED: Final = bytes((StepStatus.FAILED,))
 _BUSY: Final = bytes((ChangeStatus.BUSY,))
@@ -51,22 +51,22 @@ _done: Final[Callable[[Future[Any]], bool]] = Future.done
 
 
 class Section(ABC):
-    """Operations in the order in which they were asked for. Lists are parallel, or empty for all.
+    """A batch of operations in request order. Each list has one item per operation, or is empty.
 
-    Each future is resolved with what its class says.
+    The subclass defines the result with which each future is resolved.
     """
 
     wire: ClassVar[int]
     """The section kind."""
     timeout_s: ClassVar[float]
-    """The client waits so long for an answer. All can be sent again, so that a node that hangs need
-    not cost all of a caller's time."""
+    """The timeout of one attempt. Every kind can be retried, so a hung node need not use up the
+    caller's whole timeout."""
     is_single: ClassVar[bool] = False
-    """A section is one operation: a page, or a read that may never be answered."""
+    """Each section carries a single operation: a page, or a read that may never be answered."""
     is_anywhere: ClassVar[bool] = False
-    """Any replica may serve it. Nodes say soon whether they can, and there are others."""
+    """Any replica may serve this kind. A replica that cannot says so quickly."""
     is_write: ClassVar[bool] = False
-    """It becomes a log entry, and may only be sent again under its stamp."""
+    """The section becomes a log entry, and may be resent only under its request id."""
     level: ClassVar[Consistency] = Consistency.LINEARIZABLE
 
     def __init__(self) -> None:
@@ -75,11 +75,11 @@ class Section(ABC):
         self.deadlines: list[float] = []
         """On the event loop's clock, in seconds."""
         self.bounds: list[int] = []
-        """The bound of each caller: the least index, or the greatest age in milliseconds."""
+        """Each caller's bound: a minimum log index, or a maximum age in milliseconds."""
         self.wants_receipt = False
-        """A caller may want one."""
+        """Whether any caller may want a receipt."""
         self.receipt: Receipt | None = None
-        """Of the answer, where that is wanted, before it is given to the callers."""
+        """The receipt of the response, if wanted, to be passed on to the callers."""
 
     def __len__(self) -> int:
         return len(self.futures)
@@ -89,40 +89,40 @@ class Section(ABC):
 
     @abstractmethod
     def body(self) -> bytes:
-        """The section on the wire."""
+        """Returns the section encoded for the wire."""
 
     @abstractmethod
     def answer(self, result: bytes) -> Section | Refusal | None:
-        """Gives each caller its part of `result`; raises CodecError, and then gives nothing.
+        """Resolves each caller's future from `result`, or raises CodecError and resolves none.
 
-        If the section was refused as a whole, it gives nothing either, and returns the refusal.
-        Otherwise it returns the operations that the answer left out, to be asked for again.
+        If the whole section was refused, resolves none and returns the refusal. Otherwise returns
+        the operations that the response left out and that must be retried, if any.
         """
 
     @property
     def is_abandoned(self) -> bool:
-        """Nobody waits for any of it."""
+        """Whether no caller is waiting any more."""
         return all(map(_done, self.futures))
 
     @property
     def doubt(self) -> str | None:
-        """Why an earlier try may have changed something; None: none has."""
+        """Why an earlier attempt may have been applied, or None if none was."""
         return None
 
     def columns(self) -> tuple[list[Any], ...]:
-        """The parallel lists."""
+        """Returns the parallel lists."""
         return (self.keys, self.futures, self.deadlines, self.bounds)
 
     def cost_bytes(self) -> int:
-        """What the section counts for in bounds; see OPERATION_COST_BYTES."""
+        """Returns the size counted against limits: the keys, plus OPERATION_COST_BYTES for each."""
         return sum(map(len, self.keys)) + OPERATION_COST_BYTES * len(self.futures)
 
     def first_cost_bytes(self) -> int:
-        """What its first operation counts for; 0: it is empty."""
+        """Returns the cost of the first operation, or 0 if the section is empty."""
         return self._cost_of(0) if self.futures else 0
 
     def drop_done(self) -> int:
-        """Drops operations that nobody waits for; says what they counted for."""
+        """Drops the operations that no caller waits for, and returns their cost."""
         if not any(map(_done, self.futures)):
             return 0
         before = self.cost_bytes()
@@ -142,12 +142,12 @@ class Section(ABC):
         return count_max
 
     def split(self, cost_bytes_max: int, count_max: int) -> Self:
-        """Cuts off as many first operations as keep the bounds, at least one, and gives them."""
+        """Removes and returns as many leading operations as fit the limits, but at least one."""
         costs = accumulate(map(self._cost_of, range(min(len(self), count_max))))
         return self.split_off(max(1, bisect_right(list(costs), cost_bytes_max)))
 
     def split_off(self, count: int) -> Self:
-        """Cuts off the first `count` operations, and gives them."""
+        """Removes and returns the first `count` operations."""
         first = type(self)()
         first.wants_receipt = self.wants_receipt
         for mine, theirs in zip(self.columns(), first.columns(), strict=True):
@@ -156,7 +156,7 @@ class Section(ABC):
         return first
 
     def without(self, done: Sequence[bool]) -> Self:
-        """The others, as if they had not been sent; it stays as it is itself."""
+        """Returns a new, unsent section with the operations that are not marked in `done`."""
         rest = type(self)()
         rest.wants_receipt = self.wants_receipt
         for mine, theirs in zip(self.columns(), rest.columns(), strict=True):
@@ -171,7 +171,7 @@ class Section(ABC):
         self.expire(math.inf, error)
 
     def expire(self, now_s: float, error: Callable[[], Exception]) -> float:
-        """Raises `error()` in callers whose deadline is past; gives the earliest that is left."""
+        """Fails overdue callers with `error()`, and returns the earliest remaining deadline."""
         earliest = math.inf
         for future, deadline in zip(self.futures, self.deadlines, strict=True):
             if future.done():
@@ -184,12 +184,13 @@ class Section(ABC):
 
 
 class WriteSection(Section):
-    """Becomes one log entry; each caller gets its write's revision, 0 for a delete of nothing.
+    """A batch of writes that becomes one log entry.
 
-    Callers of changes and transactions get a pair: the revision, and the answer as it is encoded.
+    Each caller gets the revision of its write, or 0 for a delete of a missing key. Callers of
+    changes and transactions get a pair: the revision and the encoded result.
 
-    It is *sealed* when it is sent for the first time (`Session`), and from then on stays as it is,
-    whoever of its callers is done: whenever it is sent, it is the same command, byte for byte.
+    The section is *sealed* when it is first sent (`Session.seal`). It then stays unchanged even if
+    callers give up, so that every attempt sends the same command, byte for byte.
     """
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_WRITE
@@ -199,46 +200,46 @@ class WriteSection(Section):
     def __init__(self) -> None:
         super().__init__()
         self.codes: list[int] = []
-        """Of OperationKind."""
+        """The OperationKind of each write."""
         self.arguments: list[bytes] = []
         self.stamp: RequestId | None = None
-        """None: not sealed."""
+        """The request id (`stamp`) of the command; None until the section is sealed."""
         self._body: bytes | None = None
         self.order = 0
-        """Among those of its queue, by the first time that each was sent."""
+        """The section's position in its queue, in the order of first attempts."""
         self.tries = 0
-        """How often it was sent."""
+        """The number of attempts so far."""
         self.under_way = 0
-        """How many of these have not ended yet."""
+        """The number of attempts in flight."""
         self.lost: str | None = None
-        """Why a try that has ended may have been applied; None: all that have were refused."""
+        """Why a finished attempt may have been applied; None if all of them were refused."""
         self.resent: str | None = None
-        """Why it was to be sent again although another try was under way."""
+        """Why the section was resent while another attempt was in flight."""
         self.is_settled = False
-        """Its callers were told, or are gone: it is not sent again."""
+        """The callers have been notified or are gone, so the section is not sent again."""
         self.knows_intents = False
-        """The partition may say that a key is held; see codec/command.py."""
+        """Allows the partition to report that an intent locks a key (codec/command.py)."""
         self.was_held = False
-        """A transaction held the key of an operation in it. It will soon be over."""
+        """An intent locked the key of one of the operations. Such a lock is short-lived."""
         self.has_large_result = False
         """The partition keeps a result for it that the client should release before it closes."""
 
     @property
     def doubt(self) -> str | None:
-        """While it waits to be sent again: why it may have been applied; None: it was not."""
+        """Why a section that awaits a retry may have been applied, or None if it was not."""
         return self.resent if self.lost is None and self.under_way else self.lost
 
     def unseal(self) -> None:
-        """It was not applied under its stamp and never will be: it may change, and get another."""
+        """Drops a request id that can never be applied, so that the section may change again."""
         self.stamp = None
         self._body = None
 
     def body(self) -> bytes:
-        """A command."""
+        """Returns the encoded command, which is cached once the section is sealed."""
         if self._body is not None:
             return self._body
         kinds = bytes(self.codes)
-        # Most commands have simple operations only, and those need not be gone through.
+        # Most commands have only simple operations, which need no inspection.
         timed = bool(kinds.translate(None, SIMPLE_KINDS)) and any(
             map(_is_timed, self.codes, self.arguments)
         )
@@ -255,11 +256,12 @@ class WriteSection(Section):
         return body
 
     def answer(self, result: bytes) -> Section | Refusal | None:
-        """`result` holds write results, or says why there are none.
+        """Resolves the callers from the write results in `result`, or returns the refusal in it.
 
-        Operations that were refused because those before them had used up what one command may
-        rewrite or give back did nothing, and are handed on. The first one is never among them: each
-        command gets further. So are those whose keys a transaction over several partitions held.
+        Returns the operations that had no effect and must be retried: those whose keys were locked
+        by an intent, and those refused because earlier operations had used up what one command may
+        rewrite or return. The first operation is never retried for the latter reason, so every
+        command makes progress.
         """
         results = decode_results(result)
         if isinstance(results, Refusal):
@@ -292,15 +294,15 @@ class WriteSection(Section):
         return rest
 
     def columns(self) -> tuple[list[Any], ...]:
-        """The parallel lists."""
+        """Returns the parallel lists."""
         return (self.keys, self.futures, self.deadlines, self.codes, self.arguments)
 
     def cost_bytes(self) -> int:
-        """Keys and values, and a constant for each operation."""
+        """Returns the size of the keys and values, plus a constant for each operation."""
         return super().cost_bytes() + sum(map(len, self.arguments))
 
     def count_that_fits(self, count_max: int) -> int:
-        """The parts of transactions count toward the limit of a command."""
+        """Lowers `count_max` to a command's limit, which also counts a transaction's parts."""
         if len(self.codes) == 1:
             return count_max
         return count_that_fits(bytes(self.codes[:count_max]), self.arguments[:count_max])
@@ -310,11 +312,12 @@ class WriteSection(Section):
 
 
 class LateSection(WriteSection):
-    """Writes that nobody waits for. They travel by themselves, so that no other waits for them."""
+    """Background writes. They are sent in calls of their own, so that they delay no other write."""
 
 
 def _why_repeat(code: int, extra: bytes) -> ChangeStatus | None:
-    """See `why_repeat`. A step is repeated only if other operations had left it no room."""
+    """Returns why an operation must be retried, or None. A step of a two-phase commit is retried
+    only if other operations used up the command's capacity."""
     if code not in STEP_KINDS:
         return why_repeat(code, extra) if extra[:1] in MAY_REPEAT else None
     is_busy = extra[:1] == _STEP_FAILED and decode_step_answer(extra).rest[:1] == _BUSY
@@ -330,9 +333,9 @@ def _is_timed(code: int, argument: bytes) -> bool:
 
 
 def settle(futures: list[Future[T]], results: Iterable[T], receipt: Receipt | None = None) -> None:
-    """Gives each caller that still waits its result, and before it the receipt, if it wants one.
+    """Gives each waiting caller the receipt, if it wants one, and then its result.
 
-    Raises CodecError where results and callers do not match, and then gives nothing.
+    Raises CodecError, and resolves nothing, if the numbers of results and callers differ.
     """
     given = list(results)
     if len(given) != len(futures):

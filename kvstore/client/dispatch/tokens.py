@@ -1,8 +1,8 @@
-"""What a client has seen, as a token that others can go on from.
+"""Session tokens, which let another client continue from what a client has seen.
 
-Anybody can write a token, and one outlives the data that it was made of where those are replaced by
-older ones. So what it says of a partition is no more than a claim. It counts for nothing, neither
-for reads nor for the sessions of writes, before the partition has confirmed it.
+Anyone can forge a token, and a token outlives its data if the cluster is restored to an older
+state. So an index in a token is only a claim. Neither reads nor write sessions rely on it until the
+partition has confirmed it.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from kvstore.codec.tokens import decode_session_token, encode_session_token
 from kvstore.errors import InvalidArgument, Unavailable
 
 LEADERS_S_MAX: Final = 1.0
-"""For so long only leaders are asked, who know at once what cannot be; then all replicas, of which
-one may know that it can."""
+"""Only leaders are asked for this long, because they can reject a false claim at once. Then any
+replica is asked, because any of them may be able to confirm a true claim."""
 NOTHING: Final = encode_scan(Scan(b"", b"\0", 1, 1, keys_only=True))
-"""A scan of no key: its answer says only where it stands."""
+"""A scan that matches no key. Its response reports only the partition's position."""
 
 
 def token_of(dispatcher: Dispatcher | None) -> str:
-    """A token of all that the client has seen; None: it has not begun, and has seen nothing."""
+    """Returns a token for all that the client has seen; an empty one if it has no dispatcher."""
     if dispatcher is None:
         return encode_session_token("", {})
     routing = dispatcher.routing
@@ -39,10 +39,10 @@ def token_of(dispatcher: Dispatcher | None) -> str:
 
 
 async def merge_token(dispatcher: Dispatcher, deadline_s: float, token: object) -> None:
-    """Has the client go on from `token` once the partitions in it have confirmed what it says.
+    """Merges `token` into the client's session once its partitions have confirmed its indexes.
 
-    Raises InvalidArgument where it is no token of this cluster or names what cannot be, and
-    Unavailable where none can say so in time.
+    Raises InvalidArgument if the token is malformed, belongs to another cluster or names an index
+    that does not exist. Raises Unavailable if no replica can confirm it in time.
     """
     routing = dispatcher.routing
     seen = _indexes(routing, token)
@@ -55,7 +55,7 @@ async def merge_token(dispatcher: Dispatcher, deadline_s: float, token: object) 
 async def confirm(
     dispatcher: Dispatcher, claims: Mapping[PartitionId, int], deadline_s: float
 ) -> None:
-    """Has the client go on from `claims` once their partitions have confirmed them."""
+    """Raises the session's floors to `claims` once the partitions have confirmed them."""
     now_s = dispatcher.loop.time()
     soon_s = min(now_s + LEADERS_S_MAX, (now_s + deadline_s) / 2)
     found = await _ask(dispatcher, claims, IndexScans, soon_s)
@@ -76,9 +76,9 @@ async def confirm(
 
 
 def _indexes(routing: Routing, token: object) -> dict[PartitionId, int]:
-    """The log indexes that `token` names, by partition.
+    """Returns the log indexes in `token`, by partition.
 
-    Raises InvalidArgument where it is no token of this cluster.
+    Raises InvalidArgument if it is not a valid token of this cluster.
     """
     if not isinstance(token, str):
         raise InvalidArgument(f"token must be a str, not {type(token).__name__}")
@@ -105,7 +105,7 @@ async def _ask(
     kind: type[Section],
     deadline_s: float,
 ) -> dict[PartitionId, int | BaseException]:
-    """The index at which each partition is, or why it does not say."""
+    """Returns each partition's log index, or the error that its request raised."""
     receipts: dict[PartitionId, list[Receipt]] = {partition: [] for partition in claims}
     asked = [
         dispatcher.ask(kind, partition, NOTHING, deadline_s, claim, receipt)

@@ -1,7 +1,7 @@
 """Tells nodes which operations of a call are traced (docs/traces.md).
 
-A client without traces has the plain dispatcher and lanes, and does none of this. One with traces
-looks for traced operations in a call only while there are any.
+A client without tracing uses the plain dispatcher and lanes, and pays nothing. A client with
+tracing searches a call for traced operations only while some are pending.
 """
 
 from __future__ import annotations
@@ -19,38 +19,38 @@ from kvstore.cluster.partition.map import NodeInfo
 from kvstore.generated.kvstore.v1 import kv_pb2
 
 SPAN_BYTES: Final = 24
-"""The id of a trace, and that of a span."""
+"""The size of a trace id plus a span id."""
 TRACED_MAX: Final = 64
-"""Spans that one call names."""
+"""The most spans that one call names."""
 FOLLOWED_MAX: Final = 4096
-"""Traced operations that are not done; further ones are done without telling the nodes."""
+"""The most pending traced operations. Further ones run without the nodes being told."""
 
 
 class CallerSpan(Protocol):
-    """The span of a call of the program."""
+    """The span of one client call made by the program."""
 
     context: bytes
-    """SPAN_BYTES."""
+    """The trace id and the span id, SPAN_BYTES in total."""
 
     def sent(self, address: str) -> None:
-        """Something for it goes to the node at `address`."""
+        """Records that an operation of this span is being sent to the node at `address`."""
 
     def sent_again(self, address: str, reason: str) -> None:
-        """The same, for the second time or later; `reason` is a word."""
+        """Records a retry to the node at `address`. `reason` is a short label."""
 
 
 class Followed:
-    """The traced operations of a client that are not done."""
+    """The pending traced operations of a client."""
 
     def __init__(self, current: Callable[[], CallerSpan | None]) -> None:
-        """`current` gives the span under which the caller runs; None: it is not traced."""
+        """`current` returns the caller's span, or None if the caller is not traced."""
         self.current: Final = current
         self.spans: Final[dict[Future[Any], CallerSpan]] = {}
         self.sent: Final[set[Future[Any]]] = set()
         self.dropped = 0
 
     def add(self, future: Future[Any], span: CallerSpan) -> None:
-        """Follows an operation until `future` is done."""
+        """Tracks an operation until `future` is done."""
         if len(self.spans) >= FOLLOWED_MAX:
             self.dropped += 1
             return
@@ -88,7 +88,7 @@ def _reason(queue: Queue) -> str:
 
 
 class TracedDispatcher(Dispatcher):
-    """Notes under which span each operation was asked for."""
+    """A dispatcher that records the span under which each operation was queued."""
 
     def __init__(self, followed: Followed, *arguments: Any, **options: Any) -> None:
         """`arguments` and `options` are those of Dispatcher."""
@@ -111,7 +111,7 @@ class TracedDispatcher(Dispatcher):
 
 
 class TracedLane(AnsweredLane):
-    """Says in each call which of its operations are traced."""
+    """A lane that marks the traced operations in each request."""
 
     def __init__(
         self, followed: Followed, dispatcher: Dispatcher, kind: type[Section], node: NodeInfo

@@ -1,24 +1,25 @@
-"""The writes of one partition that are not under way: new ones, and sections to be sent again.
+"""The queued writes of one partition: new writes, and sections waiting for a retry.
 
-A section is in one of these states; `settle` ends each of them.
+A section is in one of these states, until `settle` ends it:
 
-| state | stamp | may it have been applied | takes out who is done |
+| state | request id | may have been applied | drops finished callers |
 | --- | --- | --- | --- |
-| open: gathers operations | no | no | yes |
-| under way | yes | that is not known yet | no |
-| again: refused for certain | yes | no: `doubt` is None | when a caller's time is up |
-| again: no answer | yes, for good | yes: `doubt` says why | no |
-| again: another try is under way | yes | the same, until that one is refused | no |
+| open: collects operations | no | no | yes |
+| in flight | yes | not known yet | no |
+| retry: definitely refused | yes | no: `doubt` is None | when a caller times out |
+| retry: no response | yes, for good | yes: `doubt` says why | no |
+| retry: another attempt in flight | yes | yes, until that attempt is refused | no |
 
-A section that may have been applied keeps its stamp and its bytes until it is settled: under
-another stamp it could be applied twice. One that was refused keeps them, too, as long as all of its
-callers can wait. A caller whose time is up is told that nothing was applied, so his operation must
-not be sent again: then the section gives up its stamp, and the others go on under a new one.
+A section that may have been applied keeps its request id (`stamp`) and its bytes until it is
+settled: under another id it could be applied twice. A refused section keeps them too, as long as
+all its callers are still waiting. A caller that times out is told that nothing was applied, so its
+operation must not be resent. The section then gives up its id, and the rest continue under a new
+one.
 
-The session of the client in the partition is what makes a section that is sent again apply once.
-The partition keeps each result under its *stamp* (`codec/command.py`), and answers the same stamp
-with the same result. So a stamp never names two commands: a sequence is given once, also when
-nothing came of it.
+The client's session in the partition ensures that a resent section is applied only once. The
+partition keeps each result under its request id (`codec/command.py`), and returns the same result
+for the same id. So an id never names two commands: a sequence number is never reused, even if its
+command was not applied.
 """
 
 from __future__ import annotations
@@ -38,30 +39,30 @@ from kvstore.cluster.ids import PartitionId
 from kvstore.codec.command import CLIENT_ID_BYTES, RequestId
 
 OPEN_SEQUENCES_MAX: Final = 128
-"""From the lowest that is open to the highest that was given: what the partition has to keep of
-this client. It refuses twice as many."""
+"""The maximum span from the lowest open sequence number to the highest issued, which bounds the
+results that the partition keeps for this client. The partition's own limit is twice as large."""
 
 _order: Final = attrgetter("order")
 
 
 class Session:
-    """An identity of chance, the sequences that it has given, and which of them are open."""
+    """A write session in one partition: a random client id and its sequence numbers."""
 
     __slots__ = ("_next_sequence", "client", "large", "open", "opened_after")
 
     def __init__(self, random: Random, opened_after: int = 0) -> None:
         self.client = random.randbytes(CLIENT_ID_BYTES)
         self.opened_after = opened_after
-        """An index that the partition had applied before; 0: nothing is known."""
+        """A log index that the partition had applied before the session began; 0 if unknown."""
         self.open: dict[int, WriteSection] = {}
-        """Those that are not settled, by sequence; rising, as they were given."""
+        """The unsettled sections, by sequence number in ascending order."""
         self._next_sequence = 1
         self.large: tuple[int, bytes] | None = None
         """The sequence and a key of the latest large result that the partition still keeps."""
 
     @property
     def lowest(self) -> int:
-        """The lowest sequence that is open; the next one where none is."""
+        """The lowest open sequence number, or the next one if none is open."""
         return next(iter(self.open), self._next_sequence)
 
     @property
@@ -70,14 +71,14 @@ class Session:
         return next(iter(self.open.values()), None)
 
     def has_room(self) -> bool:
-        """Whether another sequence may be given."""
+        """Returns whether another sequence number may be issued."""
         return self._next_sequence - self.lowest < OPEN_SEQUENCES_MAX
 
     def seal(self, section: WriteSection, known_index: int) -> None:
-        """Gives `section` its stamp: it is going to be sent."""
+        """Assigns `section` its request id, just before it is sent."""
         sequence = self._next_sequence
         if sequence == 1:
-            # The later it was opened, the less was forgotten since, and the fewer are refused.
+            # A later index makes it less likely that the session is refused as possibly forgotten.
             self.opened_after = max(self.opened_after, known_index)
         self._next_sequence += 1
         self.open[sequence] = section
@@ -86,7 +87,7 @@ class Session:
             self.large = None
 
     def settle(self, stamp: RequestId) -> None:
-        """Nobody will ask for the result under `stamp` any more."""
+        """Records that the result of the request id `stamp` is no longer needed."""
         if stamp.client == self.client:
             section = self.open.pop(stamp.sequence, None)
             if section is not None and section.has_large_result:
@@ -94,7 +95,10 @@ class Session:
 
 
 class WriteQueue(PartitionQueue[WriteSection]):
-    """See the module. `again` is sent before the open section, the oldest first."""
+    """The write queue of one partition, which retries sections with exactly-once semantics.
+
+    Sections waiting for a retry (`again`) are sent before the open section, oldest first.
+    """
 
     __slots__ = (
         "_is_blocked",
@@ -115,34 +119,34 @@ class WriteQueue(PartitionQueue[WriteSection]):
         known_index: Callable[[PartitionId], int],
         knows_intents: Callable[[], bool],
     ) -> None:
-        """`known_index`: up to where a partition is known to have applied its log. `knows_intents`:
-        whether all nodes do."""
+        """`known_index` returns the log index that a partition is known to have applied.
+        `knows_intents` returns whether all nodes support intents."""
         super().__init__(partition, outbox)
         self._known_index = known_index
         self._knows_intents = knows_intents
         self._random = random
         self.session = Session(random)
         self.again: list[WriteSection] = []
-        """At most as many as the session has open, and what is left of sessions before."""
+        """Sections to retry: at most the session's open ones, plus those of earlier sessions."""
         self._last_order = 0
         self._is_blocked = False
         """Nothing may be sent until an older section is settled."""
 
     @property
     def waits(self) -> bool:
-        """See PartitionQueue."""
+        """Whether any new write or retry is waiting to be sent."""
         return bool(self.again) or bool(self.section.futures)
 
-    # --- taken, and come back
+    # --- sending and requeueing
 
     def least_cost_bytes(self) -> int:
-        """See PartitionQueue."""
+        """Returns the cost of the oldest retry, or else that of the first new write."""
         return self.again[0].cost_bytes() if self.again else self.section.first_cost_bytes()
 
     def take(self, cost_bytes_max: int, count_max: int) -> WriteSection | None:
-        """See PartitionQueue. What is sent again is whole, whatever the bounds."""
+        """Takes the next section to send, sealed. A retry is never split, whatever the limits."""
         self._drop_abandoned()
-        # Others that nobody waits for are still under way; they would only be kept for nothing.
+        # Settle abandoned sections that are still in flight, so their results are not kept.
         while (oldest := self.session.oldest) is not None and oldest.is_abandoned:
             self.settle(oldest)
         self._is_blocked = False
@@ -176,8 +180,8 @@ class WriteQueue(PartitionQueue[WriteSection]):
         return self.session.has_room()
 
     def _oldest_once_more(self) -> WriteSection | None:
-        """The oldest open section holds up all others: rather than wait for it, it is sent again,
-        since others than its partition may keep its answer back."""
+        """Returns the oldest open section, which blocks all others, to be resent. Waiting would be
+        worse, because another partition in the same call may be delaying its response."""
         self.compact()
         oldest = self.session.oldest
         if oldest is None or not self.waits:
@@ -191,7 +195,11 @@ class WriteQueue(PartitionQueue[WriteSection]):
         return None
 
     def returned(self, section: WriteSection, doubt: str | None) -> bool:
-        """See PartitionQueue. Nothing is to be done while another try is under way or waits."""
+        """Records a failed attempt, and returns whether the caller must retry or fail `section`.
+
+        Returns False if the section is finished, or another attempt is in flight or queued. `doubt`
+        says why the attempt may have been applied.
+        """
         section.under_way -= 1
         if doubt is not None:
             section.lost = doubt
@@ -206,7 +214,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
         return not section.under_way
 
     def give_back(self, section: WriteSection) -> None:
-        """See PartitionQueue."""
+        """Requeues `section`. A sealed section is retried in its original order."""
         if section.stamp is None:  # as if it had never been sent
             super().give_back(section)
             return
@@ -218,7 +226,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
         self._unseal_if_refused(section)
 
     def recall(self, section: WriteSection, doubt: str) -> bool:
-        """Takes a section that is under way back to be sent elsewhere, too; whether it was."""
+        """Requeues a section in flight to be sent elsewhere too. Returns whether it did."""
         is_over = section.is_settled or section.is_abandoned
         if is_over or section.under_way != 1 or section in self.again:
             return False
@@ -227,7 +235,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
         return True
 
     def settle(self, section: WriteSection) -> None:
-        """See PartitionQueue. Its result will not be asked for any more."""
+        """Marks `section` as finished: it is not resent, and its result is no longer needed."""
         section.is_settled = True
         if section.stamp is not None:
             self.session.settle(section.stamp)
@@ -238,7 +246,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
             self.lane.enlist(self)
 
     def renew(self, section: WriteSection, index: int) -> None:
-        """The partition has forgotten the session of `section`, and was applied up to `index`."""
+        """Starts a new session: the partition, at `index`, has forgotten that of `section`."""
         if section.stamp is None or section.stamp.client != self.session.client:
             return
         self.session = Session(self._random, opened_after=index)
@@ -246,10 +254,13 @@ class WriteQueue(PartitionQueue[WriteSection]):
             if each.doubt is None:
                 self._unseal(each)
 
-    # --- ends
+    # --- deadlines and closing
 
     def expire(self, now_s: float, margin_s: float = 0.0) -> float:
-        """See PartitionQueue."""
+        """Fails overdue writes and retries, and returns the earliest remaining deadline.
+
+        Writes that were definitely not applied fail `margin_s` early.
+        """
         earliest_s = super().expire(now_s, margin_s)
         for section in self.again:
             if section.doubt is not None:
@@ -265,17 +276,17 @@ class WriteQueue(PartitionQueue[WriteSection]):
         return earliest_s
 
     def compact(self) -> None:
-        """See PartitionQueue."""
+        """Drops the writes and retries that no caller waits for."""
         super().compact()
         self._drop_abandoned()
 
     def close(self) -> None:
-        """See PartitionQueue."""
+        """Fails all queued writes: with OutcomeUnknown if in doubt, or else with ClientClosed."""
         super().close()
         for section in self.again:
             section.fail(partial(closed, section.doubt))
 
-    # --- what is sent again
+    # --- retries
 
     def _pull(self, section: WriteSection) -> WriteSection:
         self.again.remove(section)
@@ -283,14 +294,14 @@ class WriteQueue(PartitionQueue[WriteSection]):
         return section
 
     def _unseal(self, section: WriteSection) -> None:
-        """`section` is one of `again`, and was not applied."""
+        """Releases the request id of a section in `again` that was definitely not applied."""
         if section.stamp is not None:
             self.session.settle(section.stamp)
         section.unseal()
         self.outbox.cost_bytes -= section.drop_done()
 
     def _unseal_if_refused(self, section: WriteSection) -> None:
-        """The session that `section` was sealed in may be over; nothing was applied in it then."""
+        """Unseals `section` if its session has been replaced and it was definitely not applied."""
         stamp = section.stamp
         if stamp is not None and stamp.client != self.session.client and section.doubt is None:
             self._unseal(section)

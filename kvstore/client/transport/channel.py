@@ -1,4 +1,4 @@
-"""The client's way to one node: a seam. Direct channels are the rule; simulation opens others."""
+"""The `Channel` interface to one node, and its real implementation. The simulation has its own."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kvstore.security.login import NO_LOGIN, Login
 from kvstore.security.tls import Credentials
 
 CONNECT_TIMEOUT_S: Final = 1.0
-"""The client waits so long for a connection before it tries other nodes."""
+"""How long the client waits for a connection before it tries other nodes."""
 _ASK_TIMEOUT_S: Final = 1.0
 _BACKOFF_S_MIN: Final = 0.1
 _BACKOFF_S_MAX: Final = 1.0
@@ -30,35 +30,34 @@ STATUS: Final = Method(admin_pb2.StatusRequest, admin_pb2.StatusResponse)
 
 
 class Channel(Protocol):
-    """The client's way to one address.
+    """Carries calls to one address.
 
-    It connects when first asked whether it is ready, and again whenever the connection is lost.
+    A channel connects on first use, and reconnects whenever the connection is lost.
     """
 
     def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
-        """The response to `request`; raises CallFailed, also where the channel is closed under the
-        call."""
+        """Returns the response. Raises CallFailed, also if the channel is closed meanwhile."""
 
     def is_ready(self) -> bool:
-        """Whether what is sent now goes out on an open connection; if not, begins to connect."""
+        """Returns whether a call would use an open connection. If not, starts connecting."""
 
     def is_down(self) -> bool:
-        """Whether an attempt to connect failed, so lately that it is too early for the next one."""
+        """Returns whether a connection attempt failed and its backoff has not ended yet."""
 
     async def connected(self, timeout_s: float) -> bool:
-        """Connects; False as soon as an attempt fails, or when `timeout_s` are over."""
+        """Connects. Returns False as soon as an attempt fails, or after `timeout_s`."""
 
     async def close(self) -> None:
-        """Ends the connection, and what is under way on it."""
+        """Closes the connection and ends its calls in flight."""
 
 
 class DirectChannel:
-    """See Channel."""
+    """A `Channel` over a real HTTP/2 connection."""
 
     def __init__(
         self, address: str, tls: Credentials | None = None, login: Login = NO_LOGIN
     ) -> None:
-        """Without `tls` the connection is not encrypted. Each call shows `login`."""
+        """Without `tls` the connection is not encrypted. Each call presents `login`."""
         self._login = login
         self._dialer = Dialer(
             address,
@@ -72,19 +71,19 @@ class DirectChannel:
         tell_in_child(self, DirectChannel._on_fork)
 
     def _on_fork(self) -> None:
-        """The connection is the parent's: whatever an event loop closes in the child leaves it."""
+        """Detaches the parent's socket, so that closing it in the child does not affect it."""
         link = self._dialer.link
         if link is not None:
             cut_off([link.transport.get_extra_info("socket").fileno()])
 
     def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
-        """See Channel."""
+        """Implements `Channel.call`: connects if necessary, and returns the response."""
         if self._login.may_change:
             return self._call_renewed(method, request, timeout_s)
         return self._call(method, request, timeout_s)
 
     async def _call_renewed(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
-        """Calls again where the token was refused, and there is a newer one by now."""
+        """Makes the call, and retries once if the token was refused and a newer one exists."""
         shown = self._login.headers
         try:
             return await self._call(method, request, timeout_s)
@@ -112,33 +111,33 @@ class DirectChannel:
         return await self._call(method, request, max(0.001, end_s - loop.time()))
 
     def place(self) -> tuple[str, int] | None:
-        """The host's address and the port at the other end; None: there is no connection."""
+        """Returns the peer's IP address and port, or None if there is no connection."""
         link = self._dialer.link
         peer = None if link is None else link.transport.get_extra_info("peername")
         return None if peer is None else (peer[0], peer[1])
 
     def is_ready(self) -> bool:
-        """See Channel."""
+        """Returns whether the connection is open. If not, starts connecting."""
         if self._dialer.link is not None:
             return True
         self._dialer.start()
         return False
 
     def is_down(self) -> bool:
-        """See Channel."""
+        """Returns whether a connection attempt failed and its backoff has not ended yet."""
         return self._dialer.is_down
 
     async def connected(self, timeout_s: float) -> bool:
-        """See Channel."""
+        """Connects. Returns False as soon as an attempt fails, or after `timeout_s`."""
         return await self._dialer.connected(timeout_s)
 
     async def close(self) -> None:
-        """See Channel."""
+        """Closes the connection and ends its calls in flight."""
         await self._dialer.close()
 
 
 async def call_once(channel: Channel, method: Method[Q, R], request: Q, timeout_s: float) -> R:
-    """The response to a call for which `channel` was opened; closes it."""
+    """Makes one call on `channel`, closes the channel, and returns the response."""
     try:
         return await channel.call(method, request, timeout_s)
     finally:
@@ -146,7 +145,7 @@ async def call_once(channel: Channel, method: Method[Q, R], request: Q, timeout_
 
 
 async def ask_node(channel: Channel, method: Method[Q, R], request: Q) -> R | None:
-    """The response to a question for which `channel` was opened; None: there is none soon."""
+    """Makes one call with a short timeout and closes `channel`. Returns None if the call fails."""
     try:
         return await call_once(channel, method, request, _ASK_TIMEOUT_S)
     except CallFailed:
@@ -154,12 +153,12 @@ async def ask_node(channel: Channel, method: Method[Q, R], request: Q) -> R | No
 
 
 OpenChannel = Callable[[str], Channel]
-"""Makes the channel to an address, "host:port"; nothing is sent before it is used."""
+"""Creates the channel to a "host:port" address. It sends nothing until it is used."""
 
 
 async def ask_nodes(
     open_channel: OpenChannel, addresses: Iterable[str], method: Method[Q, R], request: Q
 ) -> list[R | None]:
-    """The responses of several nodes, asked at once. They are in the order of `addresses`."""
+    """Calls several nodes at once. Returns their responses in order, with None for failures."""
     asked = (ask_node(open_channel(address), method, request) for address in addresses)
     return await asyncio.gather(*asked)

@@ -1,4 +1,4 @@
-"""The connections of a client, one per address, and which of them nothing should be handed to."""
+"""The connections of a client, one per address, and whether each is usable."""
 
 from __future__ import annotations
 
@@ -14,28 +14,27 @@ from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed, Code
 
 HEAD_START_S: Final = 0.1
-"""A node's own address is tried for so long before the user's endpoints are."""
+"""A node's own address is tried for this long before the user's endpoints are."""
 LOOK_BACK_S: Final = 5.0
-"""While an endpoint leads to a node, the client tries the node's own address so often."""
+"""While a fallback route is in use, the node's own address is retried at this interval."""
 
 _LOOPBACK: Final = re.compile(r"127\.|localhost:|\[::1\]:")
 
 Suspects = Callable[[str], bool]
-"""Whether nothing should be handed to an address now, because its node is thought to be gone."""
+"""Returns whether the node at an address is suspected to be down, so nothing should be sent."""
 
 
 def suspects_nobody(_address: str) -> bool:
-    """The `Suspects` of a client that knows of the nodes only what its calls tell."""
+    """Implements `Suspects` for a client that has no failure detector: always returns False."""
     return False
 
 
 class Connection:
-    """A channel to one address (see Channel), unless that is suspected.
+    """The connection to one node, through a direct channel or a fallback route.
 
-    While it is, the connection counts as lost, though it may be open: what is sent to a node that
-    hangs is neither done nor refused, and a write so sent has no known outcome.
-
-    A node of the map that does not answer at its address may be reached by a detour.
+    While the node is suspected to be down, the connection counts as lost even if it is open. A hung
+    node neither performs nor refuses a request, so a write sent to it would have an unknown
+    outcome.
     """
 
     def __init__(
@@ -50,38 +49,38 @@ class Connection:
         self._direct = open_channel(address)
         self._fallback_routes = fallback_routes
         self._fallback_route: FallbackRoute | None = None
-        """The way that is taken now; None: the direct one."""
+        """The fallback route in use, or None for the direct channel."""
         self._reaching: asyncio.Task[None] | None = None
         self._looking_back: asyncio.Task[bool] | None = None
         self._look_back_s = 0.0
         self._is_recognized = False
-        """Whether it is the node that answers at its address; see `_may_mislead`."""
+        """Whether the expected node was verified at this address. Needed only if `_may_mislead`."""
 
     @property
     def advice(self) -> str:
-        """Tells users what to do if nothing leads to the node."""
+        """A hint to append to the error message if the node cannot be reached."""
         is_replaceable = self.address in self._fallback_routes
         return "; no endpoint leads there either: give one that does" if is_replaceable else ""
 
     @property
     def endpoint(self) -> str:
-        """The address that leads to the node now: its own, or that of a detour."""
+        """The address that reaches the node now: its own, or that of a fallback route."""
         return self.address if self._fallback_route is None else self._fallback_route.endpoint
 
     def is_ready(self) -> bool:
-        """Whether what is sent now goes out on an open connection; if not, begins to connect."""
+        """Returns whether a call would use an open connection. If not, starts connecting."""
         return self._is_open() and not self._suspects(self.address)
 
     def is_down(self) -> bool:
-        """Whether an attempt to connect failed just now, or the node is suspected."""
+        """Returns whether a connection attempt has just failed, or the node is suspected."""
         is_lost = self._fallback_route is None and self._reaching is None and self._direct.is_down()
         return is_lost or self._suspects(self.address)
 
     async def connected(self, timeout_s: float) -> bool:
-        """Connects; False as soon as an attempt fails, or when `timeout_s` are over."""
+        """Connects. Returns False as soon as an attempt fails, or after `timeout_s`."""
         if self._suspects(self.address):
             return False
-        # An address may have become an endpoint since its node was reached by a detour.
+        # The address may have become an endpoint since the fallback route was found.
         if self.address in self._fallback_routes or self._fallback_route is not None:
             is_open = self._is_open() or await self._reached(timeout_s)
         else:
@@ -89,19 +88,18 @@ class Connection:
         return is_open and not self._suspects(self.address)
 
     def place(self) -> tuple[str, int] | None:
-        """Where the node answers now, by whichever way, as a host's address and a port; None: that
-        is not known."""
+        """Returns the IP address and port of the route in use, or None if they are unknown."""
         channel = self._direct if self._fallback_route is None else self._fallback_route.channel
         return channel.place() if isinstance(channel, DirectChannel) else None
 
     async def way(self, timeout_s: float) -> str:
-        """The address that leads to the node, for those who bring a connection of their own."""
+        """Returns an address that reaches the node, for callers that open their own connection."""
         if self.address in self._fallback_routes:
             await self.connected(timeout_s)
         return self.endpoint
 
     async def close(self) -> None:
-        """Ends the connection and what is under way on it."""
+        """Closes the connection and ends its calls in flight."""
         for task in (self._reaching, self._looking_back):
             if task is not None:
                 task.cancel()
@@ -109,7 +107,7 @@ class Connection:
         await self._direct.close()
 
     def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
-        """See Channel. Goes whichever way leads to the node."""
+        """Calls the node over whichever route reaches it. Raises CallFailed if the call fails."""
         if (
             self.address in self._fallback_routes or self._fallback_route is not None
         ) and not self._is_open():
@@ -126,7 +124,7 @@ class Connection:
             )
         return await self._channel.call(method, request, max(0.001, end_s - loop.time()))
 
-    # --- the two ways
+    # --- direct and fallback routes
 
     @property
     def _channel(self) -> Channel | FallbackRoute:
@@ -134,7 +132,7 @@ class Connection:
 
     @property
     def _may_mislead(self) -> bool:
-        """Whether the address is a machine's name for itself, and the cluster may be on another."""
+        """Whether this is a loopback address, although the cluster may be on another machine."""
         return self.address in self._fallback_routes and _LOOPBACK.match(self.address) is not None
 
     def _is_open(self) -> bool:
@@ -153,8 +151,8 @@ class Connection:
         return self._is_open()
 
     async def _reach(self) -> None:
-        """Takes the way on which the node answers first."""
-        # What is lost by waiting for addresses that do not answer is lost once.
+        """Chooses the route on which the node responds first."""
+        # Once fallback routes were needed, do not wait for a direct address again.
         head_start_s = 0.0 if self._fallback_routes.are_needed else HEAD_START_S
         try:
             if not await any_succeeds((self._go_straight, self._go_around), head_start_s):
@@ -197,7 +195,7 @@ class Connections:
         self.fallback_routes = FallbackRoutes(open_channel)
 
     def to(self, address: str) -> Connection:
-        """The connection to `address`, made where missing."""
+        """Returns the connection to `address`, creating it on first use."""
         connection = self._by_address.get(address)
         if connection is None:
             connection = Connection(
@@ -207,17 +205,17 @@ class Connections:
         return connection
 
     def is_down(self, address: str) -> bool:
-        """Whether it is known that `address` could not be reached."""
+        """Returns whether `address` is known to be unreachable."""
         connection = self._by_address.get(address)
         return connection is not None and connection.is_down()
 
     def place_of(self, address: str) -> tuple[str, int] | None:
-        """See Connection.place."""
+        """Returns the IP address and port at which the node at `address` is reached, if known."""
         connection = self._by_address.get(address)
         return None if connection is None else connection.place()
 
     def is_doubtful(self, address: str) -> bool:
-        """Whether `address` is one that the map alone names, and nobody has answered there yet."""
+        """Returns whether `address` may need a fallback route and has not been tried yet."""
         return address in self.fallback_routes and address not in self._by_address
 
     async def keep_only(self, addresses: Collection[str]) -> None:
@@ -227,6 +225,6 @@ class Connections:
             await connection.close()
 
     async def close(self) -> None:
-        """Closes all of them."""
+        """Closes all connections and fallback routes."""
         await self.fallback_routes.close()
         await self.keep_only(())

@@ -1,12 +1,12 @@
-"""Ways to nodes whose addresses in the map do not answer: by the endpoints that the user gave.
+"""Fallback routes: reach nodes through the user's endpoints if their map addresses do not work.
 
-Where a machine reaches published ports, a tunnel or a load balancer alone, the addresses by which
-the nodes know each other lead nowhere. An endpoint does not say which node is behind it, and the
-next connection to it may end at another one. So each connection is asked, and serves for that node
-for as long as it lasts.
+A machine that can reach only published ports, a tunnel or a load balancer cannot use the addresses
+by which the nodes know each other. An endpoint does not reveal which node is behind it, and the
+next connection may reach a different one. So the client asks each connection for its node, and uses
+it for that node for as long as it lasts.
 
-A gRPC proxy chooses a node for each call instead. So each call names its node in a header. A proxy
-can route by that header; otherwise other nodes refuse the call unread, and it is sent again.
+A gRPC proxy instead chooses a node for each call, so each call names its node in a header. A proxy
+can route by that header. Otherwise the wrong nodes refuse the call unread, and it is resent.
 """
 
 from __future__ import annotations
@@ -27,30 +27,30 @@ from kvstore.net.status import NODE_KEY, OTHER_NODE, REASON_KEY, CallFailed
 ASK_TIMEOUT_S: Final = 1.0
 DIALS_MAX: Final = 16
 _DIALS_PER_NODE: Final = 8
-"""One search connects to an endpoint at most DIALS_MAX times, or so often for each node if that is
-more. Behind a load balancer, each connection may end at another node."""
+"""One search connects to an endpoint at most DIALS_MAX times, or this many times per node if that
+is more. Behind a load balancer, each connection may reach a different node."""
 COMPOSE_ENDPOINTS: Final = tuple(f"127.0.0.1:{port}" for port in range(7001, 7010))
-"""docker-compose.yml publishes its three nodes at the first ones, and those that join at others."""
+"""The ports that docker-compose.yml publishes: first its three nodes, then nodes that join."""
 _COMPOSE_FIRST: Final = frozenset({COMPOSE_ENDPOINTS[0], "localhost:7001"})
-"""One of these stands for all of them: without endpoints, a client has the first one alone."""
+"""Either of these implies all COMPOSE_ENDPOINTS, because the default endpoint is only the first."""
 REPEATS_MAX: Final = 6
-"""An endpoint that led to one node so many times in a row is taken to lead nowhere else."""
+"""An endpoint that reached the same node this many times in a row is assumed to reach no other."""
 TRIES_PER_NODE: Final = 12
-"""A call is sent at most so often for each node of the cluster. A proxy that chooses at random then
-misses the right node with fewer than one in 100,000 calls."""
+"""The most attempts of a call, per node in the cluster. A proxy that chooses at random then misses
+the right node in fewer than one in 100,000 calls."""
 _JITTER_S: Final = 0.002
 
 
 def is_misrouted(error: CallFailed) -> bool:
-    """Whether a proxy has passed the call to another node than the one that the call names."""
+    """Returns whether a proxy passed the call to a node other than the one it names."""
     return error.trailers.get(REASON_KEY) == OTHER_NODE
 
 
 class FallbackRoute:
-    """A channel to an endpoint, for as long as its first connection lasts."""
+    """A route to one node through an endpoint, valid while the channel's first connection lasts."""
 
     def __init__(self, endpoint: str, channel: Channel, node_id: str, nodes: int) -> None:
-        """`channel` is connected, and has led to `node_id`, one of so many `nodes`."""
+        """`channel` is connected and has reached `node_id`. `nodes` is the size of the cluster."""
         self.endpoint = endpoint
         self.channel = channel
         self._node_id = node_id
@@ -59,8 +59,8 @@ class FallbackRoute:
         self._is_lost = False
 
     async def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
-        """The node's response to `request`. Raises CallFailed, and is lost if only other nodes
-        answer."""
+        """Calls the node, repeating misrouted attempts. Raises CallFailed, and marks the route as
+        lost if the attempts reach only other nodes."""
         method = method.with_header(NODE_KEY, self._node_id)
         loop = asyncio.get_running_loop()
         end_s = loop.time() + timeout_s
@@ -76,25 +76,28 @@ class FallbackRoute:
                     self.lose()
                     raise
                 if tries >= self._nodes:
-                    # Calls that are repeated in step get the same nodes from a round robin.
+                    # Add jitter: calls repeated in lockstep get the same nodes from a round robin.
                     await asyncio.sleep(self._random.uniform(0, _JITTER_S))
                 timeout_s = end_s - loop.time()
                 if timeout_s <= 0:
                     raise
 
     def is_ready(self) -> bool:
-        """Whether the connection is open; once it was not, it never is."""
+        """Returns whether the route is usable. A route that was lost stays lost."""
         if not self._is_lost:
             self._is_lost = not self.channel.is_ready()
         return not self._is_lost
 
     def lose(self) -> None:
-        """It does not lead to the node any more."""
+        """Marks the route as no longer leading to its node."""
         self._is_lost = True
 
 
 class FallbackRoutes:
-    """See the module. There are none before a map is known, or where it names all endpoints."""
+    """Finds and keeps a client's fallback routes, which reach nodes through the user's endpoints.
+
+    There are none until a map is known, or if all endpoints are addresses in the map.
+    """
 
     def __init__(self, open_channel: OpenChannel) -> None:
         self._open_channel = open_channel
@@ -104,24 +107,24 @@ class FallbackRoutes:
         """The addresses in the map, by node id."""
         self._replaceable: frozenset[str] = frozenset()
         self._found: dict[str, FallbackRoute] = {}
-        """Open detours, by the address that the map has for the node."""
+        """The open routes, by the node's address in the map."""
         self._lost: dict[str, Channel] = {}
-        """The last one that was lost, by the same."""
+        """The channel of the last route that was lost, by the node's address in the map."""
         self._dials: dict[str, asyncio.Task[bool]] = {}
-        """Connection attempts under way, by endpoint."""
+        """Connection attempts in progress, by endpoint."""
         self._repeats: dict[str, tuple[str, int]] = {}
         """For each endpoint: the last node behind it, and how many times in a row."""
         self._ending: set[asyncio.Task[None]] = set()
         self._is_closed = False
         self.are_needed = False
-        """Whether a node was reached by an endpoint last, and not by its address in the map."""
+        """Whether the node reached most recently needed a fallback route."""
 
     def __contains__(self, address: str) -> bool:
-        """Whether there may be a detour to the node that the map has at `address`."""
+        """Returns whether the node at `address` in the map may have a fallback route."""
         return address in self._replaceable
 
     def follow(self, endpoints: Collection[str], cluster_map: ClusterMap) -> None:
-        """Looks for the nodes of `cluster_map` behind those of `endpoints` that are not in it."""
+        """Adopts a new map. Routes are sought through the `endpoints` that are not in it."""
         self._cluster_id = cluster_map.cluster_id
         before = self._addresses
         self._addresses = {node.node_id: node.address for node in cluster_map.nodes}
@@ -136,11 +139,11 @@ class FallbackRoutes:
         self._replaceable = known if self._endpoints else frozenset()
 
     def to(self, address: str) -> FallbackRoute | None:
-        """The open way to the node that the map has at `address`, if one was found."""
+        """Returns the open route to the node at `address` in the map, if one was found."""
         fallback_route = self._found.get(address)
         if fallback_route is not None and not fallback_route.is_ready():
             del self._found[address]
-            # A node that is ending still answers what is under way there.
+            # Keep the channel open: a node that is shutting down still answers calls in flight.
             before = self._lost.pop(address, None)
             if before is not None:
                 self._end(before)
@@ -149,7 +152,7 @@ class FallbackRoutes:
         return fallback_route
 
     async def find(self, address: str) -> FallbackRoute | None:
-        """A way to that node; None: no endpoint leads there now."""
+        """Searches for a route to the node at `address`. Returns None if no endpoint reaches it."""
         if self.to(address) is None:
             await any_succeeds(
                 partial(self._seek, endpoint, address) for endpoint in self._endpoints
@@ -157,7 +160,7 @@ class FallbackRoutes:
         return self.to(address)
 
     async def address_behind(self, channel: Channel) -> str | None:
-        """The map's address of the node at the other end; None: it has none, or nobody answers."""
+        """Returns the map address of the node behind `channel`; None if it is unknown or silent."""
         if not await channel.connected(CONNECT_TIMEOUT_S):
             return None
         try:
@@ -167,7 +170,7 @@ class FallbackRoutes:
         return self._addresses.get(said.node_id) if said.cluster_id == self._cluster_id else None
 
     async def close(self) -> None:
-        """Ends all of them."""
+        """Closes all routes and cancels the connection attempts."""
         self._is_closed = True
         for dial in self._dials.values():
             dial.cancel()
@@ -179,13 +182,13 @@ class FallbackRoutes:
             await asyncio.wait(tasks)
 
     async def _seek(self, endpoint: str, address: str) -> bool:
-        """Whether `endpoint` leads there, with one of its next connections at least."""
+        """Dials `endpoint` repeatedly, and returns whether it reached the node at `address`."""
         for _ in range(max(DIALS_MAX, _DIALS_PER_NODE * len(self._addresses))):
             if self._is_closed:
                 return False
             dial = self._dials.get(endpoint)
             if dial is None:
-                # Whoever looks for another node at the same time has the same question.
+                # Concurrent searches for other nodes share this attempt.
                 dial = asyncio.get_running_loop().create_task(self._dial(endpoint))
                 dial.add_done_callback(lambda _done: self._dials.pop(endpoint))
                 self._dials[endpoint] = dial
@@ -197,7 +200,7 @@ class FallbackRoutes:
         return False
 
     async def _dial(self, endpoint: str) -> bool:
-        """Whether a node of the cluster is behind `endpoint`; a way to it is kept if it is new."""
+        """Returns whether `endpoint` reaches a node of the cluster, and keeps any new route."""
         channel = self._open_channel(endpoint)
         is_kept = False
         try:

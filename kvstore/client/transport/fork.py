@@ -1,7 +1,7 @@
-"""Keeps clients usable in a process that is forked.
+"""Keeps clients usable after a fork.
 
-The child of a fork has none of its parent's threads. It shares the parent's sockets, and would draw
-the same random numbers: so what has one of these cannot simply go on there.
+A forked child has none of its parent's threads, shares its sockets, and would draw the same random
+numbers. Objects that own any of these must be reset in the child.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ _told: Final[WeakKeyDictionary[Any, Callable[[Any], None]]] = WeakKeyDictionary(
 
 
 def tell_in_child(copied: T, on_fork: Callable[[T], None]) -> None:
-    """Has `on_fork(copied)` called in every child, before anything else runs there."""
+    """Registers `on_fork(copied)` to be called in every forked child, before anything else."""
     _told[copied] = on_fork
 
 
 def cut_off(descriptors: Iterable[int]) -> None:
-    """Has `descriptors` lead nowhere in this process, whoever writes to them or closes them later.
+    """Points `descriptors` at /dev/null in this process, so later writes and closes are harmless.
 
-    If they were closed, their numbers would soon name other files.
+    Closing them instead would let their numbers be reused for other files.
     """
     nowhere = os.open(os.devnull, os.O_RDWR)
     for descriptor in descriptors:

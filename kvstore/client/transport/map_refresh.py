@@ -1,4 +1,4 @@
-"""Asks nodes for the cluster map: one round at a time, shared by all who want to know."""
+"""Fetches the cluster map from the nodes, in one round at a time that all callers share."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from kvstore.net.status import CallFailed
 
 ASK_TIMEOUT_S: Final = 1.0
 STAGGER_S: Final = 0.1
-"""The next node is asked when one has not answered for so long; the first good answer counts."""
+"""The next node is asked after this long without a response. The first usable response wins."""
 INTERVAL_S_MIN: Final = 0.1
-"""The least time between two rounds of one client."""
+"""The minimum interval between two rounds of one client."""
 
 Adopt = Callable[[map_pb2.ClusterMap], str | None]
-"""Takes a map that was answered, or says what is wrong with it."""
+"""Adopts a received map. Returns why the map is unusable, or None."""
 
 
 class Refresher:
@@ -45,14 +45,14 @@ class Refresher:
         self._failures = 0
         self._not_before_s = 0.0
         self.problems: dict[str, str] = {}
-        """For each address: the reason why its last answer was of no help."""
+        """For each address, why its last request yielded no usable map."""
         self.refusal: KVStoreError | None = None
-        """What a node has said in the last round to whom it does not know; None: none has."""
+        """The authentication or permission error of the last round, if any."""
 
     def request(self, avoid: str | None = None) -> asyncio.Task[bool]:
-        """The round under way, or a new one; True: a map was taken.
+        """Returns the running round or starts one. Its result says whether a map was accepted.
 
-        `avoid` names an address that is asked last, because it is suspected to know the least.
+        `avoid` is an address to ask last, because its node probably knows the least.
         """
         if avoid is not None:
             self._avoid.add(avoid)
@@ -61,13 +61,13 @@ class Refresher:
         return self._round
 
     async def close(self) -> None:
-        """Ends the round under way."""
+        """Cancels the running round."""
         if self._round is not None:
             self._round.cancel()
             await asyncio.wait((self._round,))
 
     def report(self) -> str:
-        """Which addresses were tried, and why each was of no help."""
+        """Lists the addresses that were tried, and why each one failed."""
         tried = [(each, self.problems.get(each, "no answer yet")) for each in self._addresses()]
         return ", ".join(f"{address} ({problem})" for address, problem in tried)
 
@@ -86,7 +86,7 @@ class Refresher:
         return taken
 
     def _candidates(self) -> list[str]:
-        """All addresses: those that are likely to know before the others, else in random order."""
+        """Returns all addresses in random order, with the least promising ones last."""
         addresses = list(self._addresses())
         self._random.shuffle(addresses)
         return sorted(

@@ -1,4 +1,4 @@
-"""Judges failed calls, times the next try, and words the error if no time is left."""
+"""Classifies failed calls, computes backoffs, and builds the errors for timeouts and closing."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from kvstore.net.status import (
 BACKOFF_S_FIRST: Final = 0.01
 BACKOFF_S_MAX: Final = 0.5
 PUSHBACK_S_MAX: Final = 2.0
-"""The client asks a node again after this time, even if the node wants more."""
+"""The longest wait before a retry, even if the node asks for more."""
 _DIGITS_MAX: Final = 9
 
 
@@ -42,9 +42,9 @@ class Verdict(Enum):
     """The next step for the operations of a failed call."""
 
     UNKNOWN = auto()
-    """Writes may have been applied, and may only be sent again as they were, under their stamp."""
+    """Writes may have been applied, and may be resent only unchanged, under their request id."""
     AGAIN = auto()
-    """Nothing was applied; another node, or this one later, may do it."""
+    """Nothing was applied; a retry may succeed, on another node or later."""
     OVERLOADED = auto()
     """Nothing was applied; a queue was full."""
     INVALID = auto()
@@ -54,32 +54,32 @@ class Verdict(Enum):
     REFUSED = auto()
     """Nothing was applied, and trying again would not help."""
     STRANGER = auto()
-    """Nothing was applied; the cluster does not know who calls."""
+    """Nothing was applied; the caller is not authenticated."""
     DENIED = auto()
-    """Nothing was applied; the user may not do that."""
+    """Nothing was applied; the user lacks permission."""
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Why operations are not done yet, or will not be."""
+    """Why an attempt failed, and what to do next."""
 
     detail: str
     verdict: Verdict = Verdict.AGAIN
     too_large: bool = False
-    """The answer may have been larger than a message can be."""
+    """The response may have exceeded the message size limit."""
     again_in_s: float = 0.0
-    """The node asks the client to wait so long."""
+    """How long the node asks the client to wait before retrying."""
     request_too_large: bool = False
     """A proxy has refused the request, perhaps for its size."""
 
     @property
     def is_final(self) -> bool:
-        """Trying again would not help."""
+        """Whether retrying would be pointless."""
         return self.verdict in _FINAL
 
     def error(self) -> KVStoreError:
-        """For callers, now where it is final, else when their time has run out; of operations that
-        were certainly not applied."""
+        """Returns the error for operations that were definitely not applied. Callers get it at once
+        if the failure is final, and otherwise at their deadline."""
         if self.verdict is Verdict.INVALID:
             return InvalidArgument(self.detail)
         if self.verdict is Verdict.EXPIRED:
@@ -108,18 +108,18 @@ _DEFINITE: Final = {
     Code.RESOURCE_EXHAUSTED: Verdict.OVERLOADED,
     Code.UNKNOWN: Verdict.REFUSED,
 }
-"""What a status means when it is certain that nothing was applied; AGAIN where not listed. UNKNOWN
-is what a proxy sends for which gRPC has no word, such as a request that is too large for it."""
+"""The verdict for a status when nothing was applied; AGAIN if not listed. UNKNOWN stands for a
+proxy's refusal that has no gRPC code, such as a request that is too large for the proxy."""
 _NO_RIGHTS: Final = {STRANGER: Verdict.STRANGER, DENIED: Verdict.DENIED}
-"""By what a node gives as its reason."""
+"""The verdict for each reason that a node gives for denying access."""
 
 
 def judge(error: BaseException, where: str = "") -> Failure:
-    """The meaning of what a call raised, in a sentence that begins with `where`, if that is given.
+    """Classifies the error of a call. The failure's detail begins with `where`, if given.
 
-    Definite only where the node said so in the trailing metadata, where the call certainly did not
-    reach one (kvstore/net/http2/endings.py), or where gRPC answers by itself that there is no such
-    method: in all other cases the request may have been read.
+    The failure is definite only if the node said so in the trailers, if the call certainly did not
+    reach a node (kvstore/net/http2/endings.py), or if the method is unimplemented. In all other
+    cases the request may have been read.
     """
     at = f"{where}: " if where else ""
     if not isinstance(error, CallFailed):
@@ -131,7 +131,7 @@ def judge(error: BaseException, where: str = "") -> Failure:
     if said.get(OUTCOME_KEY) == Outcome.DEFINITE.value:
         # Proxies refuse callers, too, and know nothing of the cluster's users.
         verdict = _NO_RIGHTS.get(said.get(REASON_KEY, "")) or _DEFINITE.get(code, Verdict.AGAIN)
-        # What is wrong with an argument concerns its caller, whichever node says it.
+        # An invalid argument is the caller's fault, so the message does not name the node.
         detail = error.details if verdict is Verdict.INVALID else at + error.details
         pushback_s = _pushback_s(said.get(PUSHBACK_KEY, ""))
         too_large = code is Code.UNKNOWN
@@ -141,38 +141,37 @@ def judge(error: BaseException, where: str = "") -> Failure:
 
 
 def _pushback_s(said: str) -> float:
-    """0 for what is no number of milliseconds, as gRPC writes "do not try again", too."""
+    """Parses a pushback in milliseconds. Anything else yields 0, even gRPC's "do not retry"."""
     if not said.isdecimal() or len(said) > _DIGITS_MAX:
         return 0.0
     return min(PUSHBACK_S_MAX, int(said) / 1000)
 
 
 def backoff_s(failures: int, random: Random) -> float:
-    """The pause after `failures` in a row, at least 1.
+    """Returns the delay after `failures` consecutive failures, which must be at least 1.
 
     Exponential with full jitter (Marc Brooker, "Exponential Backoff And Jitter", AWS Architecture
-    Blog, 2015): clients that failed together do not come back together.
+    Blog, 2015): clients that failed together do not retry together.
     """
     return random.uniform(0, min(BACKOFF_S_MAX, BACKOFF_S_FIRST * 2 ** min(failures - 1, 16)))
 
 
 def expired_in_queue(failure: Failure | None) -> KVStoreError:
-    """The error of a caller whose time ran out before its operation was under way."""
+    """Returns the error for an operation whose deadline passed while it was queued."""
     if failure is not None:
         return failure.error()
     return DeadlineExceeded("the deadline passed before the operation was sent; nothing was done")
 
 
 def expired_while_held() -> KVStoreError:
-    """The error of a caller whose time ran out while a transaction held the key of his write."""
+    """Returns the error for a write whose key was locked by an intent until the deadline."""
     return DeadlineExceeded(
         "a transaction over several partitions held the key all the time; nothing was applied"
     )
 
 
 def expired_in_doubt(doubt: str) -> KVStoreError:
-    """The error of a caller whose time ran out before a write that may have been applied could be
-    sent again and was answered."""
+    """Returns the error for a write in doubt whose deadline passed before a retry was answered."""
     return OutcomeUnknown(
         f"{doubt}; the deadline passed before another try was answered; the write may have been "
         "applied"
@@ -180,9 +179,9 @@ def expired_in_doubt(doubt: str) -> KVStoreError:
 
 
 def expired_under_way(node: str, is_write: bool, failure: Failure | None) -> KVStoreError:
-    """The error of a caller whose time ran out while `node` had its operation.
+    """Returns the error for an operation whose deadline passed while `node` had it.
 
-    An earlier failure tells more than that another try was under way.
+    An earlier `failure` is reported, because it says more than the timeout of the last attempt.
     """
     if is_write:
         before = "" if failure is None else f"; before that: {failure.detail}"
@@ -195,8 +194,8 @@ def expired_under_way(node: str, is_write: bool, failure: Failure | None) -> KVS
 
 
 def closed(doubt: str | None = None) -> KVStoreError:
-    """The error of a caller whose client was closed. `doubt` says why its write may have been
-    applied."""
+    """Returns the error for an operation that was pending when the client was closed. `doubt` says
+    why a write may have been applied."""
     if doubt is None:
         return ClientClosed("the client was closed; nothing was applied")
     return OutcomeUnknown(f"{doubt}; then the client was closed; the write may have been applied")

@@ -1,4 +1,4 @@
-"""Changes, as watches give them."""
+"""The changes that watches return."""
 
 from __future__ import annotations
 
@@ -12,31 +12,32 @@ from kvstore.codec.record import Record
 
 @unique
 class ChangeKind(StrEnum):
-    """What became of a key."""
+    """What happened to a key."""
 
     PUT = "put"
-    """It has a new value, or a new lifetime."""
+    """The key has a new value or a new TTL."""
     DELETE = "delete"
     EXPIRY = "expiry"
-    """Its lifetime ended."""
+    """The key's TTL ran out."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change(Generic[V]):
-    """One change of one key."""
+    """A change to one key, as returned by a watch."""
 
     kind: ChangeKind
     key: bytes
     value: V | None
-    """The new value; None if there is none, or with `keys_only`."""
+    """The new value. None if the key was deleted or expired, or if the watch uses `keys_only`."""
     revision: int
-    """The changes of one partition come in the order of their revisions."""
+    """The revision of the change. Within a partition, changes arrive in revision order."""
     partition: int
     previous: Record | None = None
-    """The record that was replaced, if the watch asked for it and the partition kept it."""
+    """The record before the change, if the watch asked for `previous` and the partition kept it."""
     transaction: str | None = None
-    """The id of the transaction that made the change."""
+    """The id of the transaction that made the change, if any."""
     transaction_writes: int = 0
-    """How many changes that transaction made, to keys of any range."""
+    """The total number of changes that the transaction made, including those to unwatched keys."""
     is_snapshot: bool = False
-    """The key was there when `snapshot_and_watch` came to it; `revision` is that of its record."""
+    """True for an existing key from the initial scan of `snapshot_and_watch`. `revision` is then
+    that of the key's record."""

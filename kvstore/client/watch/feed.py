@@ -1,11 +1,11 @@
-"""One stream of changes for all watches of a client that are up to date.
+"""One stream of changes, shared by all watches of a client that are up to date.
 
-Nodes keep nothing for those who follow. The feed asks each node for what is new in the partitions
-that it leads, in one call for all followers. The node answers when there is something. Followers
-that have missed something are read to alone, from the history, until they have caught up.
+Nodes keep no state for subscribers. The feed long-polls each node for new events in the partitions
+that the node leads, in one call for all subscribers. A subscriber that has fallen behind reads the
+history separately until it has caught up.
 
 Programs use `AsyncClient.watch`. This is the layer below, for parts of the library that follow many
-keys, such as a cache. `feeds_of` has the feeds of a client.
+keys, such as the near cache. `feeds_of` returns the feeds of a client.
 """
 
 from __future__ import annotations
@@ -27,16 +27,17 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.errors import CorruptionError, KVStoreError, PermissionDenied, Unavailable
 
 WAIT_MS: Final = 4000
-"""A node answers after this time even if nothing happened. So a node that hangs is noticed, and the
-positions of followers keep up with the history."""
+"""A node responds after this time even if nothing happened. This reveals a hung node, and keeps the
+positions of subscribers within the retained history."""
 INTERVAL_S: Final = 0.004
-"""Between two questions to a node that has news: what happens meanwhile comes in one answer."""
+"""The minimum interval between polls of a node that has events, so that events arrive in
+batches."""
 PAST_READERS_MAX: Final = 8
-"""So many followers are read to alone at the same time; others wait for their turn."""
+"""The number of subscribers that may read the history at the same time; the others wait."""
 
 
 class Following:
-    """Somebody who follows some keys; made by `Feed.follow`."""
+    """A subscription to some key ranges, returned by `Feed.follow`."""
 
     def __init__(self, feed: Feed, who: Subscriber, fail: Callable[[Exception], None]) -> None:
         self._feed = feed
@@ -44,17 +45,17 @@ class Following:
         self.fail = fail
         self.is_over = False
         self.untold = set(who.seen)
-        """Partitions of which no node has told anything yet."""
+        """Partitions for which no node has responded yet."""
         self.problem: Exception | None = None
-        """What `fail` was told."""
+        """The error that was passed to `fail`."""
         self.is_in_doubt = False
-        """He may not be allowed to read his keys: he asks by himself before he joins others."""
+        """The subscriber may lack permission for its keys, so it polls alone before it rejoins."""
         self._started: Future[None] = asyncio.get_running_loop().create_future()
 
     async def started(self, timeout_s: float) -> None:
-        """Waits until each partition was heard of once, or until there is no room for more.
+        """Waits until every partition has responded once, or the subscriber is full.
 
-        Raises what `fail` was told by then, and Unavailable after `timeout_s`.
+        Raises the error that ended the subscription, if any, and Unavailable after `timeout_s`.
         """
         done, _ = await asyncio.wait((self._started,), timeout=max(0.0, timeout_s))
         if self.problem is not None:
@@ -63,31 +64,32 @@ class Following:
             raise Unavailable(f"no changes can be watched yet: {self._feed.problem}")
 
     def note_start(self) -> None:
-        """See `started`."""
+        """Wakes `started` if every partition has responded, or the subscriber is full or closed."""
         if not self._started.done() and (not self.untold or self.who.is_full or self.is_over):
             self._started.set_result(None)
 
     @property
     def progress(self) -> dict[int, int]:
-        """By partition, the revision up to which everything was delivered."""
+        """For each partition, the revision up to which all events were delivered."""
         return self._feed.subscribers.progress(self.who)
 
     def resume(self) -> None:
-        """There is room again, after `deliver` returned False: it goes on where it stood."""
+        """Resumes delivery where it stopped when `deliver` returned False."""
         self._feed.resume(self)
 
     def hurry(self) -> None:
-        """Asks at once how far the partitions are, and does not wait until something happens."""
+        """Polls the partitions for their progress now, instead of waiting for an event."""
         self._feed.subscribers.leave(self.who)
         self.resume()
 
     def close(self) -> None:
-        """Delivers nothing more; may be called twice."""
+        """Ends the subscription. Idempotent."""
         self._feed.end(self)
 
 
 class Feed:
-    """See the module. One has the changes with or without values, and previous records."""
+    """Polls the nodes for changes and delivers them to subscribers. A client has one feed for each
+    combination of `keys_only` and `previous`."""
 
     def __init__(
         self, dispatcher: Dispatcher, random: Random, *, keys_only: bool, previous: bool
@@ -100,15 +102,15 @@ class Feed:
         self._local_member: dict[ReplicaId, LongPoll] = {}
         self._arranging: TimerHandle | None = None
         self._arranging_s = 0.0
-        """When. Handles of uvloop do not always tell it."""
+        """When `_arranging` fires. The handles of uvloop do not always report that."""
         self._followings: dict[Subscriber, Following] = {}
         self._readers: dict[Subscriber, Task[None]] = {}
-        """Of those who are behind."""
+        """The catch-up tasks of subscribers that are behind."""
         self._turns = asyncio.Semaphore(PAST_READERS_MAX)
 
     @property
     def problem(self) -> str:
-        """Why the last answer was of no help."""
+        """The reason why the last failed poll failed."""
         return self._sources.problem
 
     def follow(
@@ -120,12 +122,12 @@ class Feed:
         *,
         events_only: bool = False,
     ) -> Following:
-        """Delivers what happens to the keys in `ranges`, after the revisions in `positions`.
+        """Subscribes to the changes in `ranges` after the revisions in `positions`.
 
-        `positions` names the partitions to follow. With `events_only`, news without events are not
-        delivered. `fail` is called once, if the stream cannot go on: with HistoryGone where the
-        cluster no longer has what comes next, with ClusterReplaced or ClientClosed, or with what a
-        node refused.
+        `positions` names the partitions to follow. With `events_only`, progress without events is
+        not delivered. If the stream cannot continue, `fail` is called once: with HistoryGone if the
+        cluster no longer has the next events, with ClusterReplaced or ClientClosed, or with the
+        error with which a node refused the poll.
         """
         ranges_max = self.subscribers.ranges_max
         who = Subscriber(ranges, positions, deliver, events_only=events_only, ranges_max=ranges_max)
@@ -136,8 +138,8 @@ class Feed:
         return following
 
     def _join(self, following: Following) -> None:
-        """Lets a follower join the others at once where it is not behind them. One that has paused
-        and is ahead of them asks a node first: the partition may have been rolled back."""
+        """Adds a subscriber to the shared stream in the partitions where it is not behind. A paused
+        subscriber that is ahead polls first, because the partition may have been rolled back."""
         who, through = following.who, self.subscribers.through
         for partition in () if following.is_in_doubt else who.behind & through.keys():
             is_valid = partition in following.untold or who.seen[partition] == through[partition]
@@ -145,7 +147,7 @@ class Feed:
                 following.untold.discard(partition)
 
     def resume(self, following: Following) -> None:
-        """See Following."""
+        """Implements `Following.resume`: starts a catch-up task if the subscriber is behind."""
         who = following.who
         who.is_full = False
         following.note_start()
@@ -154,7 +156,7 @@ class Feed:
             self._readers[who] = self._start(self._catch_up(following))
 
     def end(self, following: Following) -> None:
-        """See Following."""
+        """Implements `Following.close`: removes the subscriber and cancels its catch-up task."""
         if following.is_over:
             return
         following.is_over = True
@@ -167,7 +169,7 @@ class Feed:
         self._arrange_soon()
 
     def close(self, problem: KVStoreError) -> list[Task[None]]:
-        """Ends all with `problem`; gives the tasks that have yet to end."""
+        """Fails all subscriptions with `problem`, and returns the cancelled tasks to await."""
         tasks = [each.task for each in self._local_member.values() if each.task is not None]
         tasks += self._readers.values()
         for following in list(self._followings.values()):
@@ -190,7 +192,7 @@ class Feed:
         return task
 
     def _check(self, task: Task[None]) -> None:
-        """What nobody expected must not leave anybody waiting for ever."""
+        """Fails all subscriptions if a task crashed, so that no subscriber waits forever."""
         problem = None if task.cancelled() else task.exception()
         if isinstance(problem, Exception):
             for following in list(self._followings.values()):
@@ -204,7 +206,7 @@ class Feed:
         except (CodecError, CorruptionError) as problem:
             self._sources.failed([answer.partition], replica, f"its changes are damaged: {problem}")
 
-    # --- for those who are up to date
+    # --- subscribers that are up to date
 
     def _arrange_soon(self, delay_s: float = 0.0) -> None:
         when_s = self._loop.time() + delay_s
@@ -216,7 +218,7 @@ class Feed:
         self._arranging_s = when_s
 
     def _arrange(self) -> None:
-        """Sees to it that a node is asked for each partition, with all ranges that are followed."""
+        """Ensures that every partition is being polled, for all subscribed ranges."""
         self._arranging = None
         wanted, waits_s = self._sources.of(self.subscribers.through)
         for replica in self._local_member.keys() - wanted.keys():
@@ -238,7 +240,7 @@ class Feed:
     async def _stream(self, replica: ReplicaId, question: LongPoll) -> None:
         while True:
             began_s = self._loop.time()
-            # The first ones have the most room in an answer: each in turn.
+            # Rotate the partitions, because the first ones get the most space in a response.
             partitions = question.partitions = [*question.partitions[1:], *question.partitions[:1]]
             through = self.subscribers.through
             positions = {each: through[each] for each in partitions if each in through}
@@ -271,7 +273,7 @@ class Feed:
                 self._arrange_soon()
                 return
             if any(answer.records for answer in answers):
-                # Others on the event loop have their turn, also where that took long.
+                # Yield to other tasks, even if the interval has already passed.
                 await asyncio.sleep(max(0.0, began_s + INTERVAL_S - self._loop.time()))
 
     def _is_well_placed(self, replica: ReplicaId, partitions: Mapping[int, int]) -> bool:
@@ -279,8 +281,9 @@ class Feed:
         return all(target(PartitionId(each)).replica == replica for each in partitions)
 
     def _doubt_all(self, partitions: Iterable[int]) -> None:
-        """The shared question was refused. The reason may be keys that nobody follows, or those of
-        one follower only, so each asks alone and gets its own error."""
+        """Handles a refusal of the shared poll. The cause may be keys between the subscribed
+        ranges, or the keys of one subscriber. So the ranges are narrowed first; after that, each
+        subscriber polls alone and gets its own error."""
         if self.subscribers.narrow(self._followings):
             self._arrange_soon()
             return
@@ -290,19 +293,20 @@ class Feed:
             self._read_to_each(partition)
 
     def _read_to_each(self, partition: int) -> None:
-        """The history no longer has what the feed asks for. Each follower may have come further."""
+        """Makes each subscriber read `partition` separately. The feed's position may have left the
+        history while a subscriber's own position has not."""
         for who in self.subscribers.current(partition):
             self.subscribers.leave(who, [partition])
             self.resume(self._followings[who])
 
-    # --- for those who are behind
+    # --- subscribers that are behind
 
     async def _catch_up(self, following: Following) -> None:
         who = following.who
         while who.behind and not who.is_full:
             before = who.seen.copy()
             async with self._turns:
-                self._join(following)  # others may have begun meanwhile
+                self._join(following)  # the shared stream may have started meanwhile
                 asked, waits_s = self._sources.of(who.behind)
                 jobs = [self._read_past(following, *each) for each in asked.items()]
                 await asyncio.gather(*jobs)
@@ -333,9 +337,9 @@ class Feed:
             elif answer.keeps_some or answer.partition not in following.untold:
                 self._fail(following, history_gone(answer.gone))
             else:
-                # A partition begins to keep changes when it is first asked for them.
+                # A partition begins to keep a history when it is first polled.
                 self._sources.not_yet(answer.partition, answer.gone)
         self.subscribers.part_with_full()
         following.note_start()
         if not who.behind.issuperset(positions):
-            self._arrange_soon()  # the question under way may lack its keys
+            self._arrange_soon()  # the poll in flight may lack this subscriber's keys

@@ -1,4 +1,4 @@
-"""What the watches of one client share: its feeds, and how far the partitions are now."""
+"""What the watches of one client share: its feeds, and lookups of the current revisions."""
 
 from __future__ import annotations
 
@@ -17,25 +17,25 @@ from kvstore.cluster.ids import PartitionId
 from kvstore.errors import ClientClosed
 
 SNAPSHOTS_MAX: Final = 4
-"""So many are read at the same time: each keeps a view of every partition on the nodes."""
+"""The limit on concurrent initial scans. Each keeps a view of every partition open on the nodes."""
 _SAME_S: Final = 0.05
-"""Deadlines that differ by less are one."""
+"""Deadlines that differ by less than this count as equal."""
 
 
 class Feeds:
-    """See the module; made by `feeds_of`."""
+    """The feeds of one client, created on demand. `feeds_of` returns the client's instance."""
 
     def __init__(self, core: Core, dispatcher: Dispatcher) -> None:
         self._random = core.random
         self._dispatcher = dispatcher
         self._feeds: dict[tuple[bool, bool], Feed] = {}
         self._asked: dict[int, tuple[float, Future[Any], list[Receipt]]] = {}
-        """Questions of this turn of the event loop, by partition, with their deadlines."""
+        """The requests made in this turn of the event loop, by partition, with their deadlines."""
         self._is_closed = False
         self.snapshots = asyncio.Semaphore(SNAPSHOTS_MAX)
 
     def feed(self, *, keys_only: bool = False, previous: bool = False) -> Feed:
-        """The one that has changes without values, or also the records that were replaced."""
+        """Returns the feed for these options: without values, or with the previous records."""
         if self._is_closed:
             raise ClientClosed("the client is closed; nothing can be watched")
         kind = (keys_only, previous)
@@ -46,9 +46,9 @@ class Feeds:
         return self._feeds[kind]
 
     async def now(self, partitions: Iterable[int], deadline_s: float) -> dict[int, int]:
-        """The revisions at which `partitions` are: those of all writes acknowledged before.
+        """Returns the current revisions of `partitions`, which cover all acknowledged writes.
 
-        Those who ask in the same turn of the event loop share the answers.
+        Callers in the same turn of the event loop share the requests.
         """
         asked = {partition: self._ask(partition, deadline_s) for partition in partitions}
         await asyncio.wait([future for future, _ in asked.values()])
@@ -72,7 +72,7 @@ class Feeds:
         return future, receipts
 
     async def close(self) -> None:
-        """Ends all that follow."""
+        """Ends all subscriptions with ClientClosed, and waits for their tasks."""
         self._is_closed = True
         problem = ClientClosed("the client was closed")
         tasks = [task for feed in self._feeds.values() for task in feed.close(problem)]
@@ -81,13 +81,13 @@ class Feeds:
 
 
 def _look_at(future: Future[Any]) -> None:
-    """Else one that failed would be reported as overlooked if its callers have gone."""
+    """Retrieves the exception, so that asyncio does not log it if all callers have gone."""
     if not future.cancelled():
         future.exception()
 
 
 def feeds_of(core: Core, dispatcher: Dispatcher) -> Feeds:
-    """Those of a client, whose `dispatcher` is given."""
+    """Returns the feeds of a client, creating them on first use."""
     if core.feeds is None:
         core.feeds = Feeds(core, dispatcher)
     return core.feeds

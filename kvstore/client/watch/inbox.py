@@ -1,7 +1,7 @@
-"""What a watch has read and its reader has not taken yet, with a bound.
+"""The bounded buffer of changes that a watch has received and its reader has not yet taken.
 
-The event loop puts changes in, and one reader takes them out, perhaps in another thread. The place
-that the reader has come to travels with them: so it never runs ahead.
+The event loop adds changes, and a single reader takes them, possibly on another thread. The
+reader's position travels through the same queue, so it never runs ahead of the changes.
 """
 
 from __future__ import annotations
@@ -16,30 +16,31 @@ from kvstore.client.watch.change import Change
 from kvstore.cluster.ids import PartitionId
 
 BYTES_MAX: Final = 1 << 20
-"""Beyond this, nothing more is read for now. One answer of a node may come on top."""
+"""Above this size the watch stops reading ahead. One response from a node may exceed it."""
 CHANGE_COST_BYTES: Final = 256
-"""Of each change, beside its key and value."""
+"""The overhead counted for each change, in addition to its key and value."""
 
 
 @dataclass(slots=True)
 class Place:
-    """See WatchCursor."""
+    """The position of a watch: a revision per partition and, during the initial scan, the last key
+    returned (`covered`)."""
 
     revisions: dict[int, int] = field(default_factory=dict)
     covered: bytes | None = None
 
     def copy(self) -> Place:
-        """An independent copy."""
+        """Returns an independent copy."""
         return Place(self.revisions.copy(), self.covered)
 
 
 Item = tuple[Change[Any], int] | Place
-"""A change with its log index (see `Inbox.put`), or a mark."""
+"""A change with the log index given to `Inbox.put`, or a position marker."""
 
 
 @dataclass(slots=True)
 class Checkpoint:
-    """Where the reader stood, and the items that have left the inbox since."""
+    """An earlier position of the reader, and the items that have left the inbox since."""
 
     place: Place
     taken_bytes: int
@@ -47,17 +48,17 @@ class Checkpoint:
 
 
 class Inbox:
-    """See the module. Belongs to the event loop on which it is made."""
+    """A bounded queue of changes for one reader, bound to the event loop that created it."""
 
     def __init__(self) -> None:
         self.place = Place()
-        """Behind what was taken last."""
+        """The position after the last item taken."""
         self.problem: Exception | None = None
-        """Why nothing more will come."""
+        """The error that ended the watch, if any."""
         self.is_closed = False
         self._is_open = False
         self.on_room: Callable[[], None] | None = None
-        """Called when there is room again, after there was none."""
+        """Called when a full inbox has space again."""
         self.note_index: Callable[[PartitionId, int], None] | None = None
         """Tells the session the log index of each change that the reader takes."""
         self._loop = asyncio.get_running_loop()
@@ -67,7 +68,7 @@ class Inbox:
         self._put_bytes = self._taken_bytes = 0
         self._is_full = False
         self._is_paused = False
-        """The writer was told that there is no room, and has not been told otherwise."""
+        """The writer was told that the inbox is full, and has not been resumed yet."""
         self._has_news = asyncio.Event()
         self._has_room = asyncio.Event()
 
@@ -77,37 +78,40 @@ class Inbox:
     # --- for the event loop
 
     def put(self, changes: Iterable[Change[Any]], index: int = 0) -> bool:
-        """Returns whether there is room for more. A replica that has applied `index` has all of
-        `changes`; 0 if the session has seen them already."""
+        """Adds `changes` and returns whether there is space for more.
+
+        `index` is a log index that covers all of `changes`, or 0 if the session has already seen
+        them.
+        """
         for change in changes:
             self._put_bytes += _cost_bytes(change)
             self._items.append((change, index))
         self._has_news.set()
         if self._put_bytes - self._taken_bytes >= BYTES_MAX:
             self._is_full = True
-            # The reader may have looked just before.
+            # The reader may have drained the inbox just before the flag was set.
             if self._put_bytes - self._taken_bytes < BYTES_MAX // 2:
                 self._is_full = False
         self._is_paused |= self._is_full
         return not self._is_full
 
     def mark(self, place: Place) -> None:
-        """The reader is at `place` once it has taken what is there now."""
+        """Moves the reader to `place` once it has taken everything that is queued now."""
         self._items.append(place)
 
     def open(self) -> None:
-        """Lets the reader take what is there: it is clear now where the watch begins."""
+        """Lets the reader take changes, now that the starting position is fixed."""
         self._is_open = True
         self._has_news.set()
 
     def forget(self) -> None:
-        """Drops what nobody has taken."""
+        """Drops all items that have not been taken."""
         self._items.clear()
         self._put_bytes = self._taken_bytes
         self._is_full = False
 
     def end(self, problem: Exception | None = None) -> None:
-        """Nothing more comes; without a `problem`, nothing more is to be taken, either."""
+        """Ends the stream. Queued changes can still be taken only if a `problem` is given."""
         if problem is None:
             self.is_closed = True
             self._has_room.set()
@@ -116,7 +120,7 @@ class Inbox:
         self._has_news.set()
 
     async def room(self) -> None:
-        """Returns when there is room for more."""
+        """Waits until there is space for more changes, or the inbox is closed."""
         while self._is_full and not self.is_closed:
             self._has_room.clear()
             await self._has_room.wait()
@@ -128,7 +132,7 @@ class Inbox:
             self.on_room()
 
     async def wait(self) -> None:
-        """Returns when there is a change, or will never be one."""
+        """Waits until a change is ready or the stream has ended."""
         if asyncio.get_running_loop() is not self._loop:
             raise RuntimeError(
                 "this watch began on another event loop, or before the process was forked; begin "
@@ -141,7 +145,7 @@ class Inbox:
             await self._has_news.wait()
 
     def _recover(self) -> None:
-        """The inbox is empty. Completes what Ctrl-C may have cut off in `took`."""
+        """Resets an empty inbox's accounting, in case Ctrl-C interrupted `took`."""
         self._put_bytes, self._is_full = self._taken_bytes, False
         if self._is_paused:
             self._make_room()
@@ -149,7 +153,7 @@ class Inbox:
     # --- for the reader
 
     def first(self) -> Change[Any] | None:
-        """The next change, which stays."""
+        """Returns the next change without removing it, or None if none is ready."""
         items = self._items
         while items and self._is_open and not self.is_closed:
             item = items[0]
@@ -179,7 +183,7 @@ class Inbox:
             self.place, self._taken_bytes = checkpoint.place, checkpoint.taken_bytes
 
     def took(self, change: Change[Any]) -> None:
-        """The reader has `change`, which was the first."""
+        """Removes `change`, which `first` returned, and advances the position past it."""
         _, index = cast("tuple[Change[Any], int]", self._items[0])
         if self.note_index is not None:
             self.note_index(PartitionId(change.partition), index)

@@ -1,9 +1,9 @@
-"""The first part of `snapshot_and_watch`: all keys that there are, in byte order.
+"""The first phase of `snapshot_and_watch`: returns all existing keys, in byte order.
 
-What it has given stands as of one revision of each partition. It is read in *stints*. Each goes on
-where the last one ended, as of later revisions. Before that, it gives what happened between these
-revisions to the keys that were given already. So a snapshot may take longer than the cluster keeps
-changes, and the end of a view ends no more than a stint.
+The keys returned so far always reflect one revision of each partition. The scan runs in *stints*.
+Each stint continues after the last key of the previous one, at later revisions, and first delivers
+the changes between those revisions to the keys already returned. So the scan may take longer than
+the cluster keeps its history, and an expired view ends only the current stint.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ from kvstore.errors import ResourceExhausted, ScanExpired, Unavailable
 
 STINT_S: Final = 10.0
 PAUSE_S: Final = 0.2
-"""After a stint that was interrupted."""
+"""The delay after an interrupted stint."""
 SMALL_BYTES: Final = 1 << 20
-"""Where there is less, one page of each partition has it all, and no view is needed."""
+"""A range below this size is read with one page per partition, and needs no view."""
 
 Row = tuple[bytes, bytes]
-"""A key and its record, which is empty where only keys are wanted."""
+"""A key and its stored record, which is empty with `keys_only`."""
 
 
 class Snapshot:
-    """See the module. Fills an inbox."""
+    """The initial scan of `snapshot_and_watch`: puts the existing keys of a range into an inbox."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class Snapshot:
         place: Place,
         partitions: Sequence[int],
     ) -> None:
-        """Goes on at `place`. `partitions` are those that may have keys in `wanted`."""
+        """Resumes at `place`. `partitions` are the partitions that may have keys in `wanted`."""
         self._core = core
         self._dispatcher = dispatcher
         self._feeds = feeds
@@ -64,12 +64,12 @@ class Snapshot:
         self._place = place
         self._partitions = partitions
         self._is_small = True
-        """As far as it is known."""
+        """True until the range turns out to need more than one page per partition."""
 
     async def read(self, timeout_s: float, on_begin: Callable[[], None]) -> dict[int, int]:
-        """Gives all that is missing, and returns the revisions behind which changes follow.
+        """Delivers the remaining keys, and returns the revisions after which to watch for changes.
 
-        `timeout_s` is for the beginning, until `on_begin` is called, and for each page.
+        `timeout_s` applies to the start, until `on_begin` is called, and to each page.
         """
         has_begun = False
 
@@ -108,7 +108,7 @@ class Snapshot:
     async def _read_small(
         self, rest: Range, timeout_s: float, on_begin: Callable[[], None]
     ) -> bool:
-        """Reads one page of each partition; False: there is more."""
+        """Reads one page of each partition. Returns False, delivering nothing, if there is more."""
         bytes_max = max(1, SMALL_BYTES // len(self._partitions))
         question = encode_scan(Scan(rest.start, rest.end, 0, bytes_max, rest.keys_only))
         deadline_s = self._dispatcher.loop.time() + timeout_s
@@ -131,7 +131,7 @@ class Snapshot:
     async def _read_large(
         self, rest: Range, timeout_s: float, on_begin: Callable[[], None]
     ) -> bool:
-        """Reads from a view of each partition, for a while; False: there is more."""
+        """Reads from a view of each partition for one stint. Returns False if keys remain."""
         loop = self._dispatcher.loop
         scan = begin_scan(
             self._core,
@@ -173,7 +173,7 @@ class Snapshot:
     async def _go_to(
         self, revisions: dict[int, int], timeout_s: float, on_begin: Callable[[], None]
     ) -> None:
-        """Has what was given stand as of `revisions`: gives the changes up to there."""
+        """Delivers the changes up to `revisions` for the keys that were already returned."""
         before, covered = self._place.revisions, self._place.covered
         require_reached(before, revisions)
         left = {each for each, at in revisions.items() if covered and before[each] < at}
@@ -192,7 +192,7 @@ class Snapshot:
             def fail(problem: Exception) -> None:
                 if not done.done():
                     done.set_exception(problem)
-                    done.exception()  # `started` may raise it first, and then nobody asks
+                    done.exception()  # mark as retrieved: `started` may raise it first
 
             given = (self._wanted.start, covered + b"\0")
             positions = {each: before[each] for each in left}

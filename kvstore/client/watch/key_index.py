@@ -1,4 +1,4 @@
-"""Ranges of keys: as few as will do, and who is interested in a key."""
+"""Merges key ranges, and finds the subscribers of a key."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from typing import Final, Generic, TypeVar
 T = TypeVar("T")
 
 KeyRange = tuple[bytes, bytes | None]
-"""start ≤ key < end; None: to the last key."""
+"""The keys with start ≤ key < end. An end of None means no upper bound."""
 
 _START: Final = itemgetter(0)
 
 
 def united(ranges: Iterable[KeyRange], at_most: int) -> tuple[KeyRange, ...]:
-    """Disjoint ranges in order that hold all of `ranges`.
+    """Returns sorted, disjoint ranges that cover all of `ranges`.
 
-    If those would be more than `at_most`, they also hold what lies between neighbours whose names
-    have most in common.
+    To stay within `at_most` ranges, it closes the gaps between the neighbours with the longest
+    common prefix.
     """
     found: list[KeyRange] = []
     for start, end in sorted(ranges, key=_START):
@@ -44,7 +44,7 @@ def _reaches(end: bytes | None, start: bytes) -> bool:
 
 
 def _likeness(before: KeyRange, after: KeyRange) -> int:
-    """With how many equal bytes the end of one and the start of the other begin."""
+    """Returns the length of the common prefix of the end of `before` and the start of `after`."""
     one, other = before[1] or b"", after[0]
     size = min(len(one), len(other))
     difference = int.from_bytes(one[:size]) ^ int.from_bytes(other[:size])
@@ -52,7 +52,7 @@ def _likeness(before: KeyRange, after: KeyRange) -> int:
 
 
 def are_within(ranges: Iterable[KeyRange], wide: Sequence[KeyRange]) -> bool:
-    """Whether `wide`, which are disjoint and in order, hold all of `ranges`."""
+    """Returns whether the sorted, disjoint ranges `wide` cover all of `ranges`."""
     return all(_is_within(each, wide) for each in ranges)
 
 
@@ -65,26 +65,26 @@ def _is_within(wanted: KeyRange, wide: Sequence[KeyRange]) -> bool:
 
 
 class KeyIndex(Generic[T]):
-    """Finds those who are interested in a key, without trying each."""
+    """Finds the subscribers of a key by binary search."""
 
     def __init__(self) -> None:
         self._bounds = [b""]
-        """Between two of them, all keys interest the same ones."""
+        """Sorted boundaries. All keys between two of them have the same subscribers."""
         self._found: list[tuple[T, ...]] = [()]
-        """From each bound on."""
+        """The subscribers of the interval that starts at each boundary."""
 
     def at(self, key: bytes) -> tuple[T, ...]:
-        """Those who are interested in `key`."""
+        """Returns the subscribers whose ranges contain `key`."""
         return self._found[bisect_right(self._bounds, key) - 1]
 
     def add(self, who: T, ranges: Iterable[KeyRange]) -> None:
-        """From now on `who` is interested in `ranges`, which are disjoint."""
+        """Registers `who` for `ranges`, which must be disjoint."""
         for start, end in ranges:
             for place in range(self._cut(start), self._cut(end)):
                 self._found[place] = (*self._found[place], who)
 
     def remove(self, who: T, ranges: Iterable[KeyRange]) -> None:
-        """Takes back what was added."""
+        """Unregisters `who` from the `ranges` for which it was added."""
         for start, end in ranges:
             first, last = self._cut(start), self._cut(end)
             for place in range(first, last):
@@ -94,7 +94,7 @@ class KeyIndex(Generic[T]):
                     del self._bounds[place], self._found[place]
 
     def _cut(self, key: bytes | None) -> int:
-        """The place of the bound `key`, made where missing; None: behind all."""
+        """Returns the index of the boundary `key`, inserting it if missing. None is the end."""
         if key is None:
             return len(self._bounds)
         place = bisect_right(self._bounds, key)

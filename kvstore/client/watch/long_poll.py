@@ -1,4 +1,4 @@
-"""What a feed keeps asking one node, for all its followers. It does no I/O."""
+"""The state of a feed's long poll of one node. Does no I/O."""
 
 from __future__ import annotations
 
@@ -10,47 +10,47 @@ from kvstore.client.watch.key_index import KeyRange, are_within
 
 SETTLE_S: Final = 0.01
 SETTLE_S_MAX: Final = 0.1
-"""A question that lacks the keys of a new follower is asked anew. The more often that has happened
-without an answer, the more time it is given first. Else many who come would keep others waiting."""
+"""A poll that lacks the keys of a new subscriber is restarted. Each restart without a response
+lengthens the grace period, so that a flood of new subscribers cannot starve the others."""
 
 
 class LongPoll:
-    """See the module."""
+    """Tracks what a feed should request from one node, and what the poll in flight requested."""
 
     def __init__(self) -> None:
         self.partitions: list[int] = []
         self.ranges: tuple[KeyRange, ...] = ()
-        """What to ask for next."""
+        """The ranges for the next request."""
         self.task: Task[None] | None = None
-        """Asks again and again."""
+        """The task that polls in a loop."""
         self._asked: tuple[frozenset[int], tuple[KeyRange, ...]] | None = None
-        """What the question under way asks for; None: there is none."""
+        """The partitions and ranges of the poll in flight, if any."""
         self._asked_s = 0.0
         self._drops = 0
-        """How many were dropped since the last answer."""
+        """How many polls were dropped since the last response."""
 
     def ask(self, partitions: Iterable[int], now_s: float) -> tuple[KeyRange, ...]:
-        """It is asked for `partitions`; returns the ranges."""
+        """Records that a poll of `partitions` is being sent, and returns its ranges."""
         self._asked, self._asked_s = (frozenset(partitions), self.ranges), now_s
         return self.ranges
 
     def answered(self) -> None:
-        """There was an answer, or there will be none."""
+        """Records that the poll in flight has finished, with or without a response."""
         self._asked, self._drops = None, 0
 
     def lacks_something(self) -> bool:
-        """Whether the question under way does not ask for all that is to be asked for."""
+        """Returns whether the poll in flight lacks partitions or ranges that are now wanted."""
         if self._asked is None:
             return False
         partitions, ranges = self._asked
         return not partitions.issuperset(self.partitions) or not are_within(self.ranges, ranges)
 
     def grace_s(self, now_s: float) -> float:
-        """How long it should still have a chance to be answered before it is dropped."""
+        """Returns how much longer the poll in flight may run before it is dropped."""
         return max(0.0, self._asked_s + min(self._drops * SETTLE_S, SETTLE_S_MAX) - now_s)
 
     def drop(self) -> None:
-        """Ends the question under way, with its answer."""
+        """Cancels the poll in flight and discards its response."""
         if self.task is not None:
             self.task.cancel()
         self.task = self._asked = None

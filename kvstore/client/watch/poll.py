@@ -1,4 +1,4 @@
-"""Asks nodes what happened in their partitions, and remembers who was of no help."""
+"""Polls nodes for the events of their partitions, and records which nodes failed to serve them."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ from kvstore.net.status import CallFailed, Code
 
 EVENTS: Final = Method(pb.EventsRequest, pb.EventsResponse)
 LATE_S: Final = 1.0
-"""A node that takes longer than it was asked to by this much does not answer."""
+"""A poll times out this long after its requested wait has passed."""
 NOBODY_CAN_WATCH: Final = "nobody can watch this cluster"
-"""Nodes of all releases begin their refusal with these words if they keep no history."""
+"""In every release, a node that keeps no history begins its refusal with these words."""
 _OK: Final = pb.PartitionEvents.STATUS_OK
 _GONE: Final = pb.PartitionEvents.STATUS_GONE
 _REFUSALS: Final = (Verdict.INVALID, Verdict.STRANGER, Verdict.DENIED)
-"""Other nodes would say the same."""
+"""Verdicts that are not retried, because other nodes would refuse too."""
 
 
 class Questions:
-    """The questions of one feed."""
+    """Sends the `Events` requests of one feed and interprets the responses."""
 
     def __init__(
         self, dispatcher: Dispatcher, random: Random, *, keys_only: bool, previous: bool
@@ -40,7 +40,7 @@ class Questions:
         self._keys_only = keys_only
         self._previous = previous
         self._refused_by: dict[int, set[ReplicaId]] = {}
-        """By partition: the replicas that have said since the last answer that nobody can watch."""
+        """By partition, the replicas that said NOBODY_CAN_WATCH since the last success."""
 
     async def ask(
         self,
@@ -49,11 +49,10 @@ class Questions:
         ranges: Sequence[KeyRange],
         wait_ms: int,
     ) -> list[PartitionAnswer]:
-        """What `replica` says of the partitions in `positions`, without those that others have to
-        tell of.
+        """Polls `replica` for the partitions in `positions`, omitting any that it cannot serve.
 
-        Raises InvalidArgument where the node calls the question wrong, Unauthenticated,
-        PermissionDenied and ClusterReplaced.
+        Raises InvalidArgument if the node rejects the request, and Unauthenticated,
+        PermissionDenied or ClusterReplaced.
         """
         routing, sources = self._dispatcher.routing, self.sources
         if replica not in routing.nodes:
@@ -73,7 +72,7 @@ class Questions:
         )
         try:
             response = await self._call(address, request, wait_ms / 1000 + LATE_S)
-        except Exception as error:  # every way to fail has others asked
+        except Exception as error:  # after any failure, try other replicas
             return self._failed(replica, address, positions, error)
         routing.note_own_cluster()
         if response.HasField("map"):
@@ -88,8 +87,8 @@ class Questions:
     def _failed(
         self, replica: ReplicaId, address: str, positions: Mapping[int, int], error: Exception
     ) -> list[PartitionAnswer]:
-        """Has other replicas asked next. Raises, or answers that the history is gone, if that would
-        not help."""
+        """Records a failed poll, so that other replicas are tried next. If that would not help,
+        raises or reports that the history is gone."""
         routing = self._dispatcher.routing
         failure = judge(error, address)
         if failure.verdict in _REFUSALS:
@@ -124,7 +123,7 @@ class Questions:
         if not is_served:
             name = dispatcher.routing.nodes[replica].node_id
             sources.failed([partition], replica, f"{name} cannot tell of partition {partition}")
-        # Where the last one did not answer, this one may not have noticed yet that it is gone.
+        # If the last node did not respond, this one may still name it as the leader.
         is_believed = not is_served or not sources.is_in_doubt(partition)
         if (
             said.leader
@@ -153,7 +152,7 @@ class Questions:
                 f"and what comes next is after {after}: the watch was away for too long"
             )
         progress = (said.through_revision, said.through_index)
-        # Nodes of release 0.2.0 name only `through_index`, which may lag behind the events.
+        # Nodes of release 0.2.0 send only `through_index`, which may lag behind the events.
         applied = said.applied_index or said.through_index
         return PartitionAnswer(partition, after, said.events, *progress, gone, keeps_some, applied)
 
@@ -167,7 +166,7 @@ def rolled_back(partition: int, revision: int, position: int) -> str:
 
 
 def history_gone(reason: str) -> HistoryGone:
-    """The error of a watch that cannot continue for `reason`."""
+    """Returns the error for a watch that cannot continue for `reason`."""
     return HistoryGone(f"{reason}. Begin again with snapshot_and_watch")
 
 

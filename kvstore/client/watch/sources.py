@@ -1,6 +1,6 @@
-"""Which node to ask for the events of which partition, and when. It does no I/O.
+"""Decides which node to poll for each partition, and when. Does no I/O.
 
-Any replica can tell. The leader hears of changes first, so it is asked where it is known.
+Any replica can serve events. The leader sees changes first, so it is preferred if it is known.
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ from kvstore.client.transport.retry import backoff_s
 from kvstore.cluster.ids import PartitionId, ReplicaId
 
 AT_ONCE: Final = 2
-"""So many other replicas are asked without a pause when one did not answer."""
+"""After a failure, this many other replicas are tried before the backoff begins."""
 
 
 class Sources:
-    """See the module."""
+    """Chooses the replica to poll for each partition, and backs off after failures."""
 
     def __init__(self, routing: Routing, random: Random, now_s: Callable[[], float]) -> None:
         self._routing = routing
         self._random = random
         self._now_s = now_s
         self._failures: dict[int, int] = {}
-        """By partition, how many answers in a row were of no help."""
+        """The number of consecutive failed polls, by partition."""
         self._not_before_s: dict[int, float] = {}
         self.problem = "no node has answered yet"
-        """Why the last answer was of no help."""
+        """The reason why the last failed poll failed."""
 
     def of(self, partitions: Iterable[int]) -> tuple[dict[ReplicaId, list[int]], float]:
-        """What to ask each node for now, and how long the rest has to wait."""
+        """Returns the partitions to poll now, by node, and the shortest backoff of the others."""
         now_s = self._now_s()
         found: dict[ReplicaId, list[int]] = {}
         waits_s = 0.0
@@ -45,29 +45,29 @@ class Sources:
         return found, waits_s
 
     def served(self, partition: int) -> None:
-        """A node has answered for `partition`."""
+        """Records a successful poll of `partition`, which ends its backoff."""
         if partition in self._failures:
             del self._failures[partition]
             self._not_before_s.pop(partition, None)
 
     def is_in_doubt(self, partition: int) -> bool:
-        """Whether the last node that was asked for `partition` did not answer."""
+        """Returns whether the last poll of `partition` failed."""
         return partition in self._failures
 
     def failed(self, partitions: Iterable[int], replica: ReplicaId, problem: str) -> None:
-        """`replica` was of no help for `partitions`: others are asked first."""
+        """Records that `replica` did not serve `partitions`, so that others are tried first."""
         self.problem = problem
         for partition in partitions:
             self._routing.blame(PartitionId(partition), replica)
             self._pause(partition, AT_ONCE)
 
     def not_yet(self, partition: int, problem: str) -> None:
-        """The right node was asked, and cannot tell before something has happened there."""
+        """Backs off because `partition` has not begun to keep a history yet. Blames no replica."""
         self.problem = problem
         self._pause(partition, 0)
 
     def _pause(self, partition: int, free: int) -> None:
-        """Has `partition` wait, longer each time, but for the first `free` times."""
+        """Counts a failure, and backs off increasingly after the first `free` failures."""
         failures = self._failures[partition] = self._failures.get(partition, 0) + 1
         if failures > free:
             pause_s = backoff_s(failures - free, self._random)

@@ -1,7 +1,7 @@
-"""Who follows a feed, how far each has come, and which events are whose. It does no I/O.
+"""Tracks the subscribers of a feed and their positions, and routes events to them. Does no I/O.
 
-A feed reads each partition once for all who are up to date there. Others are *behind* in that
-partition: the feed reads it for each of them alone, until they have caught up with the rest.
+A feed reads each partition once for all subscribers that are up to date there. The others are
+*behind* in that partition: the feed reads it separately for each of them until they catch up.
 """
 
 from __future__ import annotations
@@ -17,12 +17,13 @@ from kvstore.codec.command import OperationKind
 from kvstore.codec.events import Events, TransactionEvents, decode_events
 
 RANGES_MAX: Final = 64
-"""In one question; if there are more, neighbours are asked for as one."""
+"""The most ranges in one request. Beyond this, neighbouring ranges are merged."""
 NARROW_RANGES_MAX: Final = 1024
-"""The same for users who may not read what lies between. Users have no more separate prefixes."""
+"""The limit on ranges for users who may not read the keys between them. No user has more separate
+prefixes than this."""
 _FOLLOWERS_PER_LEFT: Final = 8
-"""The feed still asks for the keys of followers that have left, until there is one of them for so
-many that remain. So the cost of leaving does not grow with the number of followers."""
+"""The ranges are recomputed only once one subscriber has left for this many that remain. So the
+amortized cost of leaving does not grow with the number of subscribers."""
 
 _KINDS: Final = {
     int(OperationKind.PUT): ChangeKind.PUT,
@@ -33,48 +34,47 @@ _KINDS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class PartitionProgress:
-    """News of one partition: all that happened there after the last news, up to a revision."""
+    """An update from one partition: everything since the previous update, up to a revision."""
 
     partition: int
     events: Sequence[Change[Any]]
-    """Those in the ranges that are followed, in order, with whole keys and stored values."""
+    """The events in the subscribed ranges, in order, with full keys and values as stored."""
     through_revision: int
-    """All events up to here were delivered, these included."""
+    """All events up to this revision have been delivered, including `events`."""
     through_index: int
-    """The last entry of the partition's log that was applied when that was all there was; 0: there
-    is more to come at once."""
+    """The log index up to which the events are complete, or 0 if more events follow at once."""
     is_lost: bool = False
-    """The stream is interrupted: there may be events of which nothing is known yet. News without
-    this end that."""
+    """The stream is interrupted, so there may be unseen events. An update without this flag ends
+    the interruption."""
     applied_index: int = 0
     """A session that has seen this index reads nothing older than `events`."""
 
 
 Deliver = Callable[[PartitionProgress], bool]
-"""Takes news, at once and without waiting. False: these were taken, but no more until `resume`."""
+"""Accepts an update without blocking. False means: accepted, but send no more until `resume`."""
 
 
 @dataclass(slots=True)
 class PartitionAnswer:
-    """What a node said of one partition."""
+    """The part of a poll response that concerns one partition."""
 
     partition: int
     after: int
-    """The revision behind which it was asked."""
+    """The revision after which events were requested."""
     records: Sequence[bytes]
     through: int
     index: int
-    """See PartitionProgress."""
+    """The log index up to which the events are complete, or 0 if more events follow at once."""
     gone: str = ""
-    """Why the partition cannot tell what comes next, if it cannot."""
+    """Why the next events are not in the partition's history; empty if they are."""
     keeps_some: bool = True
-    """Whether it keeps any events."""
+    """Whether the partition keeps any history."""
     applied_index: int = 0
-    """See PartitionProgress."""
+    """A session that has seen this index reads nothing older than the events in `records`."""
 
 
 class Subscriber:
-    """Somebody who follows some ranges."""
+    """One consumer of a feed: its key ranges, its positions and its callback."""
 
     __slots__ = ("asked", "behind", "deliver", "events_only", "index", "is_full", "ranges", "seen")
 
@@ -87,49 +87,49 @@ class Subscriber:
         events_only: bool,
         ranges_max: int = RANGES_MAX,
     ) -> None:
-        """See Feed.follow."""
+        """Subscribes to `ranges` after the revisions in `positions`; it starts out behind."""
         self.ranges = united(ranges, at_most=len(ranges))
         self.asked = united(ranges, ranges_max)
-        """The ranges, or somewhat more, as questions name them."""
+        """The ranges to request, which may be wider than `ranges`."""
         self.index: KeyIndex[Subscriber] = KeyIndex()
         self.index.add(self, self.ranges)
         self.deliver = deliver
         self.events_only = events_only
         self.seen = dict(positions)
-        """By partition, the revision up to which it was given everything; where it is up to date,
-        it may have come further with the feed."""
+        """By partition, the revision up to which all events were delivered. Where the subscriber is
+        up to date, the feed's position may be further."""
         self.behind = set(positions)
         self.is_full = False
-        """It takes nothing for now."""
+        """The subscriber accepts no updates until it resumes."""
 
 
 class Subscribers:
-    """All of one feed."""
+    """The subscribers of one feed, and the position of their shared stream."""
 
     def __init__(self, *, keys_only: bool) -> None:
         self._keys_only = keys_only
         self.through: dict[int, int] = {}
-        """By partition in which somebody is up to date: how far the feed has come."""
+        """The feed's revision in each partition that has up-to-date subscribers."""
         self._numbers: dict[int, int] = {}
-        """How many are up to date there."""
+        """The number of up-to-date subscribers in each partition."""
         self._current: dict[Subscriber, None] = {}
-        """Those who are up to date somewhere."""
+        """The subscribers that are up to date in at least one partition."""
         self._eager: dict[Subscriber, None] = {}
-        """Those among them who want to hear of progress, too."""
+        """The subscribers in `_current` that also want progress without events."""
         self._full: list[Subscriber] = []
         self._index: KeyIndex[Subscriber] = KeyIndex()
-        """Of those who are up to date somewhere."""
+        """Maps keys to the subscribers in `_current`."""
         self.ranges_max = RANGES_MAX
         self._ranges: tuple[KeyRange, ...] | None = None
-        """None: they have to be united anew, from those of all followers."""
+        """The merged ranges of `_current`; None if they must be recomputed."""
         self._added: list[KeyRange] = []
-        """The ranges of followers that have joined since, and are not in `_ranges` yet."""
+        """The ranges of subscribers that have joined, and are not in `_ranges` yet."""
         self._left = 0
-        """How many followers have left since `_ranges` were united anew."""
+        """How many subscribers have left since `_ranges` was recomputed."""
 
     @property
     def ranges(self) -> tuple[KeyRange, ...]:
-        """All that somebody is interested in who is up to date somewhere, or somewhat more."""
+        """Ranges that cover the keys of all up-to-date subscribers, and possibly more."""
         if self._ranges is None:
             asked = [each for who in self._current for each in who.asked]
             self._ranges, self._left = united(asked, self.ranges_max), 0
@@ -139,7 +139,7 @@ class Subscribers:
         return self._ranges
 
     def narrow(self, everybody: Iterable[Subscriber]) -> bool:
-        """Has nothing asked for from now on that nobody follows. False: that is so already."""
+        """Stops requesting the keys between subscribed ranges. Returns False if already done."""
         if self.ranges_max == NARROW_RANGES_MAX:
             return False
         self.ranges_max, self._ranges = NARROW_RANGES_MAX, None
@@ -148,8 +148,8 @@ class Subscribers:
         return True
 
     def progress(self, who: Subscriber) -> dict[int, int]:
-        """By partition, the revision up to which `who` was given everything."""
-        # Copied first: threads ask, too, and what the feed delivers counts only afterwards.
+        """Returns, by partition, the revision up to which all events were delivered to `who`."""
+        # Copy first: other threads call this too, and must not count a delivery in progress.
         through, seen = self.through.copy(), who.seen.copy()
         behind = who.behind.copy()
         return {
@@ -157,10 +157,10 @@ class Subscribers:
             for partition, at in seen.items()
         }
 
-    # --- coming and going
+    # --- joining and leaving
 
     def join(self, who: Subscriber, partition: int) -> bool:
-        """Has `who` go on with the others, unless these are ahead."""
+        """Adds `who` to the shared stream of `partition`. Returns False if the stream is ahead."""
         seen = who.seen[partition]
         if seen < self.through.setdefault(partition, seen):
             return False
@@ -176,7 +176,7 @@ class Subscribers:
         return True
 
     def leave(self, who: Subscriber, partitions: Iterable[int] | None = None) -> None:
-        """Has `who` be behind in `partitions`, or in all."""
+        """Takes `who` off the shared stream of `partitions`, or of all partitions."""
         progress = self.progress(who)
         for partition in list(progress if partitions is None else partitions):
             if partition in who.behind:
@@ -195,7 +195,7 @@ class Subscribers:
                 self._ranges = None
 
     def part_with_full(self) -> None:
-        """Has those leave who take nothing for now: they are read to alone once they `resume`."""
+        """Takes full subscribers off the shared stream. They catch up once they `resume`."""
         full, self._full = self._full, []
         for who in full:
             self.leave(who)
@@ -203,28 +203,28 @@ class Subscribers:
     def part_with_new(
         self, partitions: Iterable[int], ranges: Sequence[KeyRange]
     ) -> list[Subscriber]:
-        """Has those leave whose keys are not in `ranges`, for which an answer has come: they joined
-        after the question, and the answer may lack their changes. Gives them."""
+        """Takes subscribers off the shared stream if the polled `ranges` do not cover their keys,
+        and returns them. They joined after the request, so the response may lack their changes."""
         new = [who for who in self._current if not are_within(who.asked, ranges)]
         for who in new:
             self.leave(who, who.seen.keys() & partitions)
         return new
 
     def current(self, partition: int) -> list[Subscriber]:
-        """Those who are up to date in `partition`."""
+        """Returns the subscribers that are up to date in `partition`."""
         return [who for who in self._current if _is_current(who, partition)]
 
-    # --- news
+    # --- delivery
 
     def news(self, answer: PartitionAnswer) -> None:
-        """Delivers an answer to all who are up to date in its partition.
+        """Delivers a response to all subscribers that are up to date in its partition.
 
-        Raises CodecError where it does not follow its format.
+        Raises CodecError if the events are malformed.
         """
         partition, through = answer.partition, answer.through
         stands = self.through.get(partition)
         if stands is None or not answer.after <= stands <= through:
-            return  # nobody is interested any more, or others have told more
+            return  # no subscriber is left, or another response was newer
         found = self._events(answer, stands, self._index.at)
         for who, events in found.items():
             if _is_current(who, partition):
@@ -236,8 +236,8 @@ class Subscribers:
             self.through[partition] = through
 
     def past(self, who: Subscriber, answer: PartitionAnswer) -> None:
-        """Delivers an answer to one who is behind in its partition, and lets him join the others
-        where that was all there was. Raises CodecError."""
+        """Delivers a response to a subscriber that is behind, and adds it to the shared stream if
+        it has now caught up. Raises CodecError if the events are malformed."""
         partition, seen = answer.partition, who.seen[answer.partition]
         if partition not in who.behind or answer.after != seen:
             return
@@ -249,7 +249,7 @@ class Subscribers:
             self.join(who, partition)
 
     def lost(self, partitions: Iterable[int]) -> None:
-        """Tells those who want to know that the stream of `partitions` is interrupted."""
+        """Tells the subscribers that want progress that `partitions` are interrupted."""
         for partition in partitions:
             for who in list(self._eager):
                 if _is_current(who, partition):
@@ -267,7 +267,7 @@ class Subscribers:
         if events and events[0].revision <= seen:
             events = [each for each in events if each.revision > seen]
         if events or not who.events_only:
-            # One that has just joined may have come further than the others.
+            # A subscriber that has just joined may be ahead of the others.
             through = max(seen, through)
             news = PartitionProgress(
                 answer.partition, events, through, answer.index, applied_index=answer.applied_index
@@ -281,7 +281,7 @@ class Subscribers:
     def _events(
         self, answer: PartitionAnswer, after: int, whose: Callable[[bytes], tuple[Subscriber, ...]]
     ) -> dict[Subscriber, list[Change[bytes]]]:
-        """The events behind `after`, for each of those whom `whose` names for their keys."""
+        """Returns the events after revision `after`, by subscriber. `whose` maps keys to them."""
         found: dict[Subscriber, list[Change[bytes]]] = {}
         for record in answer.records:
             events = decode_events(record)

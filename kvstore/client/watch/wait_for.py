@@ -1,4 +1,4 @@
-"""Waits until a key is as somebody wants it."""
+"""Waits until a key exists, is gone or has changed."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def wait_until(
     revision: int | None,
     timeout_s: float | None,
 ) -> Record | None:
-    """See AsyncClient.wait_for."""
+    """Implements `AsyncClient.wait_for`: reads the key, then watches it until `until` holds."""
     if until not in get_args(Until):
         raise InvalidArgument(f"until is {until!r}; it must be one of {get_args(Until)}")
     known = optional_revision("revision", revision)
@@ -61,8 +61,8 @@ async def _wait(
         if is_so:
             return record
         if until == "gone" and record and first and record.create_revision > first.create_revision:
-            return None  # it was gone for a moment
-        # The partition may have only just begun to keep changes, and so lack some.
+            return None  # the key was deleted and created again
+        # The partition may have only just begun to keep a history, which then lacks some changes.
         with suppress(HistoryGone):
             return await _happens(client, key, until, look.receipt, timeout_s)
         await asyncio.sleep(AGAIN_S)
@@ -72,7 +72,7 @@ async def _wait(
 async def _happens(
     client: AsyncReader[Any], key: bytes | str, until: Until, behind: Receipt, timeout_s: float
 ) -> Record | None:
-    """Waits for it among the changes that follow on what an answer has shown."""
+    """Watches `key` from the revision in the receipt `behind` until the condition holds."""
     since = asked_watch(client._prefix, key, None, None, None, None)
     since = replace(since, revisions={behind.partition: behind.revision})
     async with make_watch(client._core, client._prefix, None, since, False, False, None) as changes:
@@ -87,5 +87,5 @@ async def _happens(
 
 
 def _created(change: Change[bytes]) -> Record:
-    """The record of a key that was there for a moment only."""
+    """Reconstructs the record of a key that was gone again before it could be read."""
     return Record(change.value or b"", 1, change.revision, change.revision)

@@ -1,4 +1,4 @@
-"""Watches: the changes of some keys, as they happen."""
+"""Watches: streams of the changes to a key or a range of keys."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ Convert = Callable[[Change[bytes]], Change[V]]
 
 
 class AsyncWatch(Generic[V]):
-    """The changes of some keys, as they happen: `async for`. Made by AsyncClient's methods.
+    """An async iterator over changes to keys, from `AsyncClient.watch` or `snapshot_and_watch`.
 
     ```python
     async with kv.watch(prefix="user/") as changes:
@@ -35,27 +35,29 @@ class AsyncWatch(Generic[V]):
             print(change.kind, change.key, change.value)
     ```
 
-    Entering it fixes where it begins: it gives every change that somebody makes after that. Without
-    `async with` it begins with the first step of the loop. It connects again by itself, for as long
-    as it takes.
+    Entering `async with` fixes the starting point: the watch returns every change made after that.
+    Without `async with`, the watch starts at the first iteration. It reconnects automatically, for
+    as long as necessary.
 
-    It reads ahead, up to a bound. If you pause for longer, it goes on from the history that the
-    cluster keeps. HistoryGone says that the history no longer reaches back so far, or that the
-    cluster's data were rolled back. ClusterReplaced says that another cluster has taken its place.
+    The watch buffers a limited number of changes. If you fall further behind, it catches up from
+    the cluster's history. It raises HistoryGone if the history no longer reaches back far enough,
+    or if the cluster's data were rolled back. It raises ClusterReplaced if a different cluster has
+    taken the place of the original one.
     """
 
     def __init__(self, core: Core, watched: Watched, convert: Convert[V] | None) -> None:
-        """`convert` makes changes of those that are stored; None: they are what it gives."""
+        """`convert` strips the prefix and decodes the value; None leaves changes as stored."""
         self._core = core
         self._watched = watched
         self._convert = convert
         self._run: WatchRun | None = None
-        """None: it has not begun."""
+        """None until the watch has started."""
 
     def _begun(self) -> WatchRun:
         if self._run is None:
             self._run = WatchRun(self._core, self._watched)
-            # Weakly: a problem of the run, once raised, leads to its caller, who may hold this.
+            # A weak reference: a raised error's traceback links the run to the caller, who may hold
+            # this watch and would keep it alive.
             weakref.finalize(self, _let_go, weakref.ref(self._run)).atexit = False
         return self._run
 
@@ -79,10 +81,10 @@ class AsyncWatch(Generic[V]):
         return change
 
     async def take(self, limit: int = 256, *, wait_s: float | None = None) -> list[Change[V]]:
-        """Waits for changes, and returns those that are there, up to `limit`.
+        """Waits for changes and returns those that are ready, up to `limit`.
 
-        For programs that handle many at a time. The list is empty if nothing changes within
-        `wait_s`, or if the watch is closed. If the call is cancelled, nothing is lost.
+        Use this method to process changes in batches. The list is empty if nothing changes within
+        `wait_s`, or if the watch is closed. Cancelling the call loses no changes.
         """
         checked_whole("limit", limit, 1, TAKEN_MAX)
         if changes := self.there(limit):
@@ -91,7 +93,7 @@ class AsyncWatch(Generic[V]):
         return self.there(limit)
 
     async def wait(self, wait_s: float | None) -> None:
-        """Returns when there is something to take, when nothing more will come, or in time."""
+        """Returns when a change is ready, the watch closes or fails, or `wait_s` has passed."""
         try:
             async with asyncio.timeout(wait_s):
                 await self._begun().inbox.wait()
@@ -99,14 +101,18 @@ class AsyncWatch(Generic[V]):
             return
 
     def there(self, limit: int) -> list[Change[V]]:
-        """Changes that are there by now, up to `limit`; raises why nothing more will come."""
+        """Returns up to `limit` changes that are ready, without waiting.
+
+        If the watch has failed, raises its error once all earlier changes have been returned.
+        """
         changes: list[Change[V]] = []
         while len(changes) < limit and (change := self._next(is_first=not changes)) is not None:
             changes.append(change)
         return changes
 
     def _next(self, *, is_first: bool = True) -> Change[V] | None:
-        """The next change, if it is there. What there is to raise waits until that `is_first`."""
+        """Returns the next change, or None if none is ready. Errors are raised only if `is_first`,
+        so that the changes already collected for a batch are not lost."""
         if self._run is None:
             return None
         inbox = self._run.inbox
@@ -129,19 +135,19 @@ class AsyncWatch(Generic[V]):
 
     @property
     def is_closed(self) -> bool:
-        """Whether it was ended."""
+        """Whether the watch has been closed."""
         return self._run is not None and self._run.inbox.is_closed
 
     async def aclose(self) -> None:
-        """Ends the watch, and the loops over it. You may call it twice."""
+        """Closes the watch and ends any loops over it. Calling it again has no effect."""
         await self._begun().closed()
 
     @property
     def cursor(self) -> str:
-        """Where the watch stands, behind the last change that it gave.
+        """The position of the watch, just after the last change that it returned.
 
-        `watch(cursor=…)` goes on there: later, in another process, or with another client of the
-        same cluster. Save it after you have handled the change.
+        `watch(cursor=…)` resumes from this position, even in another process or with another client
+        of the same cluster. Save the cursor after you have handled the change.
         """
         place = self._watched.since if self._run is None else self._run.place
         if not place.cluster_id:
@@ -150,19 +156,19 @@ class AsyncWatch(Generic[V]):
 
     @property
     def progress(self) -> dict[int, int]:
-        """By partition, the revision up to which it has given every change.
+        """For each partition, the revision up to which the watch has returned every change.
 
-        It also grows while other keys change. So you can tell whether a write has come through:
-        compare its receipt.
+        The revisions also advance when unwatched keys change. To tell whether the watch has caught
+        up with a write, compare them with the revision in the write's receipt.
         """
         place = self._watched.since if self._run is None else self._run.place
         return dict(place.revisions)
 
 
 def _let_go(known: weakref.ref[WatchRun]) -> None:
-    """Nobody holds the watch any more; on whichever thread that is noticed."""
+    """Closes the run of a watch that was garbage collected. May be called on any thread."""
     run = known()
-    if run is not None:  # else it has ended, and there is nothing to close
+    if run is not None:  # otherwise the run has ended, and there is nothing to close
         with suppress(RuntimeError):  # the event loop has ended, too
             run.loop.call_soon_threadsafe(run.close)
 
@@ -177,9 +183,9 @@ def asked_watch(
     *,
     snapshot: bool = False,
 ) -> WatchCursor:
-    """The keys that are to be watched, all of which begin with `within`, and from where on.
+    """Validates the arguments of a watch, and returns its key range and starting position.
 
-    Raises InvalidArgument that names what is wrong.
+    All watched keys have the prefix `within`. Raises InvalidArgument for a bad argument.
     """
     for name, bound in (("key", key), ("prefix", prefix), ("start", start), ("end", end)):
         if bound is not None:
@@ -211,7 +217,8 @@ def asked_watch(
 
 
 def _check_size(name: str, size: int) -> None:
-    """A bound may be one byte longer than a key: that is how a range ends right behind one."""
+    """Checks the size of a key or bound. A bound may be one byte longer than a key, so that a range
+    can end just after the longest key."""
     size_max = KEY_BYTES_MAX + (name not in ("key", "prefix"))
     if size > size_max:
         least = "1 to " if name == "key" else ""
@@ -240,7 +247,7 @@ def make_watch(
     keys_only: object,
     timeout_s: float | None,
 ) -> AsyncWatch[Any]:
-    """See AsyncClient.watch. Changes name keys without `prefix`."""
+    """Creates the watch for `AsyncClient.watch`. `prefix` is stripped from the keys of changes."""
     core.checked_timeout_s(timeout_s)
     watched = Watched(
         since, checked_flag("previous", previous), checked_flag("keys_only", keys_only), timeout_s

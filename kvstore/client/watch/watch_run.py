@@ -1,4 +1,4 @@
-"""The work behind a watch: finds out where it begins, and has the feed fill its inbox."""
+"""Runs a watch: finds its starting position, then has the feed fill its inbox."""
 
 from __future__ import annotations
 
@@ -22,29 +22,29 @@ from kvstore.codec.tokens import WatchCursor
 from kvstore.errors import HistoryGone, InvalidArgument
 
 AGAIN_S: Final = 0.01
-"""Before a partition is asked again that has only just begun to keep changes."""
+"""The delay before retrying a partition that has only just begun to keep a history."""
 
 
 @dataclass(frozen=True, slots=True)
 class Watched:
-    """What a watch is to give."""
+    """The parameters of a watch."""
 
     since: WatchCursor
-    """Its keys, and where it begins, if it goes on."""
+    """The key range and, for a resumed watch, the starting position."""
     previous: bool
     keys_only: bool
     timeout_s: float | None
-    """For the beginning."""
+    """The timeout for starting the watch."""
 
     @property
     def is_from_cursor(self) -> bool:
-        """Whether its positions were saved earlier, so that they may be ahead of the cluster."""
+        """Whether the watch resumes from a saved cursor, which may be ahead of the cluster."""
         return bool(self.since.cluster_id)
 
 
 class WatchRun:
-    """One watch under way. It does not know the AsyncWatch that reads from it: so one that nobody
-    holds any more ends."""
+    """The background work of one watch. It has no reference to the AsyncWatch that reads from it,
+    so an abandoned watch can be garbage collected, which closes the run."""
 
     def __init__(self, core: Core, watched: Watched) -> None:
         self.inbox = Inbox()
@@ -57,15 +57,16 @@ class WatchRun:
         self._task = self.loop.create_task(self._run())
 
     async def begun(self) -> None:
-        """Waits until it is clear where the watch begins; raises what kept it from that."""
+        """Waits until the starting position is fixed. Raises if the watch could not start."""
         await asyncio.wait((self._has_begun,))
         if self.inbox.problem is not None and self.inbox.first() is None:
             raise self.inbox.problem
 
     @property
     def place(self) -> WatchCursor:
-        """Behind what the reader has taken; it has no revisions before the watch has begun."""
-        # In this order: what is delivered after the first look is no progress of the reader yet.
+        """The position after the last change taken. It has no revisions until the watch starts."""
+        # Order matters: changes delivered after the feed's progress is read must not count as
+        # taken.
         ahead = {} if self._following is None else self._following.progress
         is_all = self.inbox.first() is None and not len(self.inbox)
         place = self.inbox.place
@@ -77,14 +78,14 @@ class WatchRun:
         return replace(self._since, covered=place.covered, revisions=revisions)
 
     def close(self) -> None:
-        """Ends it; may be called twice."""
+        """Stops the watch. Idempotent."""
         self.inbox.end()
         self._task.cancel()
         if self._following is not None:
             self._following.close()
 
     async def closed(self) -> None:
-        """Waits until nothing is left of it."""
+        """Stops the watch and waits for its task to finish."""
         self.close()
         await asyncio.wait((self._task,))
 
@@ -103,7 +104,7 @@ class WatchRun:
     async def _run(self) -> None:
         try:
             await self._find_beginning()
-        except Exception as problem:  # for the reader
+        except Exception as problem:  # passed on to the reader
             if self._following is not None:
                 self._following.close()
             if not self._has_begun.done():
@@ -135,14 +136,14 @@ class WatchRun:
             await following.started(deadline_s - self.loop.time())
             return
         place = Place(dict(since.revisions), since.covered)
-        if since.revisions:  # first come changes of the keys that were given before
+        if since.revisions:  # changes to keys that were already returned come first
             self.inbox.mark(Place(dict(since.revisions), since.covered))
         snapshot = Snapshot(core, dispatcher, feeds, feed, self.inbox, wanted, place, partitions)
         self._follow(feed, await snapshot.read(deadline_s - self.loop.time(), self._begin))
 
     def _follow(self, feed: Feed, positions: Mapping[int, int]) -> Following:
         if not self._has_begun.done():
-            self.inbox.forget()  # what a try has heard that failed: there is a gap behind it
+            self.inbox.forget()  # drop the events of a failed attempt: a gap follows them
         self.inbox.mark(Place(dict(positions)))
         keys = (self._since.start, self._since.end)
         following = feed.follow([keys], positions, self._deliver, self._fail, events_only=True)
@@ -151,7 +152,7 @@ class WatchRun:
         return following
 
     def _probe(self, feed: Feed, positions: Mapping[int, int]) -> Following:
-        """Only finds out whether changes are kept, and has the partitions begin to keep them."""
+        """Subscribes only to check that the partitions keep a history, and to make them start."""
         keys = (self._since.start, self._since.end)
         return feed.follow([keys], positions, lambda _news: True, lambda _problem: None)
 
@@ -162,10 +163,10 @@ async def _from_now(
     deadline_s: float,
     follow: Callable[[Mapping[int, int]], Following],
 ) -> Following:
-    """What `follow` gives for the revisions of now, once that has started.
+    """Subscribes with `follow` at the current revisions, and waits for the subscription to start.
 
-    A partition begins to keep changes when it is first asked for them. What is written until then
-    is before the watch.
+    A partition begins to keep a history when it is first polled. Writes until then count as
+    preceding the watch.
     """
     loop = asyncio.get_running_loop()
     while True:
@@ -184,7 +185,7 @@ async def _from_now(
 
 
 def _checked(since: WatchCursor, dispatcher: Dispatcher) -> WatchCursor:
-    """`since` in this cluster; raises InvalidArgument where it is of another one."""
+    """Returns `since` with this cluster's id. Raises InvalidArgument if it does not fit here."""
     cluster_id = dispatcher.routing.header[0]
     if since.cluster_id not in ("", cluster_id):
         raise InvalidArgument(

@@ -1,7 +1,7 @@
-"""A connection for one thread, which waits at the socket itself: unary calls, one after another.
+"""A blocking gRPC connection for a single thread: unary calls, one at a time.
 
-It needs neither asyncio nor hpack, so short programs load it fast. It does not answer while nobody
-calls: after some time without calls, the peer closes it.
+It needs neither asyncio nor hpack, so short commands import it quickly. It does not answer pings
+between calls, so the peer closes it after it has been idle for a while.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from typing import Final
 
 REQUEST_BYTES_MAX: Final = 60_000
-"""What fits in a stream before the peer gives more room."""
+"""The largest request, which fits into a stream's default flow-control window."""
 _RECEIVE_BYTES: Final = 64 << 10
 _SETTINGS: Final = (
     (Setting.HEADER_TABLE_SIZE, 0),
@@ -39,12 +39,15 @@ class NoAnswer(Exception):
 
 
 Encrypt = Callable[[socket.socket, bytes | None], socket.socket]
-"""Makes the TLS handshake on a socket, and sends the given server name (SNI)."""
+"""Performs the TLS handshake on a socket, sending the given server name (SNI)."""
 
 
 class BlockingConnection:
-    """See the module. With `ip`, the host of `address` is not looked up. Raises OSError if there is
-    no connection within `timeout_s`."""
+    """A blocking HTTP/2 connection on which one thread makes unary calls, one at a time.
+
+    With `ip`, the host of `address` is not looked up. The constructor raises OSError if it cannot
+    connect within `timeout_s`.
+    """
 
     def __init__(
         self,
@@ -57,9 +60,9 @@ class BlockingConnection:
         self.authority = authority(host, port)
         self.scheme = "http" if secure is None else "https"
         self.is_usable = True
-        """False during a call, and for good if it was interrupted or failed."""
+        """False during a call, and permanently once a call was interrupted or broke down."""
         self.used_s = time.monotonic()
-        """For its owner to keep."""
+        """When the connection was last used. Its owner keeps this up to date."""
         # As a string, even an IP address would load the codec for international names.
         name = ascii_name(ip or host)
         connected = socket.create_connection((name, port), timeout_s)  # type: ignore[arg-type]
@@ -71,7 +74,7 @@ class BlockingConnection:
         self._request_bytes_max = REQUEST_BYTES_MAX
         self._is_going_away = False
         self._read_bytes = 0
-        """Since the peer was last given more room."""
+        """The bytes read since the last WINDOW_UPDATE was sent."""
         self._socket.sendall(
             frames.PREFACE
             + frames.settings(_SETTINGS)
@@ -79,32 +82,32 @@ class BlockingConnection:
         )
 
     def fileno(self) -> int:
-        """The socket's descriptor."""
+        """Returns the socket's file descriptor."""
         return self._socket.fileno()
 
     def close(self) -> None:
-        """Ends it."""
+        """Closes the connection."""
         self.is_usable = False
         self._socket.close()
 
     def hang_up(self) -> None:
-        """Ends the call of another thread, which then closes the connection."""
+        """Interrupts another thread's call. That thread then closes the connection."""
         self.is_usable = False
         try:
             self._socket.shutdown(socket.SHUT_RDWR)
         except OSError:
-            return  # it has ended already
+            return  # the socket is already closed
 
     def call(self, opening: bytes, message: bytes, timeout_s: float) -> bytes:
-        """The answer to `message`; `opening` is the header block of the call.
+        """Sends `message` with the header block `opening`, and returns the response.
 
-        Raises OSError if the connection ends or no answer comes in time, and NoAnswer.
+        Raises OSError if the connection ends or times out, and NoAnswer if the call fails.
         """
         self.send(opening, message, timeout_s)
         return self.answer()
 
     def send(self, opening: bytes, message: bytes, timeout_s: float) -> None:
-        """The first half of `call`."""
+        """Sends a request with the header block `opening`. `answer` reads the response."""
         self.is_usable = False
         self._stream += 2
         data = b"\0" + len(message).to_bytes(4, "big") + message
@@ -122,7 +125,7 @@ class BlockingConnection:
         self._socket.sendall(b"".join(parts))
 
     def answer(self) -> bytes:
-        """The second half of `call`."""
+        """Waits for the response to the last request sent. Raises OSError or NoAnswer."""
         answer = trailers = b""
         while True:
             kind, flags, stream, payload = self._frame()
@@ -146,7 +149,7 @@ class BlockingConnection:
         return answer[5:]
 
     def _take_control(self, kind: int, flags: int, payload: bytes) -> None:
-        """Takes a frame that concerns the whole connection."""
+        """Handles a frame that concerns the whole connection."""
         if kind == FrameType.GOAWAY:
             # Proxies end a connection after some number of calls, and still answer the last one.
             self._is_going_away = True

@@ -1,4 +1,4 @@
-"""The caller's end of a connection: unary calls, and streams of messages to the peer."""
+"""The client's end of a connection: unary calls, and streaming calls in either direction."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from kvstore.net.status import NO_TRAILERS, CallFailed, Code
 _CODES: Final = {str(int(code)): code for code in Code}
 _TIMEOUT_BITS: Final = 7
 _UNREAD_BYTES_MAX: Final = 4 << 20
-"""The most bytes of answers that may wait for the reader of one call."""
+"""The most response bytes that may wait for the reader of one call."""
 
 R = TypeVar("R")
 
 
 def status_in(trailers: Mapping[str, str]) -> Status:
-    """The status with which a node has ended a call."""
+    """Returns the status in the trailers of a call."""
     code = _CODES.get(trailers.get("grpc-status", ""), Code.UNKNOWN)
     return code, details_of(trailers), trailers
 
 
 class CallStream(Stream):
-    """A call, as far as all kinds are alike. It ends once, with a status."""
+    """The base class of all client calls. A call ends exactly once, with a status."""
 
     __slots__ = ("_has_headers", "_link", "_response", "_status")
 
@@ -41,7 +41,7 @@ class CallStream(Stream):
         self._status: Status | None = None
 
     def on_headers(self, block: bytes, *, is_last: bool) -> None:
-        """See Stream."""
+        """Reads the status from the response's headers or trailers, which may be a proxy's."""
         try:
             headers = decode(block)
         except HeadersTooLarge as problem:
@@ -56,7 +56,7 @@ class CallStream(Stream):
             if page is not None:
                 self._status = page
                 if not is_last:
-                    # The rest is for people, and would be taken for a message.
+                    # The body is an error page, which would be misread as a message.
                     self._link.reset(self, ErrorCode.CANCEL)
                     self.end(page)
                     return
@@ -66,13 +66,13 @@ class CallStream(Stream):
             self.on_end()
 
     def on_message(self, message: bytes) -> None:
-        """See Stream."""
+        """Stores the response. Raises CallFailed if there is a second one."""
         if self._response is not None:
             raise CallFailed(Code.INTERNAL, "a second answer came")
         self._response = message
 
     def on_end(self) -> None:
-        """See Stream."""
+        """Ends the call with the status received, and resets the stream if it is still sending."""
         self._link.forget(self.number)
         if self.unsent or not self.is_sending_done:
             self._link.transport.write(frames.reset_stream(self.number, ErrorCode.CANCEL))
@@ -82,32 +82,32 @@ class CallStream(Stream):
         self.end(status)
 
     def on_unusable(self, problem: CallFailed) -> None:
-        """See Stream."""
+        """Resets the stream, and ends the call with `problem`."""
         self._link.reset(self, ErrorCode.CANCEL)
         self.end((problem.code, problem.details, NO_TRAILERS))
 
     def on_reset(self, code: int) -> None:
-        """See Stream."""
+        """Ends the call with the status that corresponds to the reset `code`."""
         self.end(reset_status(code))
 
     def on_lost(self, reason: str) -> None:
-        """See Stream."""
+        """Ends the call as UNAVAILABLE. The request may have been read."""
         self.end((Code.UNAVAILABLE, reason, NO_TRAILERS))
 
     def on_refused(self, reason: str) -> None:
-        """The peer has not looked at the call, and will not."""
+        """Ends the call as UNAVAILABLE. The peer has not read the request, and never will."""
         self.end((Code.UNAVAILABLE, reason, NOT_READ))
 
     def cancel(self) -> None:
-        """Ends the call from here, without a word to its owner."""
+        """Resets the stream without notifying the call's owner."""
         self._link.reset(self, ErrorCode.CANCEL)
 
     def end(self, status: Status) -> None:
-        """The call is over."""
+        """Reports the final status to the call's owner. Subclasses implement this."""
 
 
 class UnaryCall(CallStream):
-    """A call with one request and one response, which `future` gets, or a CallFailed."""
+    """A call with one request and one response. `future` gets the response or a CallFailed."""
 
     __slots__ = ("_decode", "_timer", "future")
 
@@ -123,7 +123,7 @@ class UnaryCall(CallStream):
         )
 
     def end(self, status: Status) -> None:
-        """See CallStream."""
+        """Resolves `future` with the decoded response, or with CallFailed."""
         future = self.future
         if future.done():
             return
@@ -151,8 +151,8 @@ class UnaryCall(CallStream):
 
 
 class ReadStream(CallStream, Generic[R]):
-    """A call that is answered with many messages. It needs a connection of its own: while too many
-    wait for their reader, nothing is read from the peer."""
+    """A server-streaming call. It needs a connection of its own, because reading from the peer
+    pauses while too many messages wait for the reader."""
 
     __slots__ = ("_decode", "_inbox", "_unread_bytes")
 
@@ -163,24 +163,24 @@ class ReadStream(CallStream, Generic[R]):
         self._unread_bytes = 0
 
     async def read(self) -> R | None:
-        """The next message; None after the last one. Raises CallFailed."""
+        """Returns the next message, or None after the last one. Raises CallFailed."""
         next_one = await self._inbox.get()
         if isinstance(next_one, bytes):
             self._count(-len(next_one))
             return self._decode(next_one)
-        self.end(next_one)  # for whoever reads on
+        self.end(next_one)  # put the status back for later reads
         code, details, headers = next_one
         if code is Code.OK:
             return None
         raise CallFailed(code, details, headers)
 
     def on_message(self, message: bytes) -> None:
-        """See Stream."""
+        """Queues a message for `read`, and pauses the connection if too many are unread."""
         self._count(len(message))
         self._inbox.put_nowait(message)
 
     def end(self, status: Status) -> None:
-        """See CallStream."""
+        """Queues the final status, which `read` reports after the remaining messages."""
         self._inbox.put_nowait(status)
 
     def _count(self, more_bytes: int) -> None:
@@ -189,7 +189,7 @@ class ReadStream(CallStream, Generic[R]):
 
 
 class MessageStream(CallStream):
-    """A call that many messages are written to; `on_over` is told how it ends."""
+    """A client-streaming call. `on_over` is called with its final status."""
 
     __slots__ = ("_on_over", "is_over")
 
@@ -199,17 +199,17 @@ class MessageStream(CallStream):
         self.is_over = False
 
     def write(self, message: bytes) -> None:
-        """Sends a message; nothing when the call is over."""
+        """Sends a message. Does nothing once the call has ended."""
         if not self.is_over:
             self._link.outflow.send(self, message)
 
     def cancel(self) -> None:
-        """See CallStream."""
+        """Resets the stream without calling `on_over`."""
         self.is_over = True
         super().cancel()
 
     def end(self, status: Status) -> None:
-        """See CallStream."""
+        """Calls `on_over` with the final status, at most once."""
         if not self.is_over:
             self.is_over = True
             code, details, _headers = status
@@ -217,10 +217,10 @@ class MessageStream(CallStream):
 
 
 class ClientLink(Link):
-    """See the module. `opened` completes when the peer has said what it takes."""
+    """The client's end of an HTTP/2 connection. `opened` completes on the peer's settings."""
 
     def __init__(self, authority: str, *, is_direct: bool = True, scheme: str = "http") -> None:
-        """For `is_direct` see Link."""
+        """With `is_direct`, the link identifies itself as kvstore's own client."""
         super().__init__(is_direct=is_direct)
         self.opened: asyncio.Future[None] = self.loop.create_future()
         self._authority = authority
@@ -228,9 +228,9 @@ class ClientLink(Link):
         self._next = 1
         self._is_going_away = False
         self.farewell = ""
-        """Why the peer takes no more calls, if it has said that."""
+        """The reason in the peer's GOAWAY, if one has arrived."""
         self.is_retired = False
-        """Whether another connection has taken its place, so that it ends with its last call."""
+        """Whether another connection has replaced this one, which closes after its last call."""
         self._is_paused = False
 
     def _preface(self) -> bytes:
@@ -252,8 +252,7 @@ class ClientLink(Link):
         decode: Callable[[bytes], Any],
         headers: Headers = (),
     ) -> asyncio.Future[Any]:
-        """Begins a call; cancelling what it returns ends it. `headers` are sent beside those of
-        gRPC."""
+        """Starts a unary call with extra `headers`. Cancelling the future cancels the call."""
         if not self.is_open:
             future: asyncio.Future[Any] = self.loop.create_future()
             closed = CallFailed(Code.UNAVAILABLE, "the connection is closed", NOT_READ)
@@ -272,7 +271,7 @@ class ClientLink(Link):
         decode: Callable[[bytes], R],
         headers: Headers = (),
     ) -> ReadStream[R]:
-        """Begins a call that is answered with many messages; the link has to be open."""
+        """Starts a server-streaming call. The link must be open."""
         call = ReadStream(self, self._number(), decode)
         self.streams[call.number] = call
         opening = self._opening_of(call, method, None, headers)
@@ -280,14 +279,14 @@ class ClientLink(Link):
         return call
 
     def open_stream(self, method: str, on_over: Callable[[Code, str], None]) -> MessageStream:
-        """Begins a call that messages can be written to; the link has to be open."""
+        """Starts a client-streaming call. The link must be open."""
         call = MessageStream(self, self._number(), on_over)
         self.streams[call.number] = call
         self.transport.write(self._opening_of(call, method, None))
         return call
 
     def pause(self, *, is_paused: bool) -> None:
-        """Reads nothing from the peer for now, or goes on."""
+        """Pauses or resumes reading from the peer."""
         if is_paused != self._is_paused and not self.is_closed:
             self._is_paused = is_paused
             if is_paused:
@@ -296,11 +295,11 @@ class ClientLink(Link):
                 self.transport.resume_reading()
 
     def is_deaf(self) -> bool:
-        """See Link."""
+        """Returns whether reading is paused, so that a reply to a ping would not be seen."""
         return self._is_paused
 
     def cancel_all(self) -> None:
-        """Ends the calls that are under way. Callers were not cancelled: they get an error."""
+        """Ends all calls in flight. Their callers get CallFailed, not CancelledError."""
         for stream in list(self.streams.values()):
             call = cast("CallStream", stream)
             call.cancel()
@@ -318,25 +317,25 @@ class ClientLink(Link):
         return number
 
     def is_new(self, number: int) -> bool:
-        """See Link."""
+        """Returns whether this end has never opened stream `number`."""
         return number >= self._next or number % 2 == 0
 
     def is_spent(self) -> bool:
-        """See Link."""
+        """Returns whether the link is retired and its last call has ended."""
         return self.is_retired and not self.streams
 
     def on_new_stream(self, number: int, block: bytes, *, is_last: bool) -> None:
-        """See Link."""
+        """Ignores late headers of a finished call. Raises ValueError for an unopened stream."""
         if not number or self.is_new(number):
             raise ValueError(f"headers on stream {number}, which nobody opened")
 
     def on_settings(self) -> None:
-        """See Link."""
+        """Completes `opened`."""
         if not self.opened.done():
             self.opened.set_result(None)
 
     def on_goaway(self, last: int, reason: str) -> None:
-        """See Link."""
+        """Stops new calls, and fails the calls above `last`, which the peer has not read."""
         self._is_going_away = True
         sentence = f"the peer ends the connection: {reason}" if reason else "the peer is ending"
         self.farewell = reason or sentence
@@ -346,14 +345,14 @@ class ClientLink(Link):
                 cast("CallStream", stream).on_refused(sentence)
 
     def on_over(self, reason: str) -> None:
-        """See Link."""
+        """Fails `opened` if the connection closed before the peer's settings arrived."""
         if not self.opened.done():
             self.opened.set_exception(ConnectionError(reason))
-            self.opened.exception()  # whoever has waited may have gone; that is no mistake
+            self.opened.exception()  # mark as retrieved: the waiter may be gone
 
 
 def _coarse(timeout_ms: int) -> int:
-    """At most 1.6% less, and one of few numbers: so header blocks are often equal, and are written
-    and read once. To decode one takes longer than all else that is done for a small call."""
+    """Rounds a timeout down by at most 1.6%, so that header blocks repeat and can be cached.
+    Decoding a block takes longer than all other work for a small call."""
     shift = max(0, timeout_ms.bit_length() - _TIMEOUT_BITS)
     return timeout_ms >> shift << shift

@@ -1,4 +1,4 @@
-"""Connects to "host:port", at whichever of the host's addresses a peer answers."""
+"""Connects to "host:port", at whichever of the host's addresses responds first."""
 
 from __future__ import annotations
 
@@ -21,26 +21,26 @@ from kvstore.security.tls import Credentials
 from kvstore.security.tls_contexts import objection_to_node
 
 STAGGER_S: Final = 0.25
-"""The next address of a host is tried when one has not answered for so long."""
+"""The next address of a host is tried after this long without a response."""
 _READ_BYTES: Final = 64 << 10
-"""asyncio allocates so much before each read. With its default of 256 KiB, that takes four times as
-long as the read."""
+"""asyncio allocates this much before each read. With its default of 256 KiB, allocating takes four
+times as long as the read."""
 FAILURES: Final = (OSError, ValueError, OverflowError)
 """`connect` raises one of these. TimeoutError is an OSError."""
 
 Place = tuple[str, int]
-"""A host's address, and a port."""
+"""An IP address and a port."""
 
 
 Hosts = tuple[str, ...]
-"""Addresses of one name, the best first."""
+"""The IP addresses of one name, best first."""
 
 _under_way: Final[dict[tuple[int, str], Future[Hosts]]] = {}
-"""Look-ups under way, one per process and name. A forked child has no threads of its parent."""
+"""DNS lookups in progress, by process and name: a forked child lacks its parent's threads."""
 
 
 Attempt = Callable[[], Coroutine[Any, Any, bool]]
-"""Says whether it has succeeded."""
+"""An attempt that returns whether it succeeded."""
 
 
 class _Here(threading.local):
@@ -56,10 +56,10 @@ _here: Final = _Here()
 async def connect(
     address: str, timeout_s: float, *, is_direct: bool = True, tls: Credentials | None = None
 ) -> ClientLink:
-    """A connection on which the peer has said what it takes; raises one of FAILURES.
+    """Connects and waits for the peer's settings. Raises one of FAILURES.
 
-    For `is_direct` see Link: a node answers with streams of messages only to others. Without `tls`
-    the connection is not encrypted.
+    With `is_direct` the link identifies itself as kvstore's; a node streams responses only to links
+    that do not. Without `tls` the connection is not encrypted.
     """
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
@@ -93,7 +93,7 @@ async def connect(
 
 
 def _least_used_first(places: Sequence[Place]) -> Sequence[Place]:
-    """Different nodes may be behind one name: so each can be reached, one after another."""
+    """Sorts addresses by their open connections, so that every node behind a name gets reached."""
     if len(places) == 1:
         return places
     used = [place for link, place in _here.places.items() if not link.is_closed]
@@ -136,21 +136,20 @@ async def _begin(link: ClientLink, protocol: asyncio.Protocol, place: Place) -> 
 
 
 def _is_own_end(transport: asyncio.Transport) -> bool:
-    """Whether a connection has its own end at the other end: so TCP connects, now and then, to a
-    port that nobody listens at and that it chooses for itself."""
+    """Returns whether the socket is connected to itself. TCP does that if nothing listens on the
+    target port and the same port is picked as the source port."""
     try:
         name = transport.get_extra_info("sockname")
         return name is not None and name == transport.get_extra_info("peername")
-    except AttributeError:  # so uvloop answers where the peer has hung up in the meantime
+    except AttributeError:  # uvloop raises this if the peer has already hung up
         return False
 
 
 async def addresses_of(name: str) -> Hosts:
-    """All addresses of `name`, or `name` where it is one; raises OSError and ValueError.
+    """Resolves `name`, which may itself be an IP address. Raises OSError or ValueError.
 
-    A name server that does not answer holds a thread for tens of seconds. The event loop's own
-    threads are few, and a program cannot end before they have. So names have threads of their own,
-    which nobody waits for.
+    An unresponsive name server blocks a thread for tens of seconds. The event loop has few threads,
+    and a program cannot exit until they finish. So each lookup runs on a daemon thread of its own.
     """
     with contextlib.suppress(ValueError):
         ipaddress.ip_address(name)
@@ -159,7 +158,7 @@ async def addresses_of(name: str) -> Hosts:
     key = (os.getpid(), name)
     asked = _under_way.setdefault(key, answer)
     if asked is answer:
-        answer.set_running_or_notify_cancel()  # whoever gives up waiting, others may not
+        answer.set_running_or_notify_cancel()  # one waiter must not cancel it for the others
         work = threading.Thread(
             target=_look_up, args=(key, answer), name="kvstore-names", daemon=True
         )
@@ -170,7 +169,7 @@ async def addresses_of(name: str) -> Hosts:
 def _look_up(key: tuple[int, str], answer: Future[Hosts]) -> None:
     try:
         found = socket.getaddrinfo(key[1], None, type=socket.SOCK_STREAM)
-    except Exception as problem:  # whatever it is, it is for those who asked
+    except Exception as problem:  # any error is passed on to the waiters
         del _under_way[key]
         answer.set_exception(problem)
     else:
@@ -179,11 +178,11 @@ def _look_up(key: tuple[int, str], answer: Future[Hosts]) -> None:
 
 
 async def any_succeeds(attempts: Iterable[Attempt], stagger_s: float = 0.0) -> bool:
-    """Whether one of `attempts` succeeds; the others are cancelled then.
+    """Returns whether one of `attempts` succeeds, and then cancels the others.
 
-    Each begins when one before it has failed, or when the last one is under way for `stagger_s`.
+    Each attempt starts when an earlier one has failed, or `stagger_s` after the previous one.
     """
-    # In order, where asyncio has sets: whoever runs it in virtual time gets the same run again.
+    # A dict rather than a set, so that runs in virtual time are deterministic.
     running: dict[asyncio.Task[bool], None] = {}
     loop = asyncio.get_running_loop()
     waiting = list(attempts)
@@ -203,7 +202,7 @@ async def any_succeeds(attempts: Iterable[Attempt], stagger_s: float = 0.0) -> b
                 return True
         return False
     except GeneratorExit:
-        running.clear()  # the event loop has ended, and they with it: nothing can be waited for
+        running.clear()  # the tasks ended with the event loop, and cannot be awaited
         raise
     finally:
         for task in running:

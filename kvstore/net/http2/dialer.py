@@ -1,4 +1,4 @@
-"""A connection to one address that is made when it is wanted, and anew when it was lost."""
+"""A connection to one address that is opened on demand, and reopened when it is lost."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ from kvstore.net.http2.keep_alive import Watch
 from kvstore.security.tls import Credentials
 
 _GRACE_S: Final = 0.1
-"""A peer with several threads may see to a new connection before it answers on an old one."""
+"""A multithreaded peer may accept a new connection before it responds on an old one."""
 
 
 class Dialer:
-    """See the module. After an attempt that failed it waits a while before the next one, up to
-    `backoff_s_max` (twice as long each time, from `backoff_s_min` on)."""
+    """Connects to one address on demand, and reconnects when the connection is lost.
+
+    After a failed attempt it backs off, doubling the delay from `backoff_s_min` to `backoff_s_max`.
+    """
 
     def __init__(
         self,
@@ -30,7 +32,8 @@ class Dialer:
         answer_s: float,
         tls: Credentials | None = None,
     ) -> None:
-        """For `idle_s` and `answer_s` see Link.keep_alive, and for `tls` see `connect`."""
+        """An unused connection is checked every `idle_s`, and one that ignores a ping for
+        `answer_s` is dropped. Without `tls`, connections are not encrypted."""
         self._address = address
         self._connect = partial(connect, address, connect_timeout_s, tls=tls)
         self._backoff_s_min = backoff_s_min
@@ -46,7 +49,7 @@ class Dialer:
         self._retry_s = 0.0
         self._is_closed = False
         self.problem = ""
-        """Why the last attempt failed, or there will be none."""
+        """Why the last attempt failed, or why no more will be made."""
 
     @property
     def link(self) -> ClientLink | None:
@@ -56,27 +59,26 @@ class Dialer:
 
     @property
     def is_down(self) -> bool:
-        """Whether an attempt failed, so lately that it is too early for the next one."""
+        """Whether an attempt failed and its backoff has not ended yet."""
         if not self._failures or self._connecting is not None:
             return False
         return asyncio.get_running_loop().time() < self._retry_s
 
     def start(self) -> None:
-        """Begins to connect, if it is time for it."""
+        """Starts a connection attempt, unless one is running or the backoff has not ended."""
         if self._connecting is None and not self._is_closed:
             loop = asyncio.get_running_loop()
             if loop.time() >= self._retry_s:
                 self._connecting = loop.create_task(self._dial())
 
     def expect(self) -> None:
-        """Something was asked on the connection."""
+        """Notes that a request was sent, so that a connection that was idle gets pinged."""
         watch = self._watch
         if watch is not None and watch.is_resting:
             watch.wake()
 
     async def connected(self, timeout_s: float) -> bool:
-        """Whether there is a connection now, or within `timeout_s`; False as soon as an attempt
-        has failed."""
+        """Connects if necessary. Returns False when an attempt fails, or after `timeout_s`."""
         if self.link is not None:
             return True
         self.start()
@@ -86,7 +88,7 @@ class Dialer:
         return self.link is not None
 
     async def close(self) -> None:
-        """Ends the connection; calls under way on it are cancelled."""
+        """Closes the connection and cancels its calls in flight."""
         self._is_closed = True
         self.problem = "the connection is closed"
         for task in (self._connecting, self._comparing):
@@ -122,8 +124,8 @@ class Dialer:
             self._comparing = asyncio.get_running_loop().create_task(self._compare(link))
 
     async def _compare(self, link: ClientLink) -> None:
-        """Gives up `link`, which is silent, if the peer answers on another connection: it is not
-        busy, then, and whatever is between has forgotten this one."""
+        """Drops the silent `link` if the peer responds on a new connection. The peer is then not
+        just busy: a firewall or NAT has forgotten the old connection."""
         try:
             other = await self._connect()
             other.lose("it was only to see whether the peer answers")
@@ -143,7 +145,7 @@ class Dialer:
         self._retry_s = loop.time() + min(wait_s, self._backoff_s_max)
 
     def _retire(self) -> None:
-        """A connection on which no call may begin keeps those that are under way."""
+        """Retires the current connection: it takes no new calls, but those in flight finish."""
         if self._link is not None:
             self._link.is_retired = True
             self._retiring[self._link] = None

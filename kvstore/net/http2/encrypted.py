@@ -1,8 +1,7 @@
-"""TLS between a link and its socket: the link writes to it as to any transport.
+"""A TLS layer between a link and its socket, which the link uses like any transport.
 
-Python's own layers for this (asyncio's, uvloop's) keep queues and states for what a link does not
-need: it is told of a connection at once, and what it says before the handshake is over goes out
-with the end of it.
+The TLS layers of asyncio and uvloop keep queues and states that a link does not need. Here the link
+is connected at once, and data that it writes early are sent when the handshake completes.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ from kvstore.security.refusals import NO_TLS, sentence_of
 
 _RECORD_BYTES_MAX: Final = 1 << 14
 TLS_BEGINS: Final = (21, 22)
-"""The first byte of all that an end may say first: an alert, or its part of a handshake."""
+"""The possible first bytes from a TLS peer: the record types of an alert and a handshake."""
 
 
 class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
-    """See the module. The link sees a transport, the socket's transport a protocol."""
+    """Encrypts a link with TLS. It is the link's transport, and the socket transport's protocol."""
 
     def __init__(
         self,
@@ -34,8 +33,9 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
         server_name: bytes | None = None,
         report: Callable[[str], None] = lambda _reason: None,
     ) -> None:
-        """`check` is given the connection after the handshake, and may refuse it with a reason.
-        `report` is told why the two ends do not agree. A caller sends `server_name` (SNI)."""
+        """`check` inspects the connection after the handshake, and may return a reason to refuse
+        it. `report` is called with the reason for a TLS error. A client sends `server_name`
+        (SNI)."""
         super().__init__()
         self._report = report
         self._link = link
@@ -47,22 +47,22 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
         self._is_open = False
         self._is_closing = False
         self._early: list[bytes] = []
-        """Said before the handshake was over."""
+        """Data written before the handshake completed."""
         self._has_heard_tls = False
         self.has_met_plain = False
-        """Whether the peer, which was called, has shown that it does not speak TLS."""
+        """Whether the server turned out not to speak TLS."""
 
     # --- the socket's side
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """See asyncio.Protocol."""
+        """Connects the link at once. A client also starts the handshake."""
         self._below = transport  # type: ignore[assignment]
         self._link.connection_made(self)
         if not self._is_server:
             self._shake_hands()
 
     def data_received(self, data: bytes) -> None:
-        """See asyncio.Protocol."""
+        """Continues the handshake, or decrypts `data` and passes it to the link."""
         if not self._has_heard_tls:
             if not self._is_server and data[0] not in TLS_BEGINS:
                 self.has_met_plain = True
@@ -80,7 +80,7 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
                 if not parts[-1]:
                     break  # the peer has closed: what follows is ignored (RFC 8446, 6.1)
         except ssl.SSLWantReadError:
-            pass  # the last record is not whole
+            pass  # the last record is incomplete
         except ssl.SSLError as problem:
             self._fail(problem)
             return
@@ -93,21 +93,21 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
             self._link.connection_lost(None)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """See asyncio.Protocol."""
+        """Tells the link that the connection is lost."""
         self._is_closing = True
         self.has_met_plain = not self._has_heard_tls
         self._link.connection_lost(exc)
 
     def pause_writing(self) -> None:
-        """See asyncio.Protocol."""
+        """Tells the link that the socket's write buffer is full."""
         self._link.pause_writing()
 
     def resume_writing(self) -> None:
-        """See asyncio.Protocol."""
+        """Tells the link that the socket's write buffer has drained."""
         self._link.resume_writing()
 
     def _shake_hands(self) -> bool:
-        """Goes on with the handshake; whether the connection is open now."""
+        """Continues the handshake, and returns whether the connection is now open."""
         try:
             self._ssl.do_handshake()
         except ssl.SSLWantReadError:
@@ -134,7 +134,7 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
     # --- the link's side
 
     def write(self, data: Any) -> None:
-        """See asyncio.Transport."""
+        """Encrypts and sends `data`, or buffers it until the handshake completes."""
         if not self._is_open:
             self._early.append(bytes(data))
         elif data and not self._is_closing:
@@ -142,41 +142,41 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
             self._below.write(self._outgoing.read())
 
     def close(self) -> None:
-        """See asyncio.Transport. The peer is told that nothing was cut off."""
+        """Closes the connection with a close_notify, so the peer knows nothing was truncated."""
         if self._is_closing:
             return
         self._is_closing = True
         if self._is_open:
-            with suppress(ssl.SSLError):  # the peer's farewell is not waited for
+            with suppress(ssl.SSLError):  # do not wait for the peer's close_notify
                 self._ssl.unwrap()
             self._below.write(self._outgoing.read())
         self._below.close()
 
     def abort(self) -> None:
-        """See asyncio.Transport."""
+        """Closes the socket at once, discarding unsent data."""
         self._is_closing = True
         self._below.abort()
 
     def is_closing(self) -> bool:
-        """See asyncio.Transport."""
+        """Returns whether the connection is closing or closed."""
         return self._is_closing
 
     def pause_reading(self) -> None:
-        """See asyncio.Transport."""
+        """Pauses reading from the socket."""
         self._below.pause_reading()
 
     def resume_reading(self) -> None:
-        """See asyncio.Transport."""
+        """Resumes reading from the socket."""
         self._below.resume_reading()
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """See asyncio.Transport."""
+        """Sets the limits of the socket's write buffer."""
         self._below.set_write_buffer_limits(high, low)
 
     def get_write_buffer_size(self) -> int:
-        """See asyncio.Transport."""
+        """Returns the number of encrypted bytes that wait in the socket's write buffer."""
         return self._below.get_write_buffer_size()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """See asyncio.Transport."""
+        """Returns information about the underlying socket."""
         return self._below.get_extra_info(name, default)

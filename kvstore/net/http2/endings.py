@@ -1,7 +1,7 @@
-"""Judges calls that no node has answered: a proxy sent a page, the stream was reset, and the like.
+"""The status of calls that no node answered, as after a proxy's error page or a stream reset.
 
-Each says whether the request may have been read. Where it certainly was not, the trailers are those
-of a node that refuses: what was to be written may be sent again.
+Each status says whether the request may have been read. If it certainly was not, the status has the
+same trailers as a node's refusal, so a write can safely be retried.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from kvstore.net.http2.frames import ErrorCode
 from kvstore.net.status import NO_TRAILERS, OUTCOME_KEY, Code
 
 Status = tuple[Code, str, Mapping[str, str]]
-"""The end of a call: its code, a sentence, and the trailers."""
+"""The final status of a call: its code, its message and the trailers."""
 
 NOT_READ: Final[Mapping[str, str]] = {OUTCOME_KEY: Outcome.DEFINITE.value}
 """The trailers of a call whose request no handler has seen."""
@@ -34,8 +34,8 @@ _HTTP_CODES: Final = {
 _NOT_PASSED_ON: Final = frozenset(
     (301, 302, 303, 307, 308, 400, 401, 403, 404, 405, 411, 413, 414, 415, 417, 421, 426, 429, 431)
 )
-"""A proxy answers with these codes without passing the request on. With others, a node may have
-read the request: a proxy also sends 502 and 503 if the node's answer got lost."""
+"""A proxy returns these codes without forwarding the request. With other codes, a node may have
+read the request: a proxy also sends 502 and 503 if the node's response was lost."""
 _RESET_CODES: Final = {
     ErrorCode.REFUSED_STREAM: Code.UNAVAILABLE,
     ErrorCode.CANCEL: Code.CANCELLED,
@@ -44,12 +44,12 @@ _RESET_CODES: Final = {
 
 
 def is_interim(headers: Mapping[str, str]) -> bool:
-    """Whether others follow that count (RFC 9110, 15.2)."""
+    """Returns whether this is an interim 1xx response, before the final one (RFC 9110, 15.2)."""
     return headers.get(":status", "").startswith("1")
 
 
 def page_status(headers: Mapping[str, str]) -> Status | None:
-    """The status of a response that is not gRPC's, by its first headers; None: it is gRPC's."""
+    """Returns the status for the headers of a non-gRPC response, or None for a gRPC response."""
     said, kind = headers.get(":status", ""), headers.get("content-type", "application/grpc")
     if said == "200" and kind.startswith("application/grpc"):
         return None
@@ -63,7 +63,7 @@ def page_status(headers: Mapping[str, str]) -> Status | None:
 
 
 def reset_status(code: int) -> Status:
-    """The status of a call whose stream the peer resets with `code` (RFC 9113, 7 and 8.7)."""
+    """Returns the status of a call whose stream was reset with `code` (RFC 9113, 7 and 8.7)."""
     status = _RESET_CODES.get(code, Code.INTERNAL)  # type: ignore[call-overload]
     trailers = NOT_READ if code == ErrorCode.REFUSED_STREAM else NO_TRAILERS
     return status, f"the peer reset the stream, with code {code}", trailers

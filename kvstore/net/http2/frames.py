@@ -13,15 +13,15 @@ if TYPE_CHECKING:
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HEADER_BYTES: Final = 9
 HEADER: Final = Struct(">BHBBL")
-"""Length, its upper 8 and lower 16 bits; type; flags; stream."""
+"""The frame header: length (upper 8 and lower 16 bits), type, flags and stream."""
 STREAM_MASK: Final = 0x7FFF_FFFF
 STREAM_MAX: Final = 0x7FFF_FFFF
 WINDOW_DEFAULT: Final = 65_535
 WINDOW_MAX: Final = 0x7FFF_FFFF
 FRAME_BYTES_DEFAULT: Final = 16_384
-"""Every receiver takes frames of this size. Larger ones need its consent."""
+"""Every receiver accepts frames of this size. Larger ones need its consent."""
 FRAME_BYTES_MAX: Final = 256 << 10
-"""This end takes frames of up to this size."""
+"""This end accepts frames of up to this size."""
 
 END_STREAM: Final = 0x1
 ACK: Final = 0x1
@@ -51,7 +51,7 @@ class FrameType(IntEnum):
 
 @unique
 class ErrorCode(IntEnum):
-    """Why a stream or a connection ends (RFC 9113, section 7), as far as it is said here."""
+    """The error codes for streams and connections (RFC 9113, section 7) that this end uses."""
 
     NO_ERROR = 0
     PROTOCOL_ERROR = 1
@@ -75,12 +75,11 @@ class Setting(IntEnum):
     INITIAL_WINDOW_SIZE = 4
     MAX_FRAME_SIZE = 5
     DIRECT = 0xF4B5
-    """Ours, and unknown to all others, who pass it over: this end speaks directly."""
+    """A private setting that identifies kvstore's own implementation. Other peers ignore it."""
 
 
 class Violation(ValueError):
-    """A peer breaks a rule for which there is a code of its own; ValueError is for all others,
-    PROTOCOL_ERROR."""
+    """A protocol violation with its own error code. A plain ValueError means PROTOCOL_ERROR."""
 
     def __init__(self, code: ErrorCode, sentence: str) -> None:
         super().__init__(sentence)
@@ -88,45 +87,45 @@ class Violation(ValueError):
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
-    """A frame."""
+    """Encodes a frame."""
     length = len(payload)
     return HEADER.pack(length >> 16, length & 0xFFFF, kind, flags, stream) + payload
 
 
 def headers(stream: int, block: bytes, *, is_last: bool = False) -> bytes:
-    """A HEADERS frame that holds a whole block."""
+    """Encodes a HEADERS frame that holds a whole block."""
     return frame(FrameType.HEADERS, END_HEADERS | (END_STREAM if is_last else 0), stream, block)
 
 
 def settings(values: Iterable[tuple[Setting, int]]) -> bytes:
-    """A SETTINGS frame."""
+    """Encodes a SETTINGS frame."""
     return frame(FrameType.SETTINGS, 0, 0, b"".join(_SETTING.pack(*each) for each in values))
 
 
 def read_settings(payload: bytes) -> Iterator[tuple[int, int]]:
-    """The parameters in the payload of SETTINGS; raises Violation when it has a wrong length."""
+    """Decodes the payload of SETTINGS. Raises Violation if its length is wrong."""
     if len(payload) % _SETTING.size:
         raise Violation(ErrorCode.FRAME_SIZE_ERROR, f"SETTINGS has {len(payload)} bytes")
     return _SETTING.iter_unpack(payload)
 
 
 def window_update(stream: int, increment: int) -> bytes:
-    """More room for the peer to send."""
+    """Encodes a WINDOW_UPDATE frame, which lets the peer send `increment` more bytes."""
     return frame(FrameType.WINDOW_UPDATE, 0, stream, _UINT32.pack(increment))
 
 
 def reset_stream(stream: int, code: ErrorCode) -> bytes:
-    """The end of a stream, at once."""
+    """Encodes an RST_STREAM frame, which aborts a stream."""
     return frame(FrameType.RST_STREAM, 0, stream, _UINT32.pack(code))
 
 
 def goaway(last_stream: int, code: ErrorCode, reason: str = "") -> bytes:
-    """No streams above `last_stream` are served any more."""
+    """Encodes a GOAWAY frame, which says that no streams above `last_stream` are served."""
     return frame(FrameType.GOAWAY, 0, 0, _GOAWAY.pack(last_stream, code) + reason.encode()[:256])
 
 
 def read_uint32(payload: bytes) -> int:
-    """The number in WINDOW_UPDATE and RST_STREAM; raises Violation when the length is wrong."""
+    """Decodes the payload of WINDOW_UPDATE or RST_STREAM. Raises Violation for a wrong length."""
     if len(payload) != _UINT32.size:
         raise Violation(
             ErrorCode.FRAME_SIZE_ERROR,
@@ -136,7 +135,7 @@ def read_uint32(payload: bytes) -> int:
 
 
 def read_goaway(payload: bytes) -> tuple[int, int, str]:
-    """Last stream, error code and reason; raises Violation when the frame is too short."""
+    """Returns the last stream, error code and reason. Raises Violation for a short payload."""
     if len(payload) < _GOAWAY.size:
         raise Violation(ErrorCode.FRAME_SIZE_ERROR, f"GOAWAY has {len(payload)} bytes")
     last, code = _GOAWAY.unpack_from(payload)
@@ -144,7 +143,7 @@ def read_goaway(payload: bytes) -> tuple[int, int, str]:
 
 
 def without_padding(flags: int, payload: bytes) -> bytes:
-    """The content of DATA or HEADERS, without padding and priority; raises ValueError."""
+    """Strips padding and priority from a DATA or HEADERS payload. Raises ValueError."""
     start, end = 0, len(payload)
     if flags & PADDED:
         if not payload:

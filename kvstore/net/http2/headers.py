@@ -1,10 +1,11 @@
-"""Header blocks (HPACK, RFC 7541), and what gRPC writes in them.
+"""Header blocks (HPACK, RFC 7541), and the headers that gRPC uses.
 
-Written are literals only, none of which changes the dynamic table, and the peer is told to keep
-that table empty: so equal bytes always mean equal headers, and a block is decoded once.
+Only literals are written, none of which changes the dynamic table, and the peer is told to keep
+that table empty. So equal bytes always mean equal headers, and decoded blocks can be cached.
 
-A peer may have a smaller table than is usual, and wants to hear at the beginning of the next block
-that it is kept to (RFC 7541, 4.2). So all blocks that open something begin with that, in one byte.
+A peer that announces a smaller table than the default expects a size update at the start of the
+next block (RFC 7541, 4.2). So every block that opens a request or response begins with that one
+byte.
 """
 
 from __future__ import annotations
@@ -30,13 +31,13 @@ _CACHED_BYTES_MAX: Final = 1 << 10
 _TIMEOUT_UNITS: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 _TIMEOUT_DIGITS_MAX: Final = 8
 _DETAILS_BYTES_MAX: Final = 2048
-"""Three times as many at most when they are written: far below what a receiver takes."""
+"""Percent-encoding at most triples this, which is still far below a receiver's limit."""
 _GRPC_TYPES: Final = frozenset({"application/grpc", "application/grpc+proto"})
 _MESSAGE_SAFE: Final = " !#$&'()*+,/:;=?@[]"
 NO_TABLE: Final = b"\x20"
-"""The dynamic table has no bytes from here on."""
+"""A size update that sets the dynamic table to 0 bytes."""
 _STATUS_200: Final = b"\x88"
-"""":status: 200", by its place in the static table."""
+"""The header ":status: 200", as an index into the static table."""
 
 
 class HeadersTooLarge(ValueError):
@@ -50,7 +51,7 @@ class HeadersTooLarge(ValueError):
 
 
 def encode(headers: Iterable[tuple[str, str]]) -> bytes:
-    """A block."""
+    """Encodes `headers` as a block of literals."""
     parts: list[bytes] = []
     for name, value in headers:
         parts += (b"\0", _string(name.encode("ascii")), _string(value.encode()))
@@ -58,7 +59,7 @@ def encode(headers: Iterable[tuple[str, str]]) -> bytes:
 
 
 def _string(data: bytes) -> bytes:
-    """Its length, as a number with a prefix of 7 bits, and the bytes as they are."""
+    """Encodes a string literal: its length as an integer with a 7-bit prefix, then the bytes."""
     length = len(data)
     if length < 0x7F:
         return bytes((length,)) + data
@@ -72,7 +73,7 @@ def _string(data: bytes) -> bytes:
 
 
 def decode(block: bytes) -> Mapping[str, str]:
-    """The headers in a block, the last one where a name stands twice. Raises HeadersTooLarge and
+    """Decodes a block. If a name is repeated, the last value wins. Raises HeadersTooLarge or
     Violation."""
     if len(block) <= _CACHED_BYTES_MAX:
         return _decode_cached(block)
@@ -92,7 +93,7 @@ _decode_cached: Final = lru_cache(maxsize=4096)(_decode_without_table)
 
 
 def _decode_with(decoder: Decoder, block: bytes) -> Mapping[str, str]:
-    """HTTP allows any bytes in a value, so those that are not UTF-8 are replaced."""
+    """Decodes a block with `decoder`. HTTP allows any bytes in a value; bad UTF-8 is replaced."""
     try:
         pairs = cast("Iterable[tuple[bytes, bytes]]", decoder.decode(block, raw=True))
     except OversizedHeaderListError:
@@ -105,15 +106,15 @@ def _decode_with(decoder: Decoder, block: bytes) -> Mapping[str, str]:
 
 
 class BlockReader:
-    """Reads the blocks of one caller in order. A caller may use the dynamic table until it has
-    heard that there is none, and says so (RFC 7541, 4.2)."""
+    """Decodes the header blocks of one client, in order. A client may use the dynamic table until
+    it acknowledges that the table's size is 0 (RFC 7541, 4.2)."""
 
     def __init__(self) -> None:
         self._decoder: Decoder | None = Decoder(max_header_list_size=READ_BYTES_MAX)
 
     def read(self, block: bytes) -> Mapping[str, str]:
-        """The headers in the next block. Raises HeadersTooLarge and Violation."""
-        # A block that is not read to its end loses the table: a later reference to it is an error.
+        """Decodes the next block. Raises HeadersTooLarge or Violation."""
+        # If a block is not fully decoded, the table is lost, and later references to it fail.
         decoder, self._decoder = self._decoder, None
         if decoder is None or block.startswith(NO_TABLE) or len(block) > READ_BYTES_MAX:
             return decode(block)
@@ -128,7 +129,7 @@ class BlockReader:
 def request_block(
     method: str, authority: str, timeout_ms: int | None, more: Headers = (), scheme: str = "http"
 ) -> bytes:
-    """The header block that opens a call of `method`, "/package.Service/Method"."""
+    """Returns the header block that opens a call of `method`, "/package.Service/Method"."""
     headers = [
         (":method", "POST"),
         (":scheme", scheme),
@@ -151,7 +152,7 @@ def _timeout(timeout_ms: int) -> str:
 
 
 def timeout_s(headers: Mapping[str, str]) -> float | None:
-    """The seconds that the caller waits, if it says so; raises ValueError for nonsense."""
+    """Returns the call's timeout in seconds, if it has one. Raises ValueError if malformed."""
     said = headers.get("grpc-timeout")
     if said is None:
         return None
@@ -164,7 +165,7 @@ def timeout_s(headers: Mapping[str, str]) -> float | None:
 
 
 def is_grpc(content_type: str) -> bool:
-    """Whether the content type is that of gRPC with Protocol Buffers; gRPC-Web's is not."""
+    """Returns whether the content type is gRPC with Protocol Buffers. gRPC-Web is not."""
     return content_type.partition(";")[0].strip().lower() in _GRPC_TYPES
 
 
@@ -174,7 +175,7 @@ OK_TRAILERS: Final = encode([("grpc-status", "0")])
 
 
 def error_trailers(code: int, details: str, metadata: Iterable[tuple[str, str]] = ()) -> bytes:
-    """The last header block of the response to a call that failed."""
+    """Returns the trailers of a failed call."""
     said = quote(details.encode(errors="replace")[:_DETAILS_BYTES_MAX], safe=_MESSAGE_SAFE)
     return encode([("grpc-status", str(code)), ("grpc-message", said), *metadata])
 
@@ -185,7 +186,7 @@ def error_response(
     metadata: Iterable[tuple[str, str]] = (),
     status: HTTPStatus = HTTPStatus.OK,
 ) -> bytes:
-    """The only header block of the response to a call that failed before any answer."""
+    """Returns the single header block for a call that failed before sending any response."""
     head = RESPONSE_BLOCK
     if status is not HTTPStatus.OK:
         head = NO_TABLE + encode([(":status", str(status.value))]) + _CONTENT_TYPE
@@ -193,5 +194,5 @@ def error_response(
 
 
 def details_of(headers: Mapping[str, str]) -> str:
-    """The sentence in trailers."""
+    """Returns the error message in the trailers."""
     return unquote(headers.get("grpc-message", ""), errors="replace")

@@ -9,13 +9,16 @@ if TYPE_CHECKING:
     from kvstore.net.http2.link import Link
 
 LOOK_S: Final = 0.25
-"""The time between two looks at a connection in use. It doubles once a ping was answered."""
+"""The interval between checks of a connection in use. It doubles after a ping was answered."""
 PONG_S: Final = 0.25
-"""A peer that says nothing for so long after a ping is silent, or busy."""
+"""A peer that sends nothing for this long after a ping is either gone or busy."""
 
 
 class KeepAlive:
-    """See Link.keep_alive. Costs a timer for each connection, and nothing for a message."""
+    """Pings a peer that is silent for `idle_s`, and drops it if it does not reply in `answer_s`.
+
+    This costs one timer per connection, and nothing per message.
+    """
 
     __slots__ = (
         "_answer_s",
@@ -37,7 +40,7 @@ class KeepAlive:
         self._timer = link.loop.call_later(idle_s, self._look)
 
     def end(self) -> None:
-        """The connection is over."""
+        """Stops the checks."""
         self._timer.cancel()
 
     def _look(self) -> None:
@@ -59,8 +62,8 @@ class KeepAlive:
         self._timer = link.loop.call_later(wait_s, self._look)
 
     def _is_moving(self) -> bool:
-        """Whether there is nothing to ask: the peer has spoken, or takes what is written and may be
-        too busy to answer; or its answer would not be read."""
+        """Returns whether a ping is pointless: the peer has sent something, or is draining our
+        writes and may be too busy to reply, or its reply would not be read."""
         link = self._link
         before = self._unwritten_bytes
         self._unwritten_bytes = link.transport.get_write_buffer_size()
@@ -68,11 +71,11 @@ class KeepAlive:
 
 
 class Watch(KeepAlive):
-    """Tells the caller soon that a connection leads nowhere any more.
+    """The client's keep-alive, which detects a dead connection quickly.
 
-    Firewalls and address translation forget connections that rest, and then drop what comes by them
-    without a word. So a ping goes with the first call after a rest, and with calls that take long.
-    Before it gives a silent peer up, it calls `on_silence`.
+    Firewalls and NATs forget idle connections, and then silently drop their packets. So a ping
+    accompanies the first call after an idle period, and calls that take long. `on_silence` is
+    called before a silent peer is dropped.
     """
 
     __slots__ = ("_is_silent", "_on_silence", "_rest_s", "is_resting")
@@ -85,10 +88,10 @@ class Watch(KeepAlive):
         self._on_silence = on_silence
         self._is_silent = False
         self.is_resting = False
-        """Whether nothing was heard lately, nor asked: whoever calls now has to `wake` it."""
+        """Whether the connection is idle, so that the next call must invoke `wake`."""
 
     def wake(self) -> None:
-        """Something was asked after a rest."""
+        """Pings the peer, because a call was sent after an idle period."""
         self._timer.cancel()
         self._ask()
 
@@ -106,7 +109,7 @@ class Watch(KeepAlive):
             link.lose(f"the peer did not answer within {self._answer_s:g} s", abort=True)
         elif self._pinged:
             self._is_silent = True
-            # What is heard from now on still counts as an answer: this is no look.
+            # Skip `on_look`: the interval continues, and a late reply still counts.
             self._timer = link.loop.call_later(self._answer_s, self._look)
             self._on_silence()
         elif link.streams:

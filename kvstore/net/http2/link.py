@@ -1,8 +1,8 @@
-"""A connection, as both of its ends have it: frames as they come in, settings, pings, and its end.
+"""The part of an HTTP/2 connection common to both ends: frames, settings, pings and closing.
 
-Messages are written at once (outflow.py). What the peer leaves no room for waits in its stream, and
-`is_full` says so when much waits here or in the socket: whoever writes more than a bounded amount
-has to stop then, until `on_room` is called.
+Messages are written at once (outflow.py). Data that exceed the peer's flow-control window wait in
+their stream, and `Outflow.is_full` reports a backlog there or in the socket. A writer of unbounded
+data must then stop until `on_room` is called.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ _WRITE_BUFFER_BYTES: Final = 1 << 20
 _WAITING_BYTES_MAX: Final = 2 * MESSAGE_BYTES_MAX
 """The most bytes of incomplete messages, and of requests whose streams have not ended."""
 _CONTROL_FRAMES_MAX: Final = 10_000
-"""A peer may send so many frames in a row that carry nothing, between two looks of `keep_alive`."""
+"""The most consecutive frames without data that a peer may send between two keep-alive checks."""
 _PING_BYTES: Final = 8
 _LINGER_S: Final = 5.0
 PREFACE: Final = frames.PREFACE[3]
-"""What callers say first looks like a frame of this type, which is far too long."""
+"""The client preface parses as an oversized frame of this type."""
 _PREFACE_BYTES: Final = len(frames.PREFACE)
 _OTHER_PROTOCOL: Final = "it does not speak HTTP/2, as nodes of kvstore do"
-"""The reason given if the first frame is too long: any text that is no HTTP/2 looks like that."""
+"""The reason given if the first frame is too long, which is how any other protocol looks."""
 
 _SETTINGS: Final = (
     (Setting.HEADER_TABLE_SIZE, 0),
@@ -48,36 +48,39 @@ _SETTINGS_ACK: Final = frames.frame(FrameType.SETTINGS, frames.ACK, 0)
 
 
 class Link(asyncio.Protocol):
-    """See the module. One end or the other adds calls."""
+    """An HTTP/2 connection: parses incoming frames and dispatches them to its streams.
+
+    The subclasses ClientLink and ServerLink add the calls.
+    """
 
     def __init__(self, *, streams_max: int | None = None, is_direct: bool = True) -> None:
-        """`streams_max` is how many the peer may have under way. One that is not `is_direct` is
-        taken for any client of gRPC."""
+        """`streams_max` limits the peer's concurrent streams. A link that is not `is_direct` does
+        not identify itself as kvstore's, and is treated like any gRPC client."""
         self.loop: Final = asyncio.get_running_loop()
         self.transport: asyncio.Transport
         self.streams: dict[int, Stream] = {}
         self.is_closed = False
         self.peer_streams_max: int | None = None
-        """The most streams that the peer takes at once; None: it has not said."""
+        """The peer's limit on concurrent streams; None if it has announced none."""
         self.is_peer_direct = False
-        """Whether the peer has said that it is kvstore's client or a node."""
+        """Whether the peer has identified itself as a kvstore client or node."""
         self.waits_for_peer = False
-        """Whether this end sends its settings only when it has those of the peer."""
+        """Whether this end sends its settings only after it has received the peer's."""
         self.outflow: Final = Outflow()
         self._streams_max = streams_max
         self._is_direct = is_direct
         self._rest = b""
         self.waiting_bytes = 0
-        """See _WAITING_BYTES_MAX."""
+        """The buffered bytes of incomplete messages, and of requests whose streams are open."""
         self.expected: int | None = FrameType.SETTINGS
-        """The only type that the next frame may have: at first, and within a header block."""
+        """The required type of the next frame, at the start and within a header block."""
         self._header_stream = 0
         self._header_flags = 0
         self._header_block = b""
         self._received_bytes = 0
         self._control_frames = 0
         self.has_heard = True
-        """Whether the peer has said anything since keep-alive last looked."""
+        """Whether the peer has sent anything since the last keep-alive check."""
         self._keep_alive: KeepAlive | None = None
         self._on_frame: dict[int, Callable[[int, int, bytes], None]] = {
             FrameType.HEADERS: self._on_headers,
@@ -90,10 +93,10 @@ class Link(asyncio.Protocol):
             FrameType.WINDOW_UPDATE: self._on_window_update,
         }
 
-    # --- the transport's side
+    # --- asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """See asyncio.Protocol."""
+        """Stores the transport and sends the settings, unless `waits_for_peer` is set."""
         self.transport = self.outflow.transport = cast("asyncio.Transport", transport)
         self.transport.set_write_buffer_limits(high=_WRITE_BUFFER_BYTES)
         if not self.waits_for_peer:
@@ -109,20 +112,20 @@ class Link(asyncio.Protocol):
         self.transport.write(self._preface() + frames.settings(values) + _OPENING)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """See asyncio.Protocol."""
+        """Fails all calls, because the connection is gone."""
         self.lose(f"the connection was lost: {exc}" if exc else "the peer closed the connection")
 
     def pause_writing(self) -> None:
-        """See asyncio.Protocol."""
+        """Records that the transport's write buffer is full."""
         self.outflow.is_transport_full = True
 
     def resume_writing(self) -> None:
-        """See asyncio.Protocol."""
+        """Records that the write buffer has drained, and notifies the writers."""
         self.outflow.is_transport_full = False
         self.outflow.on_room()
 
     def data_received(self, data: bytes) -> None:
-        """See asyncio.Protocol."""
+        """Splits `data` into frames and handles them, buffering an incomplete last frame."""
         self.has_heard = True
         if self._rest:
             data = self._rest + data
@@ -150,7 +153,7 @@ class Link(asyncio.Protocol):
         self._rest = data[start:]
 
     def _take(self, kind: int, flags: int, number: int, payload: bytes) -> bool:
-        """Takes a frame; whether the connection goes on."""
+        """Handles one frame, and returns whether the connection is still open."""
         try:
             if self.expected is not None and kind != self.expected:
                 raise ValueError(f"a frame of type {kind} comes, not of type {self.expected}")
@@ -166,7 +169,7 @@ class Link(asyncio.Protocol):
             self.fail(ErrorCode.PROTOCOL_ERROR, str(problem))
         return not self.is_closed
 
-    # --- what comes in
+    # --- incoming frames
 
     def _on_data(self, flags: int, number: int, payload: bytes) -> None:
         self._received_bytes += len(payload)
@@ -177,7 +180,7 @@ class Link(asyncio.Protocol):
         if stream is None:
             if not number or self.is_new(number):
                 raise ValueError(f"DATA on stream {number}, which is not open")
-            return  # it was ended here while this was on its way
+            return  # this end closed the stream while the frame was in transit
         stream.received_bytes += len(payload)
         is_last = flags & frames.END_STREAM
         if stream.received_bytes >= _WINDOW_REFILL and not is_last:
@@ -199,7 +202,7 @@ class Link(asyncio.Protocol):
                 stream.on_end()
 
     def _take_messages(self, stream: Stream, data: bytes) -> bool:
-        """Whether the stream goes on."""
+        """Passes `data` to `stream`, and returns whether the stream is still usable."""
         before = len(stream.partial)
         try:
             stream.take_data(data, MESSAGE_BYTES_MAX)
@@ -222,7 +225,7 @@ class Link(asyncio.Protocol):
     def _on_continuation(self, flags: int, number: int, payload: bytes) -> None:
         if not number or number != self._header_stream:
             raise ValueError("CONTINUATION continues nothing")
-        # The call of a block that is too long fails, so the rest of the block is not kept.
+        # An oversized header block fails its call, so the rest of the block is discarded.
         block = self._header_block
         self._take_block(number, block if len(block) > READ_BYTES_MAX else block + payload, flags)
 
@@ -320,10 +323,10 @@ class Link(asyncio.Protocol):
         if self._control_frames > _CONTROL_FRAMES_MAX:
             raise Violation(ErrorCode.ENHANCE_YOUR_CALM, "too many frames that carry nothing")
 
-    # --- what goes out
+    # --- ending streams
 
     def reset(self, stream: Stream, code: ErrorCode) -> None:
-        """Ends a stream at once, without a word more."""
+        """Aborts a stream with RST_STREAM."""
         if self.forget(stream.number) is not None:
             self.transport.write(frames.reset_stream(stream.number, code))
 
@@ -337,35 +340,34 @@ class Link(asyncio.Protocol):
             self.outflow.drop(number)
         return stream
 
-    # --- its end
+    # --- keep-alive and closing
 
     def keep_alive(self, idle_s: float, answer_s: float, *, without_calls: bool = False) -> None:
-        """From now on asks a peer that has said nothing for `idle_s`, and gives it up when it does
-        not answer within `answer_s`; while there are no streams, only if `without_calls`."""
+        """Starts pinging a peer that is silent for `idle_s`, and drops the connection if no reply
+        comes within `answer_s`. Without open streams, pings only if `without_calls` is set."""
         self._keep_alive = KeepAlive(self, idle_s, answer_s, without_calls=without_calls)
 
     def on_look(self) -> None:
-        """Keep-alive looks after the connection: what was counted between two looks starts anew."""
+        """Starts a new keep-alive interval: resets the control frame count and `has_heard`."""
         self._control_frames = 0
         self.has_heard = False
 
     def expect_control(self) -> None:
-        """A message was sent, which the peer may confirm by updates and pings: that is no flood."""
+        """Resets the flood counter, since a sent message may draw window updates and pings."""
         self._control_frames = 0
 
     def ping(self) -> None:
-        """Asks the peer to say something."""
+        """Sends a PING."""
         self.transport.write(frames.frame(FrameType.PING, 0, 0, bytes(_PING_BYTES)))
 
     def fail(self, code: ErrorCode, reason: str) -> None:
-        """Ends the connection for something that the peer did."""
+        """Closes the connection with a GOAWAY, because the peer violated the protocol."""
         if not self.is_closed:
             self.transport.write(frames.goaway(self.last_stream(), code, reason))
             self.lose(reason)
 
     def lose(self, reason: str, *, abort: bool = False) -> None:
-        """The connection is over: all calls are told, and it is closed, if need be (`abort`)
-        without what was written and has not gone out."""
+        """Closes the connection and notifies all calls. With `abort`, unsent data are discarded."""
         if self.is_closed:
             return
         self.is_closed = True
@@ -382,43 +384,42 @@ class Link(asyncio.Protocol):
         self.on_over(reason)
         self.outflow.on_room()
 
-    # --- what the two ends do differently
+    # --- hooks for the client and the server
 
     def _preface(self) -> bytes:
         return b""
 
     def is_new(self, number: int) -> bool:
-        """Whether the peer has not opened this stream yet."""
+        """Returns whether stream `number` has never been opened."""
         raise NotImplementedError
 
     def last_stream(self) -> int:
-        """The last one that the peer has opened."""
+        """Returns the number of the last stream that the peer has opened."""
         return 0
 
     def on_new_stream(self, number: int, block: bytes, *, is_last: bool) -> None:
-        """Headers have come of a stream that is not open."""
+        """Called when headers arrive for a stream that is not open."""
 
     def on_settings(self) -> None:
-        """The peer has said what it takes."""
+        """Called when the peer's settings have arrived."""
 
     def on_goaway(self, last: int, reason: str) -> None:
-        """The peer serves no streams above `last`."""
+        """Called on GOAWAY: the peer serves no streams above `last`."""
 
     def is_deaf(self) -> bool:
-        """Whether the peer is not read from, so that its answer to a ping would not be heard."""
+        """Returns whether reading is paused, so that a reply to a ping would not be seen."""
         return False
 
     def is_spent(self) -> bool:
-        """Whether nothing will be asked on this connection any more."""
+        """Returns whether the connection will carry no more calls."""
         return False
 
     def on_over(self, reason: str) -> None:
-        """The connection is over, and all calls have been told."""
+        """Called after the connection has closed and all calls have been notified."""
 
 
 def hang_up(transport: asyncio.WriteTransport) -> None:
-    """Closes a connection as soon as what was written to it has gone out; the peer has a few
-    seconds to take it."""
+    """Closes a connection once its buffered data are sent, or aborts it after a few seconds."""
     transport.close()
     if transport.get_write_buffer_size():
         asyncio.get_running_loop().call_later(_LINGER_S, transport.abort)

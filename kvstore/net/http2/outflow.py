@@ -1,7 +1,7 @@
-"""Sends messages on a connection, as far as the peer leaves room for them (RFC 9113, 5.2).
+"""Sends messages on a connection, subject to HTTP/2 flow control (RFC 9113, 5.2).
 
-A message is written at once where the windows of its stream and of the connection have room for all
-of it, in one frame. Else it waits in its stream, and goes out piece by piece as windows are opened.
+A message that fits into one frame, and into the windows of its stream and connection, is written at
+once. Otherwise it waits in its stream, and is sent piece by piece as the windows open.
 """
 
 from __future__ import annotations
@@ -19,28 +19,28 @@ _DATA: Final = int(FrameType.DATA)
 
 
 class Outflow:
-    """See the module. Of one connection; its transport is set as soon as there is one."""
+    """The flow-controlled sending side of a connection. `transport` is set once it is connected."""
 
     def __init__(self) -> None:
         self.transport: asyncio.Transport
         self.on_room: Callable[[], None] = lambda: None
-        """Told when there may be room again."""
+        """Called when there may be space to send again."""
         self.stream_window = frames.WINDOW_DEFAULT
-        """The window of a stream that opens now."""
+        """The initial window of a new stream."""
         self.frame_bytes = frames.FRAME_BYTES_DEFAULT
-        """The most bytes of one frame."""
+        """The maximum size of a frame."""
         self.is_transport_full = False
         self._window = frames.WINDOW_DEFAULT
         self._blocked: dict[int, Stream] = {}
 
     @property
     def is_blocked(self) -> bool:
-        """Whether something waits for room in a window."""
+        """Whether any data are waiting for a window to open."""
         return bool(self._blocked)
 
     @property
     def is_full(self) -> bool:
-        """Whether so much waits to be sent that no more should be handed over."""
+        """Whether writers should pause, because the socket or a window is full."""
         return self.is_transport_full or bool(self._blocked)
 
     def send(
@@ -52,11 +52,10 @@ class Outflow:
         before: bytes = b"",
         after: bytes = b"",
     ) -> bool:
-        """Sends a message of a stream behind the frames `before` it, as soon as the peer has room.
-        Whether the frames `after` it are sent, too: if not, `stream.on_sent` has to see to
-        them.
+        """Sends the frames `before`, then `message` as soon as the windows allow.
 
-        All with one write where it fits: a write wakes the peer.
+        Returns whether the frames `after` were sent too. If not, `stream.on_sent` must send them.
+        Everything goes in one write if it fits, because each write wakes the peer.
         """
         size = PREFIX_BYTES + len(message)
         stream.is_sending_done = is_last
@@ -80,7 +79,7 @@ class Outflow:
         return False
 
     def open(self, increment: int) -> None:
-        """The peer has opened the connection's window by so much."""
+        """Widens the connection's window by `increment`, and sends data that waited for it."""
         was_shut = self._window <= 0
         self._window += increment
         _check_window(self._window)
@@ -88,7 +87,7 @@ class Outflow:
             self.pump()
 
     def open_stream(self, stream: Stream, increment: int) -> bool:
-        """The peer has opened a stream's window by so much; whether something waited for that."""
+        """Widens a stream's window by `increment`. Returns whether the stream was blocked."""
         stream.send_window += increment
         _check_window(stream.send_window)
         if stream.number not in self._blocked:
@@ -98,8 +97,7 @@ class Outflow:
         return True
 
     def resize_streams(self, size: int, streams: Iterable[Stream]) -> None:
-        """The peer has said with how much the windows of streams begin: those that are open, all of
-        `streams`, change by the difference."""
+        """Sets the initial stream window, and adjusts the open `streams` by the difference."""
         if size > frames.WINDOW_MAX:
             raise Violation(ErrorCode.FLOW_CONTROL_ERROR, f"a window has {size} bytes")
         for stream in streams:
@@ -108,7 +106,7 @@ class Outflow:
         self.stream_window = size
 
     def pump(self) -> None:
-        """Sends of all that waits as much as there is room for, stream by stream."""
+        """Sends as much waiting data as the windows allow, stream by stream."""
         if self._blocked:
             for stream in list(self._blocked.values()):
                 if self._window <= 0:
@@ -118,16 +116,16 @@ class Outflow:
             self._say_room()
 
     def drop(self, number: int) -> None:
-        """A stream has ended: nothing of it waits any more."""
+        """Discards the waiting data of a stream that has ended."""
         if self._blocked.pop(number, None) is not None:
             self._say_room()
 
     def close(self) -> None:
-        """The connection is over: nothing waits any more."""
+        """Discards all waiting data, because the connection has closed."""
         self._blocked = {}
 
     def _push(self, stream: Stream) -> None:
-        """Sends of what waits on a stream as much as there is room for."""
+        """Sends as much of a stream's waiting data as the windows allow."""
         while stream.unsent:
             room = min(self._window, stream.send_window, self.frame_bytes)
             data = stream.unsent[0]

@@ -1,4 +1,4 @@
-"""Decides by its headers whether a request is a gRPC call that this node answers."""
+"""Decides from its headers whether a request is a gRPC call that this node serves."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kvstore.net.status import NO_TRAILERS, NODE_KEY, OTHER_NODE, REASON_KEY, Co
 
 
 class Refused(Exception):
-    """A request is answered with the header block `response` alone, and no handler sees it."""
+    """Refuses a request before any handler sees it. `response` is the header block to send."""
 
     def __init__(
         self,
@@ -26,7 +26,7 @@ class Refused(Exception):
 
 
 def handler_for(headers: Mapping[str, str], methods: Mapping[str, Handler]) -> Handler:
-    """The handler of the request with these headers. Raises Refused.
+    """Returns the handler for a request with these headers, or raises Refused.
 
     A request that is not gRPC gets an HTTP error, because its sender would take 200 for success.
     """

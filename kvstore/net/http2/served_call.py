@@ -1,4 +1,4 @@
-"""A call as its server has it: its messages as they come in, and what its handler knows of it."""
+"""The server's side of a call: receives its messages, runs its handler and sends the response."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _ENCODINGS: Final = ("gzip", "deflate")
 _ACCEPTED: Final = {"grpc-accept-encoding": ",".join(("identity", *_ENCODINGS))}
 _MAY_BE_DONE: Final = {OUTCOME_KEY: Outcome.UNKNOWN.value}
 _SMALL_BYTES: Final = 16 << 10
-"""Requests up to that size are not counted: the number of calls bounds them."""
+"""Requests up to this size are not counted, because the limit on calls bounds their total."""
 _STREAM_UNPACKED_BYTES_MAX: Final = 1 << 20
 """The most bytes that all compressed messages of a client stream may expand to."""
 
@@ -41,25 +41,25 @@ _log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Handler:
-    """Answers one method. Raises CallFailed for an end without an answer."""
+    """The handler of one method. It raises CallFailed to end the call with an error status."""
 
     answer: Callable[[Any, Any], Awaitable[Any]]
-    """Gets the request and the ServedCall."""
+    """The handler function, which is called with the request and the ServedCall."""
     decode: Callable[[bytes], Any]
     encode: Callable[[Any], bytes]
     reads_many: bool = False
-    """The caller sends many messages: `answer` reads them from the call, and gets None."""
+    """Client streaming: `answer` gets None as its request, and reads the messages from the call."""
     writes_many: bool = False
-    """`answer` writes its answers to the call, and returns None."""
+    """Server streaming: `answer` writes its responses to the call, and returns None."""
     request_bytes_max: Callable[[], int] | None = None
     """Returns the size limit of a request, which is checked before the request is buffered or
     decompressed. None: MESSAGE_BYTES_MAX."""
     node_id: str = ""
-    """The node that answers: calls that are meant for another one are refused. Empty: any node."""
+    """The serving node, which refuses calls meant for another node. If empty, it refuses none."""
 
 
 class ServedCall(Stream):
-    """A call, and what its handler knows of it."""
+    """A call in progress on the server, and the context object that its handler receives."""
 
     __slots__ = (
         "_admitted_bytes",
@@ -88,7 +88,7 @@ class ServedCall(Stream):
     ) -> None:
         super().__init__(number, link.outflow.stream_window)
         self.headers = headers
-        """All that the caller has sent before its request."""
+        """The request headers."""
         self._link = link
         self._handler = handler
         self._deadline_s = None if timeout_s is None else link.loop.time() + timeout_s
@@ -99,30 +99,29 @@ class ServedCall(Stream):
         self._unpacked_bytes = 0
         """The size of all compressed messages so far, after decompression."""
         self._has_ended = False
-        """Whether the caller has said all."""
+        """Whether the client has finished sending."""
         self._has_begun = False
-        """Whether the answer is on the way, or the first of many."""
+        """Whether the response, or the first of many, has been started."""
         self._reader: asyncio.Future[None] | None = None
         self._taker: Callable[[Any], None] | None = None
-        """See `take_all`."""
+        """The callback of `take_all`, while that is running."""
         self.task: asyncio.Task[None] | None = None
         self._on_done: list[DoneCallback] | None = None
 
-    # --- what handlers ask
+    # --- for handlers
 
     def peer(self) -> str:
-        """The caller's address."""
+        """Returns the client's address."""
         return self._link.peer
 
     @property
     def caller(self) -> Caller:
-        """Who has opened the connection."""
+        """The identity of the client that opened the connection."""
         return self._link.caller
 
     @property
     def visits(self) -> dict[Any, Any]:
-        """For handlers to keep what they have found out about callers, as long as the connection
-        stands."""
+        """What handlers have learned about callers, cached for the duration of the connection."""
         return self._link.visits
 
     def end(self, problem: CallFailed) -> None:
@@ -131,19 +130,19 @@ class ServedCall(Stream):
         self._stop()
 
     def time_remaining(self) -> float | None:
-        """Seconds until the caller gives up; None: it waits for as long as it takes."""
+        """Returns the seconds until the call's deadline, or None if it has none."""
         if self._deadline_s is None:
             return None
         return max(0.0, self._deadline_s - self._link.loop.time())
 
     def add_done_callback(self, callback: DoneCallback) -> None:
-        """`callback` is told when the handler has ended and its answer has left."""
+        """Registers `callback` to run when the handler has finished and its response is sent."""
         if self._on_done is None:
             self._on_done = []
         self._on_done.append(callback)
 
     async def read(self) -> Any:
-        """The next message of the caller; None after the last one."""
+        """Returns the client's next message, or None after the last one."""
         while not self._inbox:
             if self._has_ended:
                 return None
@@ -155,10 +154,9 @@ class ServedCall(Stream):
         return self._decoded(message)
 
     async def take_all(self, take: Callable[[Any], None]) -> None:
-        """Has `take` called with each message of the caller, until there are no more. Raises what
-        `take` raises.
+        """Calls `take` with each message until the client finishes. Raises what `take` raises.
 
-        Messages are taken as soon as they come in. `read` would first have to wake the handler.
+        Messages are handled as soon as they arrive, whereas `read` must first wake the handler.
         """
         while self._inbox:
             take(await self.read())
@@ -172,7 +170,7 @@ class ServedCall(Stream):
             self._taker = None
 
     async def write(self, message: Any) -> None:
-        """Sends one of many answers; returns when the caller has room for the next."""
+        """Sends one message of a response stream, and waits until there is space for the next."""
         before = b"" if self._has_begun else frames.headers(self.number, RESPONSE_BLOCK)
         self._has_begun = True
         self._link.outflow.send(self, self._handler.encode(message), before=before)
@@ -187,10 +185,10 @@ class ServedCall(Stream):
         except Exception as problem:  # whatever a deserializer raises
             raise CallFailed(Code.INTERNAL, f"unreadable: {problem}", NOT_READ) from problem
 
-    # --- what comes in
+    # --- incoming events
 
     def on_headers(self, block: bytes, *, is_last: bool) -> None:
-        """See Stream."""
+        """Treats request trailers as the end of the stream. Raises ValueError for other headers."""
         with suppress(HeadersTooLarge):  # the trailers of a request mean nothing in gRPC
             self._link.blocks.read(block)
         if not is_last:
@@ -198,7 +196,7 @@ class ServedCall(Stream):
         self.on_end()
 
     def unpacked(self, message: bytes) -> bytes:
-        """See Stream. Clients of gRPC may be set to compress."""
+        """Decompresses a gzip or deflate message within the size limit, or raises CallFailed."""
         encoding = self.headers.get("grpc-encoding", "identity")
         if encoding == "identity":
             raise CallFailed(
@@ -234,13 +232,14 @@ class ServedCall(Stream):
             raise CallFailed(Code.RESOURCE_EXHAUSTED, sentence)
 
     def on_partial(self) -> None:
-        """See Stream. Streams of other nodes have a bound of their own."""
+        """Checks the size of an incomplete message, and reserves capacity for it. Streams from
+        other nodes have their own limit, and reserve nothing."""
         self._check_size(self.wanted_bytes - PREFIX_BYTES)
         if not self._handler.reads_many:
             self._count(self.wanted_bytes)
 
     def _count(self, size: int) -> None:
-        """Counts a request of `size` bytes, until the call is over."""
+        """Reserves capacity for a request of `size` bytes until the call ends."""
         if size <= _SMALL_BYTES or self._admitted_bytes:
             return
         if not self._link.admit(self._link.peer, size):
@@ -252,7 +251,7 @@ class ServedCall(Stream):
         self._admitted_bytes = size
 
     def on_message(self, message: bytes) -> None:
-        """See Stream. The only request of a call waits for the call's end."""
+        """Passes on a streamed message, or keeps a single request until its stream ends."""
         self._check_size(len(message))
         if self._handler.reads_many:
             if self._has_ended:
@@ -275,12 +274,12 @@ class ServedCall(Stream):
         try:
             take(self._decoded(message))
         except Exception as problem:  # `take_all` raises it
-            self._taker = None  # nothing more, until it does
+            self._taker = None  # deliver nothing more until then
             if self._reader is not None and not self._reader.done():
                 self._reader.set_exception(problem)
 
     def on_end(self) -> None:
-        """See Stream."""
+        """Handles the end of the request stream: starts the handler, or wakes a streaming one."""
         if self._has_ended:
             raise Violation(ErrorCode.STREAM_CLOSED, f"stream {self.number} ends twice")
         self._has_ended = True
@@ -292,7 +291,7 @@ class ServedCall(Stream):
             self._start()
 
     def on_unusable(self, problem: CallFailed) -> None:
-        """See Stream."""
+        """Fails the call with `problem`, or resets its stream if the response has begun."""
         if self._has_begun:
             self._link.reset(self, ErrorCode.INTERNAL_ERROR)
         else:
@@ -300,16 +299,16 @@ class ServedCall(Stream):
         self._stop()
 
     def on_reset(self, code: int) -> None:
-        """See Stream."""
+        """Cancels the handler, because the client has reset the stream."""
         self._stop()
 
     def on_lost(self, reason: str) -> None:
-        """See Stream."""
+        """Releases the request's capacity and cancels the handler."""
         self.on_gone()
         self._stop()
 
     def on_gone(self) -> None:
-        """See Stream. The request takes no room any more."""
+        """Releases the capacity that was reserved for the request."""
         size, self._admitted_bytes = self._admitted_bytes, 0
         if size:
             self._link.release(self._link.peer, size)
@@ -366,8 +365,8 @@ class ServedCall(Stream):
         if not self._link.is_stopping:
             self._finish(CallFailed(Code.CANCELLED, "the call was cancelled"))
         elif not self.unsent:
-            # Clients take trailers behind half a message for INTERNAL. There the end of the
-            # connection, which follows, says UNAVAILABLE.
+            # Clients report trailers after half a message as INTERNAL. In that case none are sent,
+            # and closing the connection yields UNAVAILABLE.
             self._finish(CallFailed(Code.UNAVAILABLE, "the node is stopping"))
 
     def _request(self) -> Any:
@@ -375,10 +374,10 @@ class ServedCall(Stream):
             raise CallFailed(Code.INTERNAL, f"{len(self._inbox)} messages came, not one", NOT_READ)
         return self._decoded(self._inbox.popleft())
 
-    # --- its end
+    # --- ending the call
 
     def _respond(self, body: bytes) -> None:
-        """Sends the only response, and the trailers behind it."""
+        """Sends the only response, followed by the trailers."""
         link, number = self._link, self.number
         if link.streams.get(number) is not self:
             return
@@ -389,7 +388,7 @@ class ServedCall(Stream):
             link.forget(number)
 
     def on_sent(self) -> None:
-        """See Stream."""
+        """Wakes a streaming handler, or sends the trailers after the only response."""
         if self._handler.writes_many:
             self._link.wake_writers()
         else:
@@ -402,7 +401,7 @@ class ServedCall(Stream):
         self._end(trailers if self._has_begun else RESPONSE_BLOCK + trailers)
 
     def _end(self, trailers: bytes) -> None:
-        """Where the caller would go on sending, it is told not to."""
+        """Sends the trailers, and resets the stream if the client is still sending."""
         link = self._link
         if link.streams.get(self.number) is self:
             link.transport.write(frames.headers(self.number, trailers, is_last=True))

@@ -1,4 +1,4 @@
-"""The server's end of a connection: runs the handlers of gRPC's services, for any client."""
+"""The server's end of a connection: runs the handlers of gRPC services, for any client."""
 
 from __future__ import annotations
 
@@ -24,21 +24,21 @@ from kvstore.security.tls_contexts import names_of
 
 _STREAMS_MAX: Final = 4096
 _HANDSHAKE_S: Final = 5.0
-"""A caller that has not said by then what it takes is sent away."""
+"""A client that has not sent its settings within this time is disconnected."""
 _INBOX_BYTES_MAX: Final = 8 << 20
 """If a handler has more unread bytes than this, the node stops reading from the peer."""
 
 
 class ServerLink(Link):
-    """See the module. It is among `links` while it is open.
+    """The server's end of an HTTP/2 connection. It is listed in `links` while it is open.
 
-    With a `refusal` only streams of messages are taken, which other nodes open; any other call is
-    told that sentence, and the connection ends. Without `methods`, kvstore's own clients are told
-    at once, by a GOAWAY behind the settings. Others are told when they call: gRPC's library takes
-    such a GOAWAY for a reason to connect again, until the deadline.
+    With a `refusal`, only client-streaming calls are accepted, which other nodes open. Any other
+    call fails with that message, and the connection is closed. If `methods` is also empty,
+    kvstore's own clients are told at once, by a GOAWAY after the settings. Other clients are told
+    when they call, because grpcio reacts to such a GOAWAY by reconnecting until the deadline.
 
-    `admit` counts what a large request will take, or says that there is no room for it; `release`
-    is told when that call is over.
+    `admit` reserves capacity for a large request, or returns False if there is none. `release`
+    frees it when the call ends.
     """
 
     def __init__(
@@ -70,63 +70,62 @@ class ServerLink(Link):
         self._writers: list[asyncio.Future[None]] = []
         self.outflow.on_room = self.wake_writers
         self.peer = ""
-        """The address at the other end; empty where there is none to be told."""
+        """The peer's address; empty if it is unavailable."""
         self.caller = Caller("")
-        """What the connection itself has proven."""
+        """The identity that the connection itself has proven, by its certificate."""
         self.visits: dict[Any, Any] = {}
-        """See ServedCall."""
+        """What handlers have learned about callers, cached for the duration of the connection."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """See Link."""
+        """Registers the link in `links`, starts the handshake timeout and notes the peer."""
         super().connection_made(transport)
         self._links[self] = None
         self._timeout = self.loop.call_later(_HANDSHAKE_S, self.refuse_idle)
-        with contextlib.suppress(AttributeError):  # of uvloop, where the peer has hung up
+        with contextlib.suppress(AttributeError):  # from uvloop, if the peer has hung up
             if name := transport.get_extra_info("peername"):
                 self.peer = f"[{name[0]}]:{name[1]}"
         self.caller = Caller(self.peer)
 
     @property
     def has_methods(self) -> bool:
-        """Whether the caller may ask for anything."""
+        """Whether any method is served on this connection."""
         return bool(self._methods)
 
     def identify(self, connection: ssl.SSLObject) -> str:
-        """Takes note of what the caller's certificate says, after the handshake; see
-        EncryptedTransport."""
+        """Records the identity in the client's certificate after the TLS handshake. As the `check`
+        of EncryptedTransport, it returns an empty string to accept the connection."""
         node, user = names_of(connection)
         self.caller = replace(self.caller, node=node, user=user, is_encrypted=True)
         return ""
 
-    # --- reading no more than is worked off
+    # --- backpressure
 
     def pause_writing(self) -> None:
-        """See Link: who does not read what is answered is not listened to."""
+        """Stops reading from a client that does not read its responses."""
         super().pause_writing()
         self._pause(0)
 
     def resume_writing(self) -> None:
-        """See Link."""
+        """Resumes reading once the client has read its responses."""
         super().resume_writing()
         self._resume(0)
 
     async def has_room_for(self, call: ServedCall) -> None:
-        """Returns when nothing of `call` waits here any more, and the socket takes more; or when
-        nobody is there to read it."""
+        """Waits until `call` has no unsent data and the socket takes more, or the link closes."""
         while (call.unsent or self.outflow.is_transport_full) and not self.is_closed:
             turn = self.loop.create_future()
             self._writers.append(turn)
             await turn
 
     def wake_writers(self) -> None:
-        """There may be room."""
+        """Wakes the handlers that wait in `has_room_for`."""
         writers, self._writers = self._writers, []
         for turn in writers:
             if not turn.done():
                 turn.set_result(None)
 
     def pace(self, call: ServedCall, unread_bytes: int) -> None:
-        """The handler of `call` has so much to read."""
+        """Pauses or resumes reading, depending on the `unread_bytes` of the handler of `call`."""
         if unread_bytes > _INBOX_BYTES_MAX:
             self._pause(call.number)
         elif self._paused:
@@ -142,13 +141,14 @@ class ServerLink(Link):
             self.transport.resume_reading()
 
     def is_deaf(self) -> bool:
-        """See Link. A caller that does not read (stream 0) is not excused."""
+        """Returns whether reading is paused for a slow handler. A pause for a client that does not
+        read (stream 0) does not count."""
         return any(self._paused)
 
     # --- calls
 
     def on_settings(self) -> None:
-        """See Link."""
+        """Ends the handshake timeout, or sends kvstore's clients away if all calls are refused."""
         if self._refusal:
             if self.is_peer_direct and not self._methods:
                 self.go_away(self._refusal)
@@ -156,15 +156,15 @@ class ServerLink(Link):
             self._timeout.cancel()
 
     def is_new(self, number: int) -> bool:
-        """See Link."""
+        """Returns whether the client has never opened stream `number`."""
         return number > self._last or number % 2 == 0
 
     def last_stream(self) -> int:
-        """See Link."""
+        """Returns the number of the last stream that the client has opened."""
         return self._last
 
     def on_new_stream(self, number: int, block: bytes, *, is_last: bool) -> None:
-        """See Link."""
+        """Starts the call that the headers in `block` open, or refuses it."""
         try:
             headers: Mapping[str, str] | HeadersTooLarge = self.blocks.read(block)
         except HeadersTooLarge as problem:
@@ -172,7 +172,7 @@ class ServerLink(Link):
         if number % 2 == 0:
             raise ValueError(f"a caller opens stream {number}")
         if number <= self._last:
-            return  # trailers of a call that has ended here
+            return  # trailers of a call that this end has finished
         self._last = number
         # Handlers of calls that were reset may still be ending: they count, too.
         if self._is_going_away or max(len(self.streams), len(self.tasks)) >= _STREAMS_MAX:
@@ -191,7 +191,7 @@ class ServerLink(Link):
             call.on_end()
 
     def _call_for(self, number: int, headers: Mapping[str, str] | HeadersTooLarge) -> ServedCall:
-        """The call that these headers open. Raises Refused."""
+        """Returns the call that these headers open, or raises Refused."""
         if isinstance(headers, HeadersTooLarge):
             status = HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE
             raise Refused(Code.RESOURCE_EXHAUSTED, str(headers), status=status)
@@ -207,7 +207,7 @@ class ServerLink(Link):
         return ServedCall(self, number, handler, timeout_s, headers)
 
     def forget(self, number: int) -> Stream | None:
-        """See Link."""
+        """Drops a stream that has ended and returns it, if any. Wakes `stop` after the last one."""
         if self._paused:
             self._resume(number)
         stream = super().forget(number)
@@ -215,23 +215,23 @@ class ServerLink(Link):
             self._drained.set_result(None)
         return stream
 
-    # --- its end
+    # --- closing
 
     def go_away(self, reason: str = "the node is stopping") -> None:
-        """Takes no new calls from now on."""
+        """Sends a GOAWAY, and refuses new calls from now on."""
         if not self.is_closed and not self._is_going_away:
             self._is_going_away = True
             self.transport.write(frames.goaway(self._last, ErrorCode.NO_ERROR, reason))
 
     def refuse_idle(self) -> None:
-        """Ends a connection that has said nothing, or has a `refusal` and no other node uses it."""
+        """Closes a silent or refused connection, unless it has open streams."""
         if not self.streams:
             reason = self._refusal or f"nothing was said for {_HANDSHAKE_S:g} s"
             self.go_away(reason)
             self.lose(reason)
 
     async def stop(self, grace_s: float | None) -> None:
-        """Ends it: calls under way may go on for `grace_s`."""
+        """Closes the connection, after giving the calls in flight up to `grace_s` to finish."""
         self.go_away()
         if self.streams and grace_s:
             self._drained = self.loop.create_future()
@@ -244,10 +244,10 @@ class ServerLink(Link):
         self.lose("the node has stopped")
 
     def on_goaway(self, last: int, reason: str) -> None:
-        """See Link: the caller opens no more; what is under way goes on."""
+        """Does nothing: the client opens no more streams, and its calls in flight continue."""
 
     def on_over(self, reason: str) -> None:
-        """See Link."""
+        """Wakes `stop`, cancels the handshake timeout and removes the link from `links`."""
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
         if self._timeout is not None:

@@ -1,4 +1,4 @@
-"""One stream of a connection: its windows, what waits to be sent, and messages as they come in."""
+"""One HTTP/2 stream: its flow-control windows, unsent data and incoming messages."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ PREFIX_BYTES: Final = _PREFIX.size
 
 
 class Stream:
-    """See the module; calls are made of it."""
+    """An HTTP/2 stream that reassembles gRPC messages. Calls subclass it and override its hooks."""
 
     __slots__ = (
         "held_bytes",
@@ -30,53 +30,53 @@ class Stream:
         self.number = number
         self.send_window = send_window
         self.unsent: deque[memoryview] = deque()
-        """Bytes that no window has had room for."""
+        """Bytes that wait for space in a flow-control window."""
         self.is_sending_done = False
-        """Whether the last frame has been handed over, or stands at the end of `unsent`."""
+        """Whether the last frame has been written, or is queued at the end of `unsent`."""
         self.received_bytes = 0
         """The bytes received since the peer's window was last opened."""
         self.partial = bytearray()
         """The bytes of an incomplete message."""
         self.wanted_bytes = PREFIX_BYTES
-        """The next step needs so many bytes of `partial`."""
+        """The length that `partial` must reach before parsing can continue."""
         self.held_bytes = 0
         """The size of a complete request that waits for the end of its stream."""
 
     def on_headers(self, block: bytes, *, is_last: bool) -> None:
-        """Headers, or trailers, have come. Raises ValueError for what cannot be read."""
+        """Called when headers or trailers arrive. Raises ValueError if they are malformed."""
 
     def on_message(self, message: bytes) -> None:
-        """A message has come in whole; raises CallFailed for one too many."""
+        """Called with each complete message. Raises CallFailed for one message too many."""
 
     def on_partial(self) -> None:
-        """A message has begun, and will have `wanted_bytes`; raises CallFailed where there is no
-        room for it."""
+        """Called while a message of `wanted_bytes` is incomplete. Raises CallFailed if there is no
+        capacity for it."""
 
     def on_unusable(self, problem: CallFailed) -> None:
-        """A message cannot be taken: the call is over."""
+        """Called when a message cannot be accepted, which ends the call."""
 
     def on_sent(self) -> None:
-        """All that waited here is on its way."""
+        """Called when all of `unsent` has been written."""
 
     def on_end(self) -> None:
-        """The peer sends nothing more."""
+        """Called when the peer has finished sending."""
 
     def on_reset(self, code: int) -> None:
-        """The peer ended the stream at once."""
+        """Called when the peer resets the stream."""
 
     def on_lost(self, reason: str) -> None:
-        """The connection is gone."""
+        """Called when the connection is lost."""
 
     def on_gone(self) -> None:
-        """The connection has no such stream any more."""
+        """Called when the stream is removed from its connection."""
 
     def unpacked(self, message: bytes) -> bytes:
-        """The content of a compressed message."""
+        """Decompresses a message. By default, compressed messages raise CallFailed."""
         raise CallFailed(Code.INTERNAL, "a message is compressed, which nobody asked for")
 
     def take_data(self, data: bytes, message_bytes_max: int) -> None:
-        """Hands on the messages that `data` completes. Raises CallFailed where the call is over for
-        one that cannot be taken."""
+        """Passes the messages that `data` completes to `on_message`. Raises CallFailed if a message
+        cannot be accepted, which ends the call."""
         if self.partial:
             self.partial += data
             if len(self.partial) < self.wanted_bytes:
@@ -105,5 +105,5 @@ class Stream:
 
 
 def prefix_of(message: bytes) -> bytes:
-    """The prefix that gRPC writes before a message."""
+    """Returns the length prefix that gRPC writes before a message."""
     return _PREFIX.pack(0, len(message))

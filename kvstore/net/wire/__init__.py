@@ -1,1 +1,5 @@
-"""Converts between generated messages and the values that nodes and clients work with."""
+"""Converts between generated messages and the values that nodes and clients work with.
+
+`peer` encodes the rounds that nodes exchange, `common` their most frequent Raft messages, and `map`
+the cluster map.
+"""

@@ -1,11 +1,11 @@
-"""The messages that there are most of, as rows of numbers: `CommonMessages` in
+"""Encodes the most frequent Raft messages as rows of numbers: `CommonMessages` in
 proto/cluster/v1/peer.proto.
 
-A round of a node that leads many groups has dozens of them. So they cost a conversion of one list
-instead of an object and some fields each.
+A round of a node that leads many groups carries dozens of appends and heartbeats. As rows, they
+cost one list conversion instead of an object and several fields each.
 
-Here and in other frequent calls, repeated fields are read by a slice. That takes half the time of
-`list()` or a loop, at whose end protobuf raises an error and formats its text.
+Here and on other hot paths, repeated fields are read with a slice. That takes half the time of
+`list()` or a loop, which protobuf ends by raising an error and formatting its text.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _ENTRY_KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
 class CommonRows:
-    """Gathers the common messages of one round."""
+    """Collects the appends and heartbeats of one round, and their responses, as rows."""
 
     __slots__ = ("_entries", "_numbers", "_stays")
 
@@ -55,7 +55,7 @@ class CommonRows:
         self._stays: list[int] = []
 
     def add(self, group: GroupId, message: PeerMessage) -> bool:
-        """Takes a message, if it is of a common kind; whether it is."""
+        """Adds `message` if it is of a common kind, and returns whether it was added."""
         put = self._numbers.extend
         if isinstance(message, AppendRequest):
             entries = message.entries
@@ -80,7 +80,7 @@ class CommonRows:
         return True
 
     def put_into(self, encoded: pb.Round) -> None:
-        """Puts all that was added where it is sent from."""
+        """Writes the collected messages into the round `encoded`."""
         if not self._numbers:
             return
         common = encoded.common
@@ -96,8 +96,10 @@ class CommonRows:
 def decode_common(
     sending: ReplicaId, receiving: ReplicaId, common: pb.CommonMessages
 ) -> list[GroupMessage]:
-    """The messages in `common`, which went from one node to another; raises CodecError where its
-    lists do not fit together or hold kinds that are not known here."""
+    """Decodes the messages in `common`, sent from node `sending` to node `receiving`.
+
+    Raises CodecError if its lists are inconsistent or contain an unknown kind.
+    """
     sender, to = member_of(sending, 0), member_of(receiving, 0)
     numbers: list[int] = common.numbers[:]
     if len(numbers) % _ROW:
@@ -133,8 +135,8 @@ def decode_common(
 def decode_stays(
     sender: ReplicaId, to: ReplicaId, stays: Sequence[int], places: int
 ) -> dict[int, tuple[MemberId, MemberId]]:
-    """Sender and receiver where one of them has a stay, by place; raises CodecError where that is
-    not below `places`."""
+    """Returns the sender and receiver of each message that has a member epoch (`stay`), by the
+    message's position. Raises CodecError if a position is not below `places`."""
     if not stays:
         return {}
     if len(stays) % _STAYS or max(stays[::_STAYS]) >= places:
@@ -146,7 +148,7 @@ def decode_stays(
 
 
 class _Entries:
-    """The entries of a round, of all its messages."""
+    """The log entries of all messages in a round, consumed in order."""
 
     __slots__ = ("_data", "_kinds", "_position", "_terms")
 
@@ -162,7 +164,7 @@ class _Entries:
             )
 
     def take(self, before: int, count: int) -> tuple[Entry, ...]:
-        """The next `count` of them, which stand behind the index `before`."""
+        """Returns the next `count` entries, which follow the log index `before`."""
         first = self._position
         if count > len(self._data) - first:
             raise CodecError(f"an append has {count} entries; {len(self._data) - first} are left")
@@ -177,7 +179,7 @@ class _Entries:
         return tuple(taken)
 
     def require_none_left(self) -> None:
-        """Raises CodecError where there are entries of no message."""
+        """Raises CodecError if some entries belong to no message."""
         left = len(self._data) - self._position
         if left:
             raise CodecError(f"{left} entries belong to no message")

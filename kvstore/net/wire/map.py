@@ -19,9 +19,10 @@ def map_to_wire(
     leaders: Mapping[PartitionId, ReplicaId],
     addresses: Mapping[ReplicaId, str] = MappingProxyType({}),
 ) -> map_pb2.ClusterMap:
-    """The message for `cluster_map`, with who leads and where nodes are reached as far as the
-    sender knows better. Clients of f8b6424 refuse two nodes at one address: the one that came last
-    has it."""
+    """Encodes `cluster_map`, with the `leaders` and newer `addresses` that the sender knows.
+
+    Clients of release 0.1.0 refuse two nodes at one address, so only the later node keeps it.
+    """
     places = {node.replica: addresses.get(node.replica, node.address) for node in cluster_map.nodes}
     taken = {address: replica for replica, address in places.items()}
     return map_pb2.ClusterMap(
@@ -40,7 +41,7 @@ def map_to_wire(
         partitions=[
             map_pb2.Partition(
                 partition_id=partition.partition,
-                # A member that is leaving may still lead, and clients ask nobody else.
+                # A departing member may still be the leader, and clients ask only listed replicas.
                 replica_ids=map(replica_of, partition.holders),
                 leader_replica_id=leaders.get(partition.partition, ReplicaId(0)),
             )
@@ -54,7 +55,7 @@ def map_to_wire(
 
 
 def map_from_wire(message: map_pb2.ClusterMap) -> ClusterMap:
-    """The map in `message`; raises InvalidMap where it contradicts itself."""
+    """Decodes the map in `message`. Raises InvalidMap if it is inconsistent."""
     nodes = tuple(
         NodeInfo(ReplicaId(node.replica_id), NodeId(node.node_id), node.address)
         for node in message.nodes
@@ -78,7 +79,7 @@ def map_from_wire(message: map_pb2.ClusterMap) -> ClusterMap:
 
 
 def leaders_from_wire(message: map_pb2.ClusterMap) -> dict[PartitionId, ReplicaId]:
-    """The leader of each partition, as far as the sender of `message` knew."""
+    """Returns the leader of each partition, as far as the sender of `message` knew."""
     return {
         PartitionId(partition.partition_id): ReplicaId(partition.leader_replica_id)
         for partition in message.partitions

@@ -1,6 +1,6 @@
-"""Rounds on the wire: proto/cluster/v1/peer.proto.
+"""Encodes and decodes the rounds that nodes exchange: proto/cluster/v1/peer.proto.
 
-The sender and receiver of a message are those of its round: they are not repeated in each.
+The sender and receiver are stated once per round, and not repeated in each message.
 """
 
 from __future__ import annotations
@@ -54,32 +54,32 @@ _OF_MANY_GROUPS: Final = (pb.MESSAGE_KIND_LEADERSHIP_QUESTION, pb.MESSAGE_KIND_L
 _NO_STAYS: Final = (0, 0)
 
 _Add = Callable[..., object]
-"""Puts a message with some fields behind those of a round."""
+"""Appends a message with the given fields to a round."""
 
 
 @dataclass(frozen=True, slots=True)
 class Introduction:
-    """A node introduces itself so with each round, in addition to its replica id."""
+    """What a node says about itself in each round, in addition to its replica id."""
 
     cluster: str
-    """The cluster's id; before it has one, what its initial nodes were said to be."""
+    """The cluster's id or, until it has one, a description of its configured initial nodes."""
     life: int
-    """The token of its data."""
+    """The incarnation (`life`) of the sender's data."""
     receiver_life: int
-    """The token by which it knows the receiver; 0: it knows none."""
+    """The receiver's incarnation as the sender knows it; 0 if unknown."""
     address: str
-    """Where it is reached; empty: it does not know yet."""
+    """The sender's address; empty if the sender does not know it yet."""
     level: int = 0
-    """The highest feature level that it knows (kvstore/cluster/levels.py)."""
+    """The highest feature level that the sender supports (kvstore/cluster/levels.py)."""
     process: int = 0
-    """A random number of its process: two may have the same data. 0: it does not say."""
+    """A random id of the sender's process, since two may run on the same data; 0 if not sent."""
 
 
 def encode_round(
     sender: ReplicaId, to: ReplicaId, introduction: Introduction, messages: Iterable[GroupMessage]
 ) -> pb.Round:
-    """The round that carries `messages` from `sender` to `to`."""
-    # Everything is put in its place at once: what is made apart is copied there, payloads and all.
+    """Returns the round that carries `messages` from `sender` to `to`."""
+    # Build everything in place: protobuf would copy separately built messages, payloads included.
     encoded = pb.Round(
         sender_replica_id=sender, receiver_replica_id=to, cluster_id=introduction.cluster
     )
@@ -95,7 +95,7 @@ def encode_round(
         if common.add(group, message):
             continue
         if isinstance(message, TracedEntry):
-            # Apart from the others: earlier releases refuse a kind that they do not know.
+            # Kept in a separate field, because earlier releases refuse unknown message kinds.
             encoded.traced.add(
                 group_id=group, index=message.index, term=message.term, span=message.span
             )
@@ -108,7 +108,7 @@ def encode_round(
 
 
 def is_introduced_as(message: pb.Round, known: Introduction) -> bool:
-    """Whether the sender of a round says the same of itself as `known`."""
+    """Returns whether a round has the same cluster, incarnations and address as `known`."""
     said = message.introduction
     return (
         said.life == known.life
@@ -119,7 +119,7 @@ def is_introduced_as(message: pb.Round, known: Introduction) -> bool:
 
 
 def decode_introduction(message: pb.Round) -> Introduction:
-    """The introduction of the sender of a round."""
+    """Returns the introduction of a round's sender."""
     said = message.introduction
     return Introduction(
         message.cluster_id,
@@ -132,8 +132,10 @@ def decode_introduction(message: pb.Round) -> Introduction:
 
 
 def decode_round(message: pb.Round) -> list[GroupMessage]:
-    """The messages of a round; raises CodecError on a kind that is not known here. Those of the
-    common kinds come first: Raft does not count on an order."""
+    """Decodes the messages of a round. Raises CodecError for an unknown kind.
+
+    Messages of the common kinds come first; Raft does not depend on their order.
+    """
     sending = ReplicaId(message.sender_replica_id)
     receiving = ReplicaId(message.receiver_replica_id)
     decoded: list[GroupMessage] = []
@@ -292,8 +294,8 @@ def _decode_leadership(
 
 
 class _Plain:
-    """A kind whose fields are all numbers or flags: where each travels, in the order in which the
-    message is made of them."""
+    """The codec of a message kind whose fields are all numbers or flags. `fields` maps each
+    attribute to its protobuf field, in the order of the constructor's arguments."""
 
     __slots__ = ("_fields", "_kind", "_made")
 
@@ -303,12 +305,12 @@ class _Plain:
         self._fields = fields
 
     def encode(self, add: _Add, group: GroupId, message: PeerMessage) -> None:
-        """Puts `message` behind those of a round."""
+        """Appends `message` to a round."""
         values = {place: getattr(message, name) for name, place in self._fields.items()}
         add(group_id=group, kind=self._kind, **values)
 
     def decode(self, sender: MemberId, to: MemberId, message: pb.Message) -> PeerMessage:
-        """The message that was encoded."""
+        """Returns the decoded message."""
         values = [getattr(message, place) for place in self._fields.values()]
         made: PeerMessage = self._made(sender, to, *values)
         return made
@@ -333,7 +335,7 @@ _STATE_ACK: Final = _Plain(
 _UNFIT_TO_LEAD: Final = _Plain(UnfitToLead, pb.MESSAGE_KIND_UNFIT_TO_LEAD, takes_entries="flag")
 _POINT_QUESTION: Final = _Plain(ReadIndexRequest, pb.MESSAGE_KIND_POINT_QUESTION, number="sequence")
 
-# Looked up by the message's own type: each encoder takes just that one.
+# Keyed by the exact message type, which is the only one that each encoder accepts.
 _ENCODERS: Final[dict[type[Any], Callable[[_Add, GroupId, Any], None]]] = {
     VoteRequest: _VOTE_REQUEST.encode,
     VoteResponse: _VOTE_RESPONSE.encode,
