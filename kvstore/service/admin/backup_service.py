@@ -25,14 +25,16 @@ from kvstore.codec.scan import Page, Scan
 from kvstore.errors import InvalidArgument, ResourceExhausted, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import Code
+from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.service.leadership import confirm_leadership
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import ADMIN, Context, Methods, Refusal, service
 from kvstore.storage.state.partition_view import PartitionView
 
 BACKUPS_MAX: Final = 2
-"""The most backups that a node sends at once. While a view is open, deleted data keep their room on
-disk."""
+"""The most backups that a node sends to one user at once. Anonymous callers count as one user."""
+BACKUPS_OF_ALL_MAX: Final = 8
+"""The most backups that a node sends at once. An open view keeps deleted data on disk."""
 BEGIN_S_MAX: Final = 2.0
 """A backup waits so long for the node to make sure that it leads."""
 SILENCE_S_MAX: Final = 30.0
@@ -47,7 +49,8 @@ class BackupService:
     def __init__(self, view: NodeView, *, silence_s_max: float = SILENCE_S_MAX) -> None:
         self._view = view
         self._silence_s_max = silence_s_max
-        self._under_way = 0
+        self._readers: list[str | None] = []
+        """The user of each backup in progress."""
         self._views: dict[PartitionView, None] = {}
         self._closed = False
 
@@ -90,9 +93,7 @@ class BackupService:
 
     async def _chunks(self, group: GroupId) -> AsyncGenerator[pb.BackupChunk, None]:
         """The chunks; raises Unavailable and ResourceExhausted."""
-        if self._under_way >= BACKUPS_MAX:
-            raise ResourceExhausted(f"{BACKUPS_MAX} backups are being read from this node already")
-        self._under_way += 1
+        user = self._admit()
         opened: list[PartitionView] = []
         try:
             await confirm_leadership(
@@ -101,10 +102,30 @@ class BackupService:
             async for chunk in self._read(opened[0]):
                 yield chunk
         finally:
-            self._under_way -= 1
+            self._readers.remove(user)
             for view in opened:
                 self._views.pop(view, None)
                 view.close()
+
+    def _admit(self) -> str | None:
+        """Takes a backup slot for the caller and returns its user. Raises ResourceExhausted."""
+        context = CALLER_CONTEXT.get()
+        user = None if context is None else context.caller.user
+        if self._readers.count(user) >= BACKUPS_MAX:
+            raise ResourceExhausted(
+                f"this node is already sending {BACKUPS_MAX} backups to {_reader_name(user)},"
+                " which is the limit per user; wait for one to finish"
+            )
+        if len(self._readers) >= BACKUPS_OF_ALL_MAX:
+            readers = "several users"
+            if context is not None and context.rights is not None and context.rights.is_admin:
+                readers = ", ".join(sorted(set(map(_reader_name, self._readers))))
+            raise ResourceExhausted(
+                f"this node is already sending {BACKUPS_OF_ALL_MAX} backups to {readers}, which is"
+                " the limit for all users together; try again later"
+            )
+        self._readers.append(user)
+        return user
 
     def _open(self, group: GroupId) -> PartitionView:
         replica = self._view.host.replicas.get(group)
@@ -141,3 +162,7 @@ class BackupService:
             with self._view.host.guard:
                 return view.next_page(CHUNK_BYTES)
         raise Unavailable("the node stops")
+
+
+def _reader_name(user: str | None) -> str:
+    return "anonymous callers" if user is None else f"user {user}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from itertools import islice
 from random import Random
 from typing import Any
@@ -21,8 +22,11 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.replica.log.times import TickTimes
 from kvstore.replica.requests import Status
+from kvstore.security import caller as identity
+from kvstore.security.access import NO_RIGHTS, Access
 from kvstore.service.admin import backup_service
-from kvstore.service.admin.backup_service import BACKUPS_MAX, BackupService
+from kvstore.service.admin.backup_service import BACKUPS_MAX, BACKUPS_OF_ALL_MAX, BackupService
+from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import with_status
 from tests.replica.world import World
@@ -239,6 +243,31 @@ async def test_only_so_many_are_read_at_once_and_ends_make_room(stage: Stage) ->
     await stage.ended(Caller(stage.service, 0))
     callers[1].takes.set()
     await stage.ended(callers[1])
+    assert stage.service.views == 0
+
+
+async def test_backups_are_limited_per_user_and_for_all_users_together(stage: Stage) -> None:
+    def stalled(user: str) -> Caller:
+        rights = replace(NO_RIGHTS, is_admin=user == "admin")
+        known = CallerContext(identity.Caller(peer="", user=user), Access(), None, rights)
+        token = CALLER_CONTEXT.set(known)
+        caller = Caller(stage.service, 0)
+        CALLER_CONTEXT.reset(token)
+        caller.takes.clear()
+        return caller
+
+    callers = [stalled("u0") for _ in range(BACKUPS_MAX)]
+    with pytest.raises(CallFailed, match="2 backups to user u0, which is the limit per user"):
+        await stalled("u0").call
+    callers += [stalled(f"u{n // BACKUPS_MAX}") for n in range(BACKUPS_MAX, BACKUPS_OF_ALL_MAX)]
+    await stage.until(lambda: stage.service.views == BACKUPS_OF_ALL_MAX)
+    with pytest.raises(CallFailed, match="8 backups to user u0, user u1, user u2, user u3,"):
+        await stalled("admin").call
+    with pytest.raises(CallFailed, match="8 backups to several users"):  # only admins list users
+        await stalled("other").call
+    for caller in callers:
+        caller.takes.set()
+        await stage.ended(caller)
     assert stage.service.views == 0
 
 
