@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
-from kvstore.cli.files.row_json import JsonStream, LineError, Record, json_rows
+from kvstore.cli.files.row_json import JsonStream, LineError, Record
 from kvstore.cli.files.row_layout import Dump
 
 _COMMANDS: Final = {Dump.ETCD: "etcdctl get -w json", Dump.CONSUL: "consul kv export"}
@@ -19,75 +19,98 @@ _DROPPED: Final = {
     },
 }
 """Warnings about fields that an import ignores."""
-_ETCD_FIELDS: Final = frozenset(
-    (
-        "header",
-        "count",
-        "more",
-        "key",
-        "value",
-        "create_revision",
-        "mod_revision",
-        "version",
-        "lease",
-    )
+_REQUIRED: Final = {
+    Dump.ETCD: frozenset(("key", "create_revision", "mod_revision")),
+    Dump.CONSUL: frozenset(("key", "flags", "value")),
+}
+"""The fields that every entry of a dump has."""
+_OPTIONAL: Final = {
+    Dump.ETCD: frozenset(("value", "version", "lease")),
+    Dump.CONSUL: frozenset(("namespace", "partition")),
+}
+_CONSUL_API: Final = frozenset(("Key", "Flags", "Value"))
+"""Consul's HTTP API capitalizes the fields of an export, and may add `_CONSUL_API_OPTIONAL`."""
+_CONSUL_API_OPTIONAL: Final = frozenset(
+    ("CreateIndex", "ModifyIndex", "LockIndex", "Session", "Namespace", "Partition")
 )
+_NO_REVISIONS: Final = {"create_revision": 0, "mod_revision": 0}
+_ETCD_RESPONSE: Final = frozenset(("header", "kvs", "count", "more"))
 
 
 def dump_rows(pieces: Iterator[str], dump: Dump, warn: Callable[[str], None]) -> Iterator[Record]:
-    """Yields the entries of a dump, with their keys and values in the form that rows have."""
-    for line, entry in _etcd_entries(pieces, warn) if dump is Dump.ETCD else json_rows(pieces):
-        # Consul's HTTP API has the same fields in upper case.
-        fields = {name.lower(): entry[name] for name in entry} if isinstance(entry, dict) else {}
-        key, value = fields.get("key"), fields.get("value")
-        if not isinstance(key, str) or not isinstance(value, str | None):
-            raise _no_dump(line, dump)
-        for name, warning in _DROPPED[dump].items():
-            if fields.get(name) not in (None, 0, "", "default"):
-                warn(warning)
-        # Both leave out an empty value.
-        decoded = {"key": {"base64": key} if dump is Dump.ETCD else key}
-        yield line, fields | decoded | {"value": {"base64": value or ""}}
-
-
-def _etcd_entries(pieces: Iterator[str], warn: Callable[[str], None]) -> Iterator[Record]:
-    """Yields the entries of one response or several, or the entries that jq took out of them."""
+    """Yields the entries of a dump as rows. Raises LineError for any other kind of file."""
     stream = JsonStream(pieces)
     while first := stream.peek():
-        line = stream.line
-        if first == "[":
-            yield from stream.items()
-            continue
-        if first != "{":
-            raise _no_dump(line, Dump.ETCD)
-        fields: dict[str, object] = {}
-        for name in stream.names():
-            if name == "kvs":
-                yield from stream.items()
-            elif name in _ETCD_FIELDS:
-                fields[name] = stream.value()
-            else:
-                raise _no_dump(line, Dump.ETCD)
-        if "key" in fields:
-            yield line, fields
-        if fields.get("more"):
-            warn("the dump says that etcd has more keys: it was taken with --limit")
+        if first not in "[{":
+            raise _no_dump(stream.line, dump, {})
+        entries = stream.items() if first == "[" else _object_entries(stream, dump, warn)
+        for line, entry in entries:
+            yield line, _row(line, entry, dump, warn)
 
 
-def _no_dump(line: int, dump: Dump) -> LineError:
-    return LineError(line, f"this is not the output of `{_COMMANDS[dump]}`")
+def _object_entries(
+    stream: JsonStream, dump: Dump, warn: Callable[[str], None]
+) -> Iterator[Record]:
+    """Yields the entries of the next object: an etcd response, or one entry extracted by jq."""
+    line = stream.line
+    fields: dict[str, object] = {}
+    for name in stream.names():
+        if name == "kvs" and stream.peek() == "[":
+            fields[name] = None
+            if dump is not Dump.ETCD:
+                raise _no_dump(line, dump, fields)
+            for at, entry in stream.items():
+                # The response already identifies the dump, so its entries may lack revisions.
+                yield at, _NO_REVISIONS | entry if isinstance(entry, dict) else entry
+        else:
+            fields[name] = stream.value()
+        if len(fields) > len(_CONSUL_API) + len(_CONSUL_API_OPTIONAL):  # the largest entry
+            raise _no_dump(line, dump, fields)
+    if dump is not Dump.ETCD or not _is_etcd_response(fields):
+        yield line, fields
+    elif fields.get("more"):
+        warn("the dump says that etcd has more keys: it was taken with --limit")
 
 
-def dump_hint(fields: Mapping[str, object]) -> str:
-    """Returns a hint at --format if a row seems to come from a dump, and else an empty string."""
-    names = {name.lower() for name in fields}
-    if names >= {"header", "kvs"} or (
-        names >= {"key", "create_revision", "mod_revision"} and names <= _ETCD_FIELDS
-    ):
-        dump = Dump.ETCD
-    elif names >= {"key", "flags", "value"}:
-        dump = Dump.CONSUL
-    else:
+def _row(line: int, entry: object, dump: Dump, warn: Callable[[str], None]) -> dict[str, object]:
+    """Checks an entry, and returns its fields with the key and value marked for decoding."""
+    if not isinstance(entry, dict) or _dump_of_entry(entry) is not dump:
+        raise _no_dump(line, dump, entry if isinstance(entry, dict) else {})
+    fields = {name.lower(): entry[name] for name in entry}
+    key, value = fields["key"], fields.get("value")
+    if not isinstance(key, str) or not isinstance(value, str | None):
+        raise _no_dump(line, dump, {})
+    for name, warning in _DROPPED[dump].items():
+        if fields.get(name) not in (None, 0, "", "default"):
+            warn(warning)
+    # An empty value is omitted or null.
+    decoded = {"key": {"base64": key} if dump is Dump.ETCD else key}
+    return fields | decoded | {"value": {"base64": value or ""}}
+
+
+def _dump_of_entry(fields: Mapping[str, object]) -> Dump | None:
+    """Returns the store whose entries have exactly these field names, or None."""
+    for dump, required in _REQUIRED.items():
+        if fields.keys() - _OPTIONAL[dump] == required:
+            return dump
+    return Dump.CONSUL if fields.keys() - _CONSUL_API_OPTIONAL == _CONSUL_API else None
+
+
+def _is_etcd_response(fields: Mapping[str, object]) -> bool:
+    is_marked = isinstance(fields.get("header"), dict) or "kvs" in fields
+    return is_marked and fields.keys() <= _ETCD_RESPONSE and fields.get("kvs") is None
+
+
+def _no_dump(line: int, dump: Dump, fields: Mapping[str, object]) -> LineError:
+    hint = dump_hint(fields, besides=dump) or "omit --format to import plain JSON, CSV or TSV"
+    return LineError(line, f"this is not the output of `{_COMMANDS[dump]}`; {hint}")
+
+
+def dump_hint(fields: Mapping[str, object], besides: Dump | None = None) -> str:
+    """Returns a hint at --format if `fields` come from a dump other than `besides`, else ""."""
+    is_response = "kvs" in fields and fields.keys() <= _ETCD_RESPONSE
+    dump = Dump.ETCD if is_response else _dump_of_entry(fields)
+    if dump is None or dump is besides:
         return ""
     return (
         f"this looks like the output of `{_COMMANDS[dump]}`, whose base64 only --format {dump}"

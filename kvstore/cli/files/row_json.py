@@ -40,7 +40,7 @@ class LineError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Digits:
-    """A number that a float would round, as it was written."""
+    """The text of a number that a float would round, or that is too long for an int."""
 
     text: str
 
@@ -55,15 +55,24 @@ def _number(text: str) -> float | Digits:
     return Digits(text)
 
 
+def _integer(text: str) -> int | Digits:
+    try:
+        return int(text)
+    except ValueError:  # more digits than the interpreter converts
+        return Digits(text)
+
+
 _encode: Final = json.JSONEncoder(ensure_ascii=False).encode
-_DECODER: Final = json.JSONDecoder(parse_float=_number, parse_constant=lambda _name: None)
+_DECODER: Final = json.JSONDecoder(
+    parse_float=_number, parse_int=_integer, parse_constant=lambda _name: None
+)
 """Reads NaN and Infinity, which JSON does not have, as null. JavaScript writes null for them."""
 
 
 def from_text(text: str | bytes) -> object:
     """Parses one JSON value, with Digits for long numbers. Raises ValueError."""
     try:
-        return json.loads(text, parse_float=_number)
+        return json.loads(text, parse_float=_number, parse_int=_integer)
     except RecursionError:
         raise ValueError("the JSON is nested too deeply") from None
 
@@ -191,7 +200,7 @@ class JsonStream:
                     " jq; --format etcd reads the output of etcdctl"
                 )
             raise LineError(self.line, _ENDS_EARLY if is_cut and is_last else message) from None
-        except (RecursionError, ValueError) as problem:  # too deep, or a number too long
+        except RecursionError as problem:
             raise LineError(self.line, f"not JSON: {problem}") from problem
 
 

@@ -77,8 +77,13 @@ class Layout:
     dump: Dump | None = None
 
     def __post_init__(self) -> None:
-        if self.delimiter is not None and (len(self.delimiter) != 1 or self.delimiter in '"\r\n'):
+        if self.delimiter is not None and len(self.delimiter) != 1:
             raise ConfigurationError(f"the delimiter is {self.delimiter!r}; it must be 1 character")
+        if self.delimiter in ('"', "\r", "\n"):
+            raise ConfigurationError(
+                f"the delimiter cannot be {self.delimiter!r}: double quotes enclose cells, and line"
+                " breaks end rows; choose another character, such as ';'"
+            )
         try:
             "a".encode(self.encoding or "utf-8")
         except (LookupError, ValueError):
@@ -288,7 +293,8 @@ def _ttl_ms(fields: Mapping[str, object]) -> int:
         return 0
     if isinstance(given, Digits):
         given = float(given.text)
-    number = int(given) if isinstance(given, str) and given.isdecimal() else given
+    # Unlike int, float takes any number of digits. It is exact for every valid TTL.
+    number = float(given) if isinstance(given, str) and given.isdecimal() else given
     if (
         isinstance(number, bool)
         or not isinstance(number, int | float)

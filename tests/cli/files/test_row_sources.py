@@ -12,6 +12,7 @@ import pytest
 from kvstore.cli.files import row_reader
 from kvstore.cli.files.row_layout import Dump, Layout
 from kvstore.cli.files.row_writer import row_writer
+from kvstore.errors import ConfigurationError
 from tests.cli.files.test_row_layouts import read, refusal, rows_of, there_and_back
 from tests.conftest import Command, one_sentence
 
@@ -103,7 +104,8 @@ def test_without_the_format_nothing_is_decoded_and_the_format_is_named(
     [
         (Dump.ETCD, "db/host\nalpha\n", "line 1: this is not the output of `etcdctl get -w json`"),
         (Dump.ETCD, '{"data": []}', "line 1: this is not the output of `etcdctl"),
-        (Dump.ETCD, json.dumps(CONSUL[1:]), "line 1: key is not valid base64"),
+        (Dump.ETCD, json.dumps(CONSUL[1:]), "line 1: this is not the output of `etcdctl"),
+        (Dump.ETCD, json.dumps([KVS[0] | {"key": "a b"}]), "line 1: key is not valid base64"),
         (Dump.ETCD, json.dumps(ETCD)[:-20], "line 1: not JSON: the file ends in the middle"),
         (Dump.CONSUL, json.dumps(ETCD), "line 1: this is not the output of `consul kv export`"),
     ],
@@ -112,7 +114,53 @@ def test_another_file_is_no_dump(tmp_path: Path, dump: Dump, text: str, what: st
     assert refusal(tmp_path / "a", text, dump=dump).startswith(what)
 
 
+@pytest.mark.parametrize(
+    ("dump", "content", "advice"),
+    [
+        (Dump.ETCD, CONSUL, "--format consul"),
+        (Dump.ETCD, CONSUL[1], "--format consul"),
+        (Dump.CONSUL, ETCD, "--format etcd"),
+        (Dump.CONSUL, KVS, "--format etcd"),
+        *(
+            (dump, content, "omit --format")
+            for dump in Dump
+            for content in (
+                {"key": "user/123", "value": "Anna"},
+                [{"key": "user/123", "value": "Anna"}],
+                [{"KEY": "user/123", "FLAGS": 0, "VALUE": "Anna"}],
+                [CONSUL[1] | {"ttl_ms": 5}],
+                {"count": 1},
+                ["text"],
+            )
+        ),
+    ],
+)
+def test_a_file_of_another_kind_is_refused_with_the_right_option(
+    tmp_path: Path, dump: Dump, content: object, advice: str
+) -> None:
+    assert advice in refusal(tmp_path / "a", json.dumps(content), dump=dump)
+
+
+@pytest.mark.parametrize(
+    ("dump", "entry"),
+    [
+        (Dump.ETCD, {"key": packed(b"a"), **REVISIONS, "value": None, "lease": 0}),
+        (Dump.CONSUL, {"key": "a", "flags": 0, "value": None, "partition": "default"}),
+        (Dump.CONSUL, {"Key": "a", "Flags": 0, "Value": None, "LockIndex": 0, "ModifyIndex": 7}),
+    ],
+)
+def test_a_null_value_of_a_dump_is_empty(tmp_path: Path, dump: Dump, entry: object) -> None:
+    for content in (entry, [entry]):
+        assert pairs(tmp_path / "a", json.dumps(content), Layout(dump=dump)) == [(b"a", b"")]
+
+
 # --- quotes
+
+
+@pytest.mark.parametrize("delimiter", ['"', "\n"])
+def test_a_reserved_character_is_no_delimiter(delimiter: str) -> None:
+    with pytest.raises(ConfigurationError, match="double quotes enclose cells, and line breaks"):
+        Layout(delimiter=delimiter)
 
 
 @pytest.mark.parametrize(
@@ -161,6 +209,16 @@ def test_numbers_keep_their_digits(tmp_path: Path, number: str) -> None:
         with row_writer(tmp_path / name, Layout(key="id")) as writer:
             writer.write(number.encode(), row.encode())
         assert (tmp_path / name).read_text().count(number) == 2
+
+
+def test_an_integer_may_have_thousands_of_digits_but_a_ttl_may_not(tmp_path: Path) -> None:
+    digits = "9" * 5000
+    assert read(tmp_path / "a.json", f'{{"key": "a", "value": {digits}}}') == {"a": digits}
+    for name, text in (
+        ("a.json", f'{{"key": "a", "value": 1, "ttl_ms": {digits}}}'),
+        ("a.csv", f"key,value,ttl_ms\na,1,{digits}\n"),
+    ):
+        assert "it must be a number from 1 to" in refusal(tmp_path / name, text)
 
 
 # --- spreadsheets
