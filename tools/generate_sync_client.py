@@ -24,10 +24,10 @@ HEAD: Final = '''\
 _NOT_GENERATED: Final = frozenset({"aclose", "backup", "run", "acquire", "release"})
 """Methods that threads do not have, or that threads.py has in another form."""
 _FOR_THREADS: Final = {
-    "AsyncScan": ("SyncScan", "SyncScan({}, self._background.iterate)"),
-    "AsyncTransaction": ("Transaction", "Transaction({}, self._background)"),
-    "AsyncWatch": ("SyncWatch", "SyncWatch({}, self._background)"),
-    "Lock": ("SyncLock", "SyncLock({}, self._background)"),
+    "AsyncScan": ("SyncScan", "SyncScan({}, self._background.iterate, self)"),
+    "AsyncTransaction": ("Transaction", "Transaction({}, self._background, self)"),
+    "AsyncWatch": ("SyncWatch", "SyncWatch({}, self._background, self)"),
+    "Lock": ("SyncLock", "SyncLock({}, self._background, self)"),
     "Self": ("Self", "self._sharing({})"),
     "AsyncClient": ("Client", "self._sharing({})"),
 }

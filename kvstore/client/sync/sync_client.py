@@ -246,6 +246,7 @@ class Client(ThreadedClient[V]):
                 timeout_s=timeout_s,
             ),
             self._background.iterate,
+            self,
         )
 
     def scan_keys(
@@ -277,6 +278,7 @@ class Client(ThreadedClient[V]):
                 timeout_s=timeout_s,
             ),
             self._background.iterate,
+            self,
         )
 
     def scan_records(
@@ -308,6 +310,7 @@ class Client(ThreadedClient[V]):
                 timeout_s=timeout_s,
             ),
             self._background.iterate,
+            self,
         )
 
     def unpin(self, cursor: str, *, timeout_s: float | None = None) -> None:
@@ -378,6 +381,7 @@ class Client(ThreadedClient[V]):
                 timeout_s=timeout_s,
             ),
             self._background,
+            self,
         )
 
     def snapshot_and_watch(
@@ -410,6 +414,7 @@ class Client(ThreadedClient[V]):
                 timeout_s=timeout_s,
             ),
             self._background,
+            self,
         )
 
     def wait_for(
@@ -776,7 +781,9 @@ class Client(ThreadedClient[V]):
         that it read has changed. An exception in the block aborts it. Use `run` to retry conflicts
         automatically.
         """
-        return Transaction(self._client.begin(fence=fence, timeout_s=timeout_s), self._background)
+        return Transaction(
+            self._client.begin(fence=fence, timeout_s=timeout_s), self._background, self
+        )
 
     def lock(
         self, name: bytes | str, *, ttl: Ttl = LOCK_TTL_S, timeout_s: float | None = None
@@ -788,7 +795,9 @@ class Client(ThreadedClient[V]):
         which defaults to the client's timeout. Pass `Lock.fence` to writes to stay safe if a holder
         stalls.
         """
-        return SyncLock(self._client.lock(name, ttl=ttl, timeout_s=timeout_s), self._background)
+        return SyncLock(
+            self._client.lock(name, ttl=ttl, timeout_s=timeout_s), self._background, self
+        )
 
     def delete_range(
         self,

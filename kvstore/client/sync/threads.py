@@ -160,7 +160,9 @@ class ThreadedClient(Generic[V]):
         tries = Tries(self._client, checked_fence(fence), timeout_s)
         try:
             while True:
-                transaction = Transaction(self._background.run(tries.next()), self._background)
+                transaction = Transaction(
+                    self._background.run(tries.next()), self._background, self
+                )
                 try:
                     result = function(transaction)
                     tries.check_finished(result, transaction)
@@ -228,7 +230,11 @@ class Transaction(TransactionWrites[V]):
     they return nothing. Keys may be in any partitions.
     """
 
-    def __init__(self, source: AsyncTransaction[V], background: Background) -> None:
+    def __init__(
+        self, source: AsyncTransaction[V], background: Background, owner: object = None
+    ) -> None:
+        self._owner = owner
+        """Keeps the Client alive, which closes when it is garbage collected."""
         self._source = source
         self._background = background
         self._client = source._client
@@ -261,8 +267,13 @@ class SyncScan(Generic[E]):
     """
 
     def __init__(
-        self, source: AsyncScan[E], iterate: Callable[[AsyncScan[E]], Generator[E, None, None]]
+        self,
+        source: AsyncScan[E],
+        iterate: Callable[[AsyncScan[E]], Generator[E, None, None]],
+        owner: object = None,
     ) -> None:
+        self._owner = owner
+        """Keeps the Client alive, which closes when it is garbage collected."""
         self._source = source
         self._entries = iterate(source)
         self._last: bytes | None = None
@@ -314,7 +325,9 @@ class SyncWatch(Generic[V]):
     its changes for the next step, and `cursor` stays before them.
     """
 
-    def __init__(self, source: AsyncWatch[V], background: Background) -> None:
+    def __init__(self, source: AsyncWatch[V], background: Background, owner: object = None) -> None:
+        self._owner = owner
+        """Keeps the Client alive, which closes when it is garbage collected."""
         self._source = source
         self._background = background
         self._process = background.process
@@ -403,7 +416,9 @@ class ThreadedLock:
     name: bytes
     """The key."""
 
-    def __init__(self, lock: Lock, background: Background) -> None:
+    def __init__(self, lock: Lock, background: Background, owner: object = None) -> None:
+        self._owner = owner
+        """Keeps the Client alive, which closes when it is garbage collected."""
         self.name = lock.name
         self._lock = lock
         self._background = background

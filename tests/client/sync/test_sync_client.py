@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import gc
 import os
 import pickle
 import socket
@@ -10,6 +11,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
@@ -157,6 +159,27 @@ def test_a_client_that_is_collected_in_its_own_thread_ends_at_once(
     assert loop is not None
     assert thread is not None
     loop.call_soon_threadsafe(client.close)  # as the garbage collector may do anywhere
+    thread.join(30)
+    assert not thread.is_alive()
+
+
+def test_scans_locks_watches_and_transactions_keep_their_client_alive(
+    background: Background,
+) -> None:
+    connect = partial(Client, background.cluster.endpoints)
+    scan, watch = connect().prefixed("k").scan(), connect().watch("key")
+    lock, transaction = connect().lock("lock"), connect().begin()
+    gc.collect()
+    with watch, lock:
+        with transaction:
+            transaction.put("key", "value")
+        assert next(watch).value == b"value"
+    assert list(scan) == [(b"ey", b"value")]
+
+    thread = watch._background._thread
+    assert thread is not None
+    del watch
+    gc.collect()
     thread.join(30)
     assert not thread.is_alive()
 
