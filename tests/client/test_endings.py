@@ -173,8 +173,13 @@ async def test_close_leaves_no_task_behind(cluster: FakeCluster) -> None:
     await kv.aclose()
     await asyncio.gather(held, parked, return_exceptions=True)
     cluster.nodes[1].release.set()
-    # The fake node's own tasks end when its calls do.
-    await until(lambda: asyncio.all_tasks() <= before)
+    # The fake node's tasks end with its calls, except one: newer releases of grpcio start a new
+    # task after each call, which waits to accept the next one.
+    await until(
+        lambda: all(
+            "AioServer._request_call" in repr(task) for task in asyncio.all_tasks() - before
+        )
+    )
 
 
 # --- bounds
