@@ -193,9 +193,12 @@ class AnsweredLane(Lane):
             self._redirected(queue, section, ReplicaId(leader))
             return
         detail = response.details[number] if number < len(response.details) else ""
-        said = f"{self.name}, partition {queue.partition}: {detail or 'no details'}"
+        where = f"{self.name}, partition {queue.partition}"
+        said = f"{where}: {detail or 'no details'}"
         if status == kv_pb2.SECTION_STATUS_DENIED:
-            self._denied(queue, section, response.results[number], said)
+            # A line for each denied operation; the last line applies to all further ones.
+            reasons = [f"{where}: {line}" for line in detail.splitlines()] or [said]
+            self._denied(queue, section, response.results[number], reasons)
         elif status == kv_pb2.SECTION_STATUS_INVALID:
             self._invalid(queue, section, said)
         elif status == kv_pb2.SECTION_STATUS_NO_ROOM:
@@ -240,18 +243,19 @@ class AnsweredLane(Lane):
         queue.give_back(section)
         self._dispatcher.resubmit(queue)
 
-    def _denied(self, queue: Queue, section: Section, result: bytes, said: str) -> None:
+    def _denied(self, queue: Queue, section: Section, result: bytes, reasons: list[str]) -> None:
         """Fails the denied operations of a section with PermissionDenied, and retries the rest."""
-        failure = Failure(said, Verdict.DENIED)
+        failure = Failure(reasons[0], Verdict.DENIED)
         places = frozenset(decode_places(result))
         if section.doubt is not None:
             self._section_failed(queue, section, failure)
         elif queue.returned(section, None):
             denied = [place in places or not places for place in range(len(section))]
-            for place in compress(range(len(section)), denied):
+            for rank, place in enumerate(compress(range(len(section)), denied)):
                 future = section.futures[place]
                 if not future.done():
-                    named = "" if self.kind.is_single else f": {section.keys[place]!r}"
+                    said = reasons[min(rank, len(reasons) - 1)]
+                    named = f": {section.keys[place]!r}" if said.endswith("this key") else ""
                     future.set_exception(PermissionDenied(f"{said}{named}"))
             queue.settle(section)
             queue.give_back(section.without(denied))

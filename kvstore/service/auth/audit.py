@@ -64,7 +64,7 @@ def denied(reason: str, key: bytes | None) -> None:
     caller_context = CALLER_CONTEXT.get()
     if caller_context is not None:
         named = {} if key is None else {"key": _text(key)}
-        refused(caller_context, "/kvstore.v1.KV/Batch", reason, **named)
+        refused(caller_context, "/kvstore.v1.KV/Batch", reason.partition("\n")[0], **named)
 
 
 def refused(caller_context: CallerContext, call: str, reason: str, **more: str) -> None:

@@ -7,10 +7,10 @@ on it needs to read, too: a write that gives the previous record, a sum, a compa
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.codec.byteslist import encode_places
-from kvstore.codec.change import Action, Change, decode_change
+from kvstore.codec.change import Action, decode_change
 from kvstore.codec.command import SIMPLE_KINDS, Command, OperationKind
 from kvstore.codec.scan import Scan, ViewAction
 from kvstore.codec.steps import decode_commit, decode_prepare
@@ -19,6 +19,9 @@ from kvstore.security.access import Rights
 from kvstore.service.auth.caller_context import in_words
 
 _READS_NOTHING: Final = (ViewAction.KEEP, ViewAction.CLOSE)
+_KEY_BYTES_SHOWN: Final = 100
+_LINES_CHARACTERS_MAX: Final = 400
+"""With one more line, a denial stays below the 1 KiB that a response reserves for each section."""
 
 
 class Denied(Exception):
@@ -32,27 +35,54 @@ class Denied(Exception):
         self.key = key
 
 
+class Forbidden(NamedTuple):
+    """The first thing that an operation needs and its caller may not do."""
+
+    action: str
+    """Completes "this user may not ...", up to the key."""
+    key: bytes
+
+    def __str__(self) -> str:
+        cut = "…" if len(self.key) > _KEY_BYTES_SHOWN else ""
+        return f"this user may not {self.action} {self.key[:_KEY_BYTES_SHOWN]!r}{cut}"
+
+
 def require_writes(command: Command, rights: Rights) -> None:
     """Raises Denied unless all of `command` is allowed."""
     deny_writes(command, denied_places(command, rights))
 
 
-def denied_places(command: Command, rights: Rights) -> Sequence[int]:
-    """Returns the positions of the operations in `command` that are not allowed."""
+def denied_places(command: Command, rights: Rights) -> dict[int, Forbidden]:
+    """Returns what each denied operation of `command` lacks, by its position."""
     keys = command.keys
     if not command.kinds.translate(None, SIMPLE_KINDS):
-        return rights.writes.missing(keys)
-    return [
-        place
+        places = rights.writes.missing(keys)
+        return {place: Forbidden("write key", keys[place]) for place in places}
+    return {
+        place: forbidden
         for place, kind in enumerate(command.kinds)
-        if not _MAY.get(kind, _never)(keys[place], command.arguments[place], rights)
-    ]
+        if (forbidden := _check(kind, keys[place], command.arguments[place], rights))
+    }
 
 
-def deny_writes(command: Command, places: Sequence[int]) -> None:
-    """Raises Denied for the operations of `command` at `places`, if there are any."""
-    if places:
-        raise Denied(places, "this user may not do that with this key", command.keys[places[0]])
+def deny_writes(command: Command, denied: Mapping[int, Forbidden]) -> None:
+    """Raises Denied for the operations of `command` in `denied`, if there are any.
+
+    The message has a line for each denied operation, and its last line applies to all further ones.
+    If a line ends in "this key", the client appends the operation's key.
+    """
+    if not denied:
+        return
+    key = next(iter(denied.values())).key
+    if not command.kinds.translate(None, SIMPLE_KINDS):
+        raise Denied(list(denied), "this user may not do that with this key", key)
+    lines: list[str] = []
+    for forbidden in denied.values():
+        if sum(map(len, lines)) > _LINES_CHARACTERS_MAX:
+            lines.append("this user may not use every key and lock of the operation on this key")
+            break
+        lines.append(str(forbidden))
+    raise Denied(list(denied), "\n".join(lines), key)
 
 
 def require_reads(question: Sequence[bytes] | Scan, rights: Rights) -> None:
@@ -67,72 +97,73 @@ def require_reads(question: Sequence[bytes] | Scan, rights: Rights) -> None:
             raise Denied([0], f"this user may not read {in_words(start, end)}")
 
 
-def _may_write(key: bytes, _argument: bytes, rights: Rights) -> bool:
-    return rights.writes.has(key)
+def _check(kind: int, key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
+    check = _CHECKS.get(kind)
+    return Forbidden("do that with key", key) if check is None else check(key, argument, rights)
 
 
-def _may_change(key: bytes, argument: bytes, rights: Rights) -> bool:
-    return _allows_change(key, decode_change(argument), rights)
+def _check_write(key: bytes, _argument: bytes, rights: Rights) -> Forbidden | None:
+    return None if rights.writes.has(key) else Forbidden("write key", key)
 
 
-def _allows_change(key: bytes, change: Change, rights: Rights) -> bool:
+def _check_read(key: bytes, _argument: bytes, rights: Rights) -> Forbidden | None:
+    return None if rights.reads.has(key) else Forbidden("read key", key)
+
+
+def _check_change(key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
+    change = decode_change(argument)
     if not rights.writes.has(key):
-        return False
-    # A token that was seen shuts out earlier holders of the lock: it is written, too.
+        return Forbidden("write key", key)
+    # A fencing token shuts out earlier holders of the lock, so it counts as a write to the lock.
     if change.fence is not None and not rights.writes.has(change.fence.lock):
-        return False
-    tells = (
+        return Forbidden("write with the fence of lock", change.fence.lock)
+    reveals_value = (
         change.returns_previous or change.if_value is not None or change.action is Action.INCREMENT
     )
-    return not tells or rights.reads.has(key)
+    return _check_read(key, b"", rights) if reveals_value else None
 
 
-def _may_transact(_key: bytes, argument: bytes, rights: Rights) -> bool:
-    return _allows_transaction(decode_transaction(argument), rights)
+def _check_transaction(_key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
+    return _forbidden_in(decode_transaction(argument), rights)
 
 
-def _may_prepare(_key: bytes, argument: bytes, rights: Rights) -> bool:
-    return _allows_transaction(decode_prepare(argument).transaction, rights)
+def _check_prepare(_key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
+    return _forbidden_in(decode_prepare(argument).transaction, rights)
 
 
-def _may_commit(_key: bytes, argument: bytes, rights: Rights) -> bool:
-    return _allows_transaction(decode_commit(argument).transaction, rights)
+def _check_commit(_key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
+    return _forbidden_in(decode_commit(argument).transaction, rights)
 
 
-def _may_end(key: bytes, _argument: bytes, rights: Rights) -> bool:
-    """Only who has begun a transaction knows its id, and the nodes."""
-    return rights.may_end or rights.writes.has(key) or rights.reads.has(key)
+def _check_end(key: bytes, _argument: bytes, rights: Rights) -> Forbidden | None:
+    """Any right to the key is enough: only the nodes and its own client know a transaction's id."""
+    if rights.may_end or rights.writes.has(key) or rights.reads.has(key):
+        return None
+    return Forbidden("read or write key", key)
 
 
-def _allows_transaction(transaction: Transaction, rights: Rights) -> bool:
-    if not all(rights.reads.has(each.key) for each in transaction.comparisons):
-        return False
-    return all(
-        _MAY.get(kind, _never)(key, argument, rights)
-        for branch in (transaction.then, transaction.otherwise)
-        for kind, key, argument in zip(branch.kinds, branch.keys, branch.arguments, strict=True)
-    )
+def _forbidden_in(transaction: Transaction, rights: Rights) -> Forbidden | None:
+    for comparison in transaction.comparisons:
+        if forbidden := _check_read(comparison.key, b"", rights):
+            return forbidden
+    for branch in (transaction.then, transaction.otherwise):
+        for kind, key, argument in zip(branch.kinds, branch.keys, branch.arguments, strict=True):
+            if forbidden := _check(kind, key, argument, rights):
+                return forbidden
+    return None
 
 
-def _may_read(key: bytes, _argument: bytes, rights: Rights) -> bool:
-    return rights.reads.has(key)
-
-
-def _never(_key: bytes, _argument: bytes, _rights: Rights) -> bool:
-    return False
-
-
-_MAY: Final[Mapping[int, Callable[[bytes, bytes, Rights], bool]]] = {
-    OperationKind.PUT: _may_write,
-    OperationKind.DELETE: _may_write,
-    OperationKind.CHANGE: _may_change,
-    OperationKind.TRANSACTION: _may_transact,
-    OperationKind.GET: _may_read,
-    OperationKind.PREPARE: _may_prepare,
-    OperationKind.COMMIT: _may_commit,
-    OperationKind.RESOLVE: _may_end,
-    OperationKind.ABORT: _may_end,
-    OperationKind.FORGET: _may_end,
+_CHECKS: Final[Mapping[int, Callable[[bytes, bytes, Rights], Forbidden | None]]] = {
+    OperationKind.PUT: _check_write,
+    OperationKind.DELETE: _check_write,
+    OperationKind.CHANGE: _check_change,
+    OperationKind.TRANSACTION: _check_transaction,
+    OperationKind.GET: _check_read,
+    OperationKind.PREPARE: _check_prepare,
+    OperationKind.COMMIT: _check_commit,
+    OperationKind.RESOLVE: _check_end,
+    OperationKind.ABORT: _check_end,
+    OperationKind.FORGET: _check_end,
 }
 """KEYS OF NEW OPERATIONS ARE CHECKED HERE: whether a key and its argument are allowed. An operation
 that is missing here is refused to all who may not read and write every key."""

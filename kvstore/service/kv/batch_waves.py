@@ -28,7 +28,7 @@ from kvstore.replica.requests import (
     WriteRequest,
 )
 from kvstore.security.access import Rights
-from kvstore.service.auth.key_checks import Denied, denied_places, deny_writes
+from kvstore.service.auth.key_checks import Denied, Forbidden, denied_places, deny_writes
 from kvstore.service.kv.batch import (
     BatchReply,
     checked_partition,
@@ -195,7 +195,7 @@ class Waves:
         """Checks the operations at `places`. Raises InvalidArgument, CodecError or Denied."""
         is_whole = len(places) == len(command.kinds)
         timed = command.is_timed and not is_whole
-        denied: list[int] = []
+        denied: dict[int, Forbidden] = {}
         for first, part in _slices(command if is_whole else _operations_at(command, places)):
             cost = weight_bound(part.kinds, part.arguments)
             if not part.kinds.translate(None, SIMPLE_KINDS):
@@ -203,7 +203,8 @@ class Waves:
             timed |= check_slice(part, partition, self._partition_count, self._limits)
             await self._pause(cost)
             if self._rights is not None:
-                denied += [places[first + place] for place in denied_places(part, self._rights)]
+                found = denied_places(part, self._rights)
+                denied |= {places[first + place]: found[place] for place in found}
                 await self._pause(cost)
         check_timed(command, timed)
         deny_writes(command, denied)

@@ -95,8 +95,42 @@ def test_all_of_a_transaction_has_to_be_allowed(
         assert allows(OperationKind.TRANSACTION, BOTH, argument) is is_allowed
 
 
+def denial_of(*operations: tuple[int, bytes, bytes]) -> Denied:
+    kinds, keys, arguments = zip(*operations, strict=True)
+    with pytest.raises(Denied) as caught:
+        require_writes(Command(bytes(kinds), list(keys), list(arguments)), RIGHTS)
+    return caught.value
+
+
+def transaction_that_puts(key: bytes) -> tuple[int, bytes, bytes]:
+    puts = Operations(bytes((PUT, PUT)), [BOTH, key], [b"", b""])
+    return OperationKind.TRANSACTION, BOTH, encode_transaction(Transaction([], puts, Operations()))
+
+
+def test_a_denial_names_the_forbidden_key_or_lock_of_each_operation() -> None:
+    denial = denial_of(
+        transaction_that_puts(READ),
+        (PUT, BOTH, b""),
+        (CHANGE, BOTH, encode_change(Change(Action.PUT, b"x", fence=Fence(NONE, 1)))),
+        (CHANGE, WRITE, encode_change(Change(Action.PUT, b"x", returns_previous=True))),
+    )
+    assert denial.key == READ
+    assert str(denial).splitlines() == [
+        "this user may not write key b'read/'",
+        "this user may not write with the fence of lock b'none/'",
+        "this user may not read key b'write/'",
+    ]
+
+
+def test_a_denial_stays_short() -> None:
+    denial = denial_of(*[transaction_that_puts(b"\xff" * 4000)] * 50)
+    assert len(decode_places(denial.encoded_places)) == 50
+    assert len(str(denial)) < 1000
+    assert str(denial).endswith("of the operation on this key")
+
+
 def test_every_operation_of_clients_has_its_rule() -> None:
-    assert set(CLIENT_KINDS) <= key_checks._MAY.keys()
+    assert set(CLIENT_KINDS) <= key_checks._CHECKS.keys()
 
 
 def test_reads_are_of_keys_that_may_be_read() -> None:
