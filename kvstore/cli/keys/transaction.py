@@ -30,7 +30,7 @@ _SUBJECTS: Final = {
 }
 _CONDITIONS: Final = ("absent", "exists", *_SUBJECTS)
 _OPERATIONS: Final = sorted(
-    ("get", *(name for name, (module, _) in COMMANDS.items() if module == "writes"))
+    ("get", *(name for name, (module, _) in COMMANDS.items() if module == "keys.writes"))
 )
 _INSTEAD: Final = {
     "return_previous": "add a 'get' before it",
