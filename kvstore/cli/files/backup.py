@@ -1,4 +1,4 @@
-"""backup and restore: what they take. `backup_jobs` does the work."""
+"""The arguments and help of `backup` and `restore`. `backup_jobs` does the work."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from kvstore.errors import ConfigurationError
 def add_backup(parser: Parser) -> None:
     """Write all keys and values of a running cluster to a file.
 
-    The cluster goes on serving. The backup holds every write that was acknowledged before it began.
+    The cluster keeps serving. The backup holds every write that was acknowledged before it began.
     It shows each partition as it was at one moment, and different partitions at different moments.
-    If the node that sends a partition goes away, another one sends that partition from its start.
+    If the node that sends a partition fails, another one sends that partition from its start.
     Users, roles and login tokens are not in a backup.
 
     The file is called FILE.partial until it is complete, checked and synced. An existing FILE stays
@@ -45,11 +45,11 @@ def add_restore(parser: Parser) -> None:
     """Load a backup into an empty cluster.
 
     The cluster may have any number of nodes and partitions. Before anything is written, the command
-    checks the whole FILE, that the cluster is empty, and that it takes keys and values as large as
-    those of FILE. Versions and revisions start again.
+    checks the whole FILE, that the cluster is empty, and that it accepts keys and values as large
+    as those of FILE. Versions and revisions start again.
 
-    Nobody else should write meanwhile. If a restore is interrupted, --resume continues it, after
-    making sure that the cluster holds nothing but a part of FILE.
+    No other client should write meanwhile. If a restore is interrupted, --resume continues it,
+    after checking that the cluster holds nothing but a part of FILE.
 
     With --check, the exit code is 1 if FILE is damaged.
 

@@ -1,4 +1,4 @@
-"""The work of backup and restore."""
+"""Implements `kvstore backup` and `kvstore restore`."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def back_up(options: Options, typed: Namespace) -> None:
 
 
 async def take(client: AsyncClient, writer: BackupWriter) -> tuple[Header, Footer]:
-    """Writes the partitions one after another."""
+    """Backs up the partitions one after another, and returns the file's header and footer."""
     cluster = await client.cluster_map()
     settings = cluster.settings
     header = Header(
@@ -160,8 +160,8 @@ def _restore(options: Options, file: Path, typed: Namespace) -> int:
 
 
 async def _load(client: AsyncClient, file: Path, typed: Namespace) -> tuple[int, Contents | None]:
-    """Puts the rows that the cluster lacks. Returns their number and, with --verify, all that the
-    cluster holds then."""
+    """Puts the rows that the cluster lacks. Returns their number and, with --verify, a summary of
+    the cluster's contents afterwards."""
     present: frozenset[int] = frozenset()
     if typed.resume:
         present = await chunks_present(client, file)
@@ -218,7 +218,7 @@ def _rows(chunk: Chunk) -> list[Row]:
 
 
 def backup_rows(reader: BackupReader, present: frozenset[int] = frozenset()) -> Iterator[Row]:
-    """The rows of the file, without the chunks whose numbers are in `present`."""
+    """Yields the rows of the file, except for the chunks whose numbers are in `present`."""
     for number, chunk in enumerate(reader.chunks()):
         if number not in present:
             yield from _rows(chunk)
@@ -234,8 +234,8 @@ async def refuse_non_empty(client: AsyncClient) -> None:
 
 
 async def chunks_present(client: AsyncClient, path: Path) -> frozenset[int]:
-    """The numbers of the file's chunks that the cluster has already. Raises InvalidArgument if the
-    cluster has a key or a value that is not in the file."""
+    """Returns the numbers of the file's chunks that the cluster already has. Raises InvalidArgument
+    if the cluster has a key or a value that is not in the file."""
     whole: list[int] = []
     found = seen = 0
     with (
@@ -275,7 +275,7 @@ async def read_back(client: AsyncClient) -> Contents:
 
 
 def _described(file: Path, header: Header, footer: Footer) -> dict[str, object]:
-    """The JSON that describes a backup file."""
+    """Returns the JSON description of a backup file."""
     try:
         taken = datetime.fromtimestamp(header.taken_ms / 1000, UTC).isoformat(timespec="seconds")
     except (OverflowError, ValueError):

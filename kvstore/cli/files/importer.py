@@ -1,4 +1,4 @@
-"""Puts the rows of an imported file or of a backup, many at once."""
+"""Writes the rows of an imported file or of a backup to the cluster, in batches."""
 
 from __future__ import annotations
 
@@ -20,23 +20,23 @@ _ROW_COST_BYTES: Final = 256
 
 
 class Row(NamedTuple):
-    """A key, and what to put there."""
+    """A key with the value and TTL to put."""
 
     key: bytes
     value: bytes
     ttl_ms: int = 0
-    """0: the key does not expire."""
+    """0 if the key does not expire."""
     line: int = 0
-    """The line of the file; 0: the file has no lines."""
+    """The row's line in the file; 0 if the file has no lines."""
 
 
 class Importer:
-    """Puts rows: at once all that were read during the puts before. If several rows have the same
-    key, the last one stays."""
+    """Puts rows in batches: each has the rows that were read during the previous one. If several
+    rows have the same key, the last one wins."""
 
     def __init__(self, rows: Iterator[Row], advance: Callable[[int], None], file: str = "") -> None:
-        """`rows` may raise KVStoreError. `advance` hears how many rows are done. `file` is the name
-        for messages."""
+        """`rows` may raise KVStoreError. `advance` is called with the number of finished rows.
+        `file` is the name for error messages."""
         self.done = 0
         """How many rows were put or replaced by a later one with the same key."""
         self._rows = rows
@@ -44,7 +44,7 @@ class Importer:
         self._file = file
 
     async def run(self, client: AsyncClient) -> None:
-        """Puts all rows, or those before the first error, which it raises."""
+        """Puts all rows. At the first error, raises it after putting the rows before it."""
         source = _ReadAhead(self._rows)
         while rows := await source.take():
             latest = {row.key: row for row in rows}
@@ -58,7 +58,7 @@ class Importer:
             self.done += len(rows) - len(latest)
 
     async def _put(self, client: AsyncClient, rows: list[Row]) -> None:
-        """Puts rows with different keys and the same lifetime."""
+        """Puts rows with distinct keys and the same TTL."""
         for attempt in range(1, _ATTEMPTS_MAX + 1):
             try:
                 values = {row.key: row.value for row in rows}
@@ -68,7 +68,7 @@ class Importer:
                 failed = problem.failed
             except KVStoreError as problem:
                 if isinstance(problem, InvalidArgument) and len(rows) > 1:
-                    # One of them breaks a rule, so none was put: those before it can be.
+                    # One invalid row failed the whole batch. Bisect, to put the rows before it.
                     await self._put(client, rows[: len(rows) // 2])
                     await self._put(client, rows[len(rows) // 2 :])
                     return
@@ -86,12 +86,12 @@ class Importer:
 
 
 class _ReadAhead:
-    """Reads rows in a thread of its own, so that the event loop waits for no file or pipe."""
+    """Reads rows in a separate thread, so that the event loop never blocks on a file or pipe."""
 
     def __init__(self, rows: Iterator[Row]) -> None:
         self._loop = asyncio.get_running_loop()
         self._lock = threading.Condition()
-        """Guards what follows; told when there is room for more."""
+        """Guards the fields below, and is notified when there is space for more rows."""
         self._rows: list[Row] = []
         self._bytes = 0
         self._is_over = False
@@ -101,10 +101,10 @@ class _ReadAhead:
         threading.Thread(target=self._read, args=(rows,), daemon=True).start()
 
     async def take(self) -> list[Row]:
-        """The rows that were read since the last call, at least one; none: that were all. Raises
-        what the reading raised."""
+        """Waits for rows, and returns all that were read since the last call. Returns an empty list
+        at the end, or raises the reader's error."""
         while True:
-            self._news.clear()  # before the look, so that no later row is missed
+            self._news.clear()  # before the check, so that no later row is missed
             with self._lock:
                 rows, self._rows, self._bytes = self._rows, [], 0
                 is_over = self._is_over
@@ -138,7 +138,7 @@ class _ReadAhead:
 
 
 def speed(records: int, elapsed_s: float) -> tuple[str, dict[str, object]]:
-    """The time and the rate of a transfer: in words, and as fields of a result."""
+    """Returns the duration and rate of a transfer, as text and as fields of a JSON result."""
     rate = records / elapsed_s if elapsed_s > 0 else 0.0
     return (
         f"in {elapsed_s:.1f} s ({rate:,.0f} records/s)",

@@ -1,4 +1,4 @@
-"""Opens files, plain or compressed by gzip or xz. The content says which, not the name."""
+"""Opens plain, gzip or xz files. The compression is detected from the content, not the name."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 Contents = io.BufferedReader | gzip.GzipFile
 DAMAGED: Final = (EOFError, gzip.BadGzipFile, lzma.LZMAError, zlib.error)
-"""The errors of compressed data that are damaged or cut short."""
+"""The errors raised for damaged or truncated compressed data."""
 
 _GZIP: Final = b"\x1f\x8b"
 _XZ: Final = b"\xfd7zXZ\0"
@@ -32,7 +32,7 @@ _XZ_MEMORY_BYTES_MAX: Final = 256 << 20
 
 
 class PackedFile:
-    """A file, device or pipe, or - for standard input. Raises OSError."""
+    """Reads and decompresses a file, device or pipe, or standard input for -. Raises OSError."""
 
     def __init__(self, path: Path) -> None:
         self.name = "standard input" if path == STANDARD else str(path)
@@ -43,7 +43,7 @@ class PackedFile:
         self._raw = self._closing.enter_context(file).raw
         status = os.fstat(file.fileno())
         self.size_bytes = status.st_size if stat.S_ISREG(status.st_mode) else None
-        """The size on disk; None: the file is a stream."""
+        """The size on disk; None for a stream."""
         self.contents = _unpacked(file)
         """The uncompressed data."""
         self.is_compressed = self.contents is not file
@@ -58,11 +58,11 @@ class PackedFile:
 
     @property
     def position_bytes(self) -> int:
-        """How much has been read, in bytes on disk; 0: the file is a stream."""
+        """How much has been read, in bytes on disk; 0 for a stream."""
         return 0 if self.size_bytes is None else self._raw.tell()
 
     def text(self, encoding: str, errors: str = "strict") -> io.TextIOWrapper:
-        """The uncompressed data as text, with ends of line as they are."""
+        """Returns the uncompressed data as text, with line endings unchanged."""
         contents = cast("BinaryIO", self.contents)
         return self._closing.enter_context(io.TextIOWrapper(contents, encoding, errors, newline=""))
 
@@ -73,11 +73,11 @@ class PackedFile:
 
 @contextmanager
 def rereadable(path: Path, read_all: Callable[[BinaryIO, str], None]) -> Iterator[Path]:
-    """A plain file with the data of `path`, which may be read several times.
+    """Yields the path of a plain file with the data of `path`, which can be read repeatedly.
 
-    If `path` is compressed or a stream, this is a temporary copy. It gets only the bytes that
-    `read_all` reads, which is called with the data and their name. So `read_all` can refuse wrong
-    data before they fill the disk. Raises CorruptionError if the compressed data are damaged.
+    If `path` is compressed or a stream, the file is a temporary copy. `read_all` is called with the
+    data and its name, and only the bytes that it reads are copied, so it can refuse invalid data
+    before the disk fills up. Raises CorruptionError if the compressed data is damaged.
     """
     with closing(PackedFile(path)) as file:
         if path.is_file() and not file.is_compressed:
@@ -96,7 +96,7 @@ def rereadable(path: Path, read_all: Callable[[BinaryIO, str], None]) -> Iterato
 
 
 def _unpacked(file: io.BufferedReader) -> Contents:
-    """The uncompressed data of `file`, which is `file` itself if it is plain."""
+    """Returns a reader of the uncompressed data, which is `file` itself if it is plain."""
     start = file.peek(len(_XZ))
     if start.startswith(_GZIP):
         return gzip.GzipFile(fileobj=file)
@@ -124,7 +124,7 @@ class _Xz(io.RawIOBase):
     def __init__(self, file: io.BufferedReader) -> None:
         self._file = file
         self._stream: lzma.LZMADecompressor | None = None
-        """None: between two streams. A file may have several, with zeros between them."""
+        """None between two xz streams. A file may have several, padded with zeros."""
         self._unread = b""
 
     def readable(self) -> bool:

@@ -15,7 +15,7 @@ from kvstore.cli.files.row_json import LineError, Record, from_text
 from kvstore.cli.files.row_layout import COLUMNS_MAX, PACKED, TTL, Format, Layout, Shape, shown
 
 ROW_CHARACTERS_MAX: Final = 34 << 20
-"""A largest value (16 MiB) that consists of double quotes, its key and the framing."""
+"""Fits the largest value (16 MiB) made of double quotes, with its key and the framing."""
 _SNIFFED_CHARACTERS: Final = 1 << 20
 _TOLD: Final = re.compile(r'"?sep=([^"])"?\s*', re.IGNORECASE)
 """A first line that tells Excel the delimiter."""
@@ -39,7 +39,7 @@ def cell_rows(
     if layout.header:
         names = _names(first, line, shape)
     else:
-        # A third column may be anything: taken for lifetimes, it would delete keys.
+        # A third column may be anything: taken for TTLs, it would delete keys.
         names = ["key", "value"] if shape.is_own else [str(n) for n, _ in enumerate(first, 1)]
         rows = chain([(line, first)], rows)
     for line, row in rows:
@@ -56,7 +56,7 @@ def cell_rows(
 def _without_apostrophes(
     rows: Iterator[tuple[int, list[str]]], layout: Layout, warn: Callable[[str], None]
 ) -> Iterator[tuple[int, list[str]]]:
-    """Undoes `export --spreadsheet` if the layout says so, and else warns if that seems meant."""
+    """Undoes `export --spreadsheet` if the layout says so, and else warns of escaped cells."""
     for line, row in rows:
         original = [unescaped(cell) if "'" in cell else cell for cell in row]
         if original != row and not layout.spreadsheet:
@@ -132,7 +132,7 @@ class _RowReader:
             ) from None
 
     def has_joined_rows(self, cells: int) -> bool:
-        """Whether the current row, of so many cells, has several lines that all could be rows."""
+        """Returns whether the current row spans several lines that each look like a row."""
         counts = self._delimiter_counts
         return self._lines > 1 and len(counts) == 1 and min(counts) >= cells - 1
 
@@ -163,7 +163,7 @@ class _RowReader:
 
 
 def _delimiter(first: str, line: int) -> str:
-    """Finds the delimiter in the first line. A tab is one for sure, because no name has tabs."""
+    """Detects the delimiter in the first line. A tab always wins, because no name has tabs."""
     bare = _QUOTED.sub("", first[:_SNIFFED_CHARACTERS])
     found = "\t" if "\t" in bare else "".join(each for each in ",;|" if each in bare)
     if len(found) > 1:
@@ -173,7 +173,7 @@ def _delimiter(first: str, line: int) -> str:
 
 
 def _names(row: list[str], line: int, shape: Shape) -> list[str]:
-    """The names of the columns in `row`. Raises LineError if a column is missing."""
+    """Returns the column names in `row`. Raises LineError if one is missing or repeated."""
     names = [name.strip() for name in row]
     while names and not names[-1]:
         names.pop()

@@ -12,15 +12,15 @@ _AFTER_APOSTROPHES: Final = re.compile(f"'*+{_FORMULA}")
 
 
 def is_formula(cell: str) -> bool:
-    """Whether a spreadsheet may evaluate `cell`."""
+    """Returns whether a spreadsheet may evaluate `cell`."""
     return _BARE.match(cell) is not None
 
 
 def escaped(cell: str) -> str:
-    """Returns `cell` as text. One that looks escaped is escaped again, so that nothing is lost."""
+    """Escapes a formula. A cell that looks escaped is escaped again, so that nothing is lost."""
     return f"'{cell}" if _AFTER_APOSTROPHES.match(cell) else cell
 
 
 def unescaped(cell: str) -> str:
-    """The inverse of `escaped`."""
+    """Removes the apostrophe that `escaped` added."""
     return cell[1:] if cell.startswith("'") and _AFTER_APOSTROPHES.match(cell) else cell

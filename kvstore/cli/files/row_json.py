@@ -11,7 +11,7 @@ from decimal import Decimal
 from typing import Final
 
 ROW_CHARACTERS_MAX: Final = 100 << 20
-"""A largest value (16 MiB) all of whose bytes are written as \\u00xx, its key and the framing."""
+"""Fits the largest value (16 MiB) written as \\u00xx escapes, with its key and the framing."""
 ROW_ITEMS_MAX: Final = 2_000_000
 """The most arrays, objects and entries in one row. Each takes memory, however short it is."""
 _SCALAR_CHARACTERS: Final = 32
@@ -181,7 +181,7 @@ class JsonStream:
             self._text, self._at = self._text[self._at :] + piece, 0
 
     def _value_of_several_pieces(self) -> tuple[object, int]:
-        """Finds the end of the value before it parses it, so that no text is parsed many times."""
+        """Finds the end of the value before parsing it, so that no text is parsed repeatedly."""
         extent, pieces = _Extent(), [self._text[self._at :]]
         while pieces[-1] and not extent.ends_in(pieces[-1]) and not extent.excess:
             pieces.append(next(self._pieces, ""))
@@ -210,7 +210,7 @@ class _Extent:
     def __init__(self) -> None:
         self._depth = self._items = self._characters = 0
         self._open_string = ""
-        """What reopens the string in which the last piece ended."""
+        """The text that reopens the string in which the last piece ended."""
 
     def ends_in(self, piece: str) -> bool:
         """Takes the next piece, and returns whether the value ends there."""

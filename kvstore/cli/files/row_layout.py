@@ -53,25 +53,25 @@ _SUFFIXES: Final = {f".{each}": each for each in Format} | {".ndjson": Format.JS
 
 
 def format_of(path: Path) -> Format | None:
-    """The format that the name of `path` tells, or None."""
+    """Returns the format that the suffix of `path` implies, or None."""
     name = path.name.lower().removesuffix(".gz").removesuffix(".xz")
     return _SUFFIXES.get(Path(name).suffix)
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """What the user says about a file. Its name and its content tell the rest."""
+    """The options that the user gave for a file. The rest is detected from its name and content."""
 
     format: Format | None = None
     key: str | None = None
     """The field that holds the key, or text with fields in braces."""
     value: str | None = None
-    """The field that holds the value. None: if `key` is given, the whole row is the value."""
+    """The field that holds the value. If None and `key` is given, the whole row is the value."""
     encoding: str | None = None
     delimiter: str | None = None
     header: bool = True
     quotes: bool | None = None
-    """Whether double quotes enclose cells. None: they do, unless that is in doubt."""
+    """Whether double quotes enclose cells. If None they do, but an ambiguous file is refused."""
     spreadsheet: bool = False
     """Cells that look like formulas have an apostrophe in front."""
     dump: Dump | None = None
@@ -105,7 +105,7 @@ class Layout:
 
 
 class Shape:
-    """Turns the fields of a row into a key, a value and a lifetime, and back."""
+    """Converts the fields of a row to a key, a value and a TTL, and back."""
 
     def __init__(self, layout: Layout) -> None:
         self.is_own = layout.key is None and layout.value is None and layout.dump is None
@@ -119,7 +119,7 @@ class Shape:
 
     @property
     def columns(self) -> Sequence[str] | None:
-        """The columns of CSV and TSV; None: the first row tells them. Raises ConfigurationError if
+        """The columns of CSV and TSV; None if the rows determine them. Raises ConfigurationError if
         there is no header, and a column has a name instead of a number."""
         if self._value is None:
             return None
@@ -135,8 +135,8 @@ class Shape:
         return [str(number) for number in range(1, max(map(int, names)) + 1)]
 
     def row(self, fields: Mapping[str, object]) -> tuple[bytes, bytes, int]:
-        """The key, the value and the lifetime in ms, which is 0 if the key does not expire. Raises
-        ValueError if a field is missing or wrong."""
+        """Returns the key, the value and the TTL in ms, which is 0 if the key does not expire.
+        Raises ValueError if a field is missing or invalid."""
         if self.is_own:
             _check_own(fields)
         if self._value is None:
@@ -146,7 +146,8 @@ class Shape:
         return self._key_of(fields), value, _ttl_ms(fields)
 
     def fields(self, key: bytes, value: bytes, ttl_ms: int) -> dict[str, object]:
-        """The fields from which `row` gets the same. Raises ValueError if there are none."""
+        """Returns the fields that `row` converts back to these arguments. Raises ValueError if no
+        such fields exist."""
         found = self._pattern.fullmatch(key)
         names = (name for _text, name in self._parts if name)
         parts = map(to_json, found.groups() if found else ())
@@ -204,7 +205,7 @@ def _parts(key: str) -> list[tuple[bytes, str | None]]:
 
 
 def _pattern(parts: Sequence[tuple[bytes, str | None]]) -> re.Pattern[bytes]:
-    """Matches the keys that `parts` build, with a group for each field."""
+    """Returns a pattern for the keys that `parts` build, with a group for each field."""
     texts = [b""]
     for text, name in parts:
         texts[-1] += re.escape(text)
@@ -216,7 +217,7 @@ def _pattern(parts: Sequence[tuple[bytes, str | None]]) -> re.Pattern[bytes]:
 
 
 def _field(fields: Mapping[str, object], name: str) -> object:
-    """The field `name`, in upper or lower case. Else a.b is the field b of the object a."""
+    """Returns the field `name`, ignoring case if needed. Else a.b is field b of the object a."""
     if name in fields:
         return fields[name]
     alike = [each for each in fields if each.casefold() == name.casefold()]
@@ -239,7 +240,7 @@ def _has(fields: Mapping[str, object], name: str) -> bool:
 
 
 def _object(value: bytes) -> dict[str, object]:
-    """The JSON object in `value`; raises ValueError."""
+    """Returns the JSON object in `value`. Raises ValueError."""
     try:
         found = from_text(value)
     except ValueError:
@@ -266,7 +267,7 @@ def _check_own(fields: Mapping[str, object]) -> None:
 
 
 def _listed(fields: Mapping[str, object]) -> str:
-    """Names the fields. Web services often send the rows in a field such as data."""
+    """Lists the fields for a message, and points out one that holds rows, as web APIs send them."""
     names = []
     for whole_name, value in islice(fields.items(), _LISTED_MAX):
         name = shown(whole_name)

@@ -30,8 +30,8 @@ _UNDECODED: Final = re.compile("[\udc80-\udcff]")
 
 
 def read_rows(file: PackedFile, layout: Layout = Layout()) -> Iterator[Row]:  # noqa: B008 - frozen
-    """The rows of `file`. Raises ConfigurationError, which names the file and the line, and says
-    what to do. Prints each warning once."""
+    """Yields the rows of `file`, and prints each warning once. Raises ConfigurationError, which
+    names the file and the line, and says what to do."""
     warn = cache(lambda warning: say(f"{file.name}: {warning}"))
     shape, line, hint = Shape(layout), 1, ""
     try:
@@ -82,7 +82,7 @@ def _records(
 
 
 def _sound(pieces: Iterator[str], encoding: str) -> Iterator[str]:
-    """Passes on `pieces` up to the first line that is damaged or has another encoding."""
+    """Yields `pieces`, and raises LineError at the first damaged or wrongly encoded line."""
     line = 1
     try:
         for piece in pieces:

@@ -1,4 +1,4 @@
-"""Writes rows as JSON, CSV or TSV, so that `row_reader` reads the same."""
+"""Writes rows as JSON, CSV or TSV, in a form that `row_reader` reads back unchanged."""
 
 from __future__ import annotations
 
@@ -28,9 +28,10 @@ _QUOTED: Final = re.compile(r'^([\s\ufeff{\[]|sep=)|[\t\r\n",;|]|\s$', re.IGNORE
 
 @contextmanager
 def row_writer(path: Path, layout: Layout = Layout()) -> Iterator[RowWriter]:  # noqa: B008 - frozen
-    """Opens a writer. A file at `path` appears when it is complete. A stream gets row by row.
+    """Opens a writer. A file appears when it is complete; a stream gets rows as they come.
 
-    Only CSV and TSV without a field for the value come at the end: their columns are all fields.
+    The exception is CSV or TSV without a value field. Its columns are the fields of all rows, so it
+    is written at the end.
     """
     of_streams = Format.CSV if layout.spreadsheet else Format.JSONL
     kind = layout.format or format_of(path) or (of_streams if is_stream(path) else None)
@@ -46,7 +47,7 @@ def row_writer(path: Path, layout: Layout = Layout()) -> Iterator[RowWriter]:  #
             writer = RowWriter(packed, late, kind, layout, shape)
             yield writer
             writer.finish()
-        file.flush()  # before anything is said of it
+        file.flush()  # before success is reported
     if writer.formulas:
         say(
             f"a spreadsheet may evaluate {writer.formulas} of the cells as formulas; --spreadsheet"
@@ -77,8 +78,8 @@ class RowWriter:
             self._put_header()
 
     def write(self, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
-        """Adds a row. `ttl_ms` is the remaining lifetime; 0: the key does not expire. Raises
-        ConfigurationError if the file cannot hold the row."""
+        """Adds a row. `ttl_ms` is the remaining TTL, or 0 if the key does not expire. Raises
+        ConfigurationError if the format cannot represent the row."""
         try:
             fields = self._shape.fields(key, value, ttl_ms)
             if self._is_late:
@@ -126,8 +127,11 @@ class RowWriter:
         return text if is_plain else '"' + text.replace('"', '""') + '"'
 
     def _needs_base64(self, text: str) -> bool:
-        """Few programs read a NUL in a cell, and `row_reader` would decode text that looks packed.
-        In TSV without a header, it would refuse a cell whose lines look like rows."""
+        """Returns whether a cell has to be written as base64.
+
+        Few programs accept a NUL in a cell, and `row_reader` would decode text that looks like the
+        base64 form. In TSV without a header, it would refuse a cell whose lines look like rows.
+        """
         if "\0" in text or text.startswith(PACKED):
             return True
         is_bare_tsv = self._delimiter == "\t" and not self._layout.header and not self._is_late
@@ -146,7 +150,7 @@ class RowWriter:
 
 
 def _packed(file: BinaryIO, path: Path) -> AbstractContextManager[BinaryIO]:
-    """Compresses `file` if the name `path` says so. The same rows always give the same bytes."""
+    """Compresses `file` if the suffix of `path` says so. The same rows give the same bytes."""
     packed: Any = nullcontext(file)
     match path.suffix.lower():
         case ".gz":

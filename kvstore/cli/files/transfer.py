@@ -1,4 +1,4 @@
-"""import and export."""
+"""The commands `import` and `export`."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def add_import(parser: Parser) -> None:
     fields, --key names the one that holds the key, or builds a key from several. --value names the
     one that holds the value. Without --value, the value is the whole row as a JSON object.
 
-    If several rows have the same key, the last one stays. The first wrong row ends the import with
+    If several rows have the same key, the last one wins. The first wrong row ends the import with
     exit code 2. The message names its line and says what to do. All rows before it are stored. You
     can repeat an import: it puts the same values again.
 
@@ -180,21 +180,21 @@ def _export(options: Options, typed: Namespace) -> None:
 
 
 class KeyExpirer:
-    """How long keys have left, for files that outlive the cluster.
+    """Converts the expiry times of records to remaining TTLs, for files that outlive the cluster.
 
-    A record tells when its key expires on the clock of its partition, but not what that clock
-    shows. The first key of each partition tells that, since a node says how long it has left.
+    A record has its expiry on the clock of its partition, but not the current time of that clock.
+    Asking a node for the TTL of the first expiring key of each partition gives the clock's offset.
     """
 
     def __init__(self, client: AsyncClient, partitions: int) -> None:
         self._client = client
         self._partitions = partitions
         self._zero_s: dict[int, float | None] = {}
-        """For each partition: when its clock showed 0; None: its nodes do not tell."""
+        """When each partition's clock was 0; None if its nodes do not report TTLs."""
 
     async def living(self, key: bytes, record: Record) -> tuple[bytes, int] | None:
-        """The value of the key and how many ms it has left, at least 1; 0: it does not expire. If
-        the key has changed since `record` was read, this is its new state; None: it is gone."""
+        """Returns the key's value and remaining TTL in ms: at least 1, or 0 for no TTL. If the key
+        is found to have changed since `record`, returns its new state, or None if it is gone."""
         if not record.expiry_ms:
             return record.value, 0
         partition = partition_of_hash(key_hash(key), self._partitions)
@@ -202,7 +202,7 @@ class KeyExpirer:
             try:
                 left_s = await self._client.ttl(key)
             except Unavailable as problem:
-                await self._client.get_record(key)  # raises if it is not only the lifetime
+                await self._client.get_record(key)  # raises unless only TTLs are unavailable
                 say(f"the file has no lifetimes of partition {partition}: {problem}")
                 self._zero_s[partition] = None
                 break

@@ -1,6 +1,6 @@
 """An event loop in a thread of its own, for callers that have none.
 
-The child of a fork has neither that thread nor any use for that loop: its first call starts others.
+A forked child has lost that thread and cannot use that loop, so its first call starts new ones.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from kvstore.errors import ClientClosed, Unavailable
 T = TypeVar("T")
 
 SCAN_STEP: Final = 256
-"""Entries of a scan that cross from the event loop's thread to the caller's at a time."""
+"""How many entries of a scan pass from the event loop's thread to the caller's at a time."""
 PASSED_OVER_MAX: Final = 8
 _CLOSE_TIMEOUT_S: Final = 5.0
 
@@ -36,27 +36,27 @@ class Background:
         tell_in_child(self, Background._on_fork)
 
     def _begin(self) -> None:
-        # Taken again by the thread that has it when the client is collected at that moment.
+        # Reentrant, because the client may be garbage collected while this thread holds the lock.
         self._lock = threading.RLock()
         self._selector: selectors.BaseSelector | None = None
-        """The loop's: it has every descriptor that the loop waits for."""
+        """The loop's selector, which has every descriptor that the loop waits for."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self.handover: Handover | None = None
-        """None: the loop was not started."""
+        """None until the loop is started."""
         self._stop: asyncio.Event | None = None
         self._thread: threading.Thread | None = None
         self.process = object()
-        """Stands for this process: another one in the child of a fork."""
+        """Identifies this process. A forked child gets a new object."""
 
     def _on_fork(self) -> None:
         selector = self._selector
         self._begin()
         if isinstance(selector, selectors.EpollSelector) and (watched := selector.get_map()):
-            # The selector, too: what is taken out of it here would be missing in the parent.
+            # The selector is shared, too: descriptors unregistered here would vanish in the parent.
             cut_off([selector.fileno(), *(key.fd for key in watched.values())])
 
     def run(self, job: Coroutine[Any, Any, T]) -> T:
-        """The result of `job`, run on the loop; cancels it when the caller is interrupted."""
+        """Runs `job` on the loop and returns its result. Interrupting the caller cancels `job`."""
         try:
             result: T = (self.handover or self.start()).ask(partial(asyncio.create_task, job))
         except (ClientClosed, Unavailable, RuntimeError):
@@ -65,22 +65,22 @@ class Background:
         return result
 
     def behind_callers(self, function: Callable[[], object]) -> None:
-        """Has the loop, which asks for it, call `function` behind the callers that it has woken."""
+        """Calls `function` after the threads just woken could call again. For the loop only."""
         if self.handover is not None:
             self.handover.behind_callers(function)
 
     def call(self, function: Callable[[], object]) -> None:
-        """Has the loop call `function` soon, if it runs. Nobody waits for that."""
+        """Schedules `function` on the loop, if the loop is running, and does not wait."""
         with contextlib.suppress(RuntimeError):  # it was closed meanwhile
             if self._loop is not None:
                 self._loop.call_soon_threadsafe(function)
 
     def iterate(self, source: AsyncScan[T]) -> Generator[T, None, None]:
-        """The items of `source`, fetched in steps; closes it in the end."""
+        """Yields the items of `source`, fetched in steps, and closes `source` at the end."""
         return self._iterate(source, self.process)
 
     def _iterate(self, source: AsyncScan[T], process: object) -> Generator[T, None, None]:
-        """`process` is the one in which `source` was made."""
+        """Implements `iterate`. `process` is the process that created `source`."""
         try:
             more = True
             while more:
@@ -99,7 +99,7 @@ class Background:
                     self.handover.begin(lambda: asyncio.ensure_future(_close(source)))
 
     def close(self, last: Coroutine[Any, Any, None]) -> None:
-        """Runs `last` on the loop, then ends it and its thread."""
+        """Runs `last` on the loop, then stops the loop and its thread."""
         with self._lock:
             first, self._closed = not self._closed, True
         loop, stop, thread = self._loop, self._stop, self._thread
@@ -109,7 +109,7 @@ class Background:
         self.handover.close()
         ending = asyncio.run_coroutine_threadsafe(last, loop)
         if threading.current_thread() is thread:
-            # A client that nobody has closed was collected there: it cannot wait for itself.
+            # An unclosed client was collected on the loop's thread, which cannot wait for itself.
             ending.add_done_callback(lambda _: stop.set())
             return
         try:
@@ -119,8 +119,8 @@ class Background:
             thread.join(_CLOSE_TIMEOUT_S)
 
     def start(self) -> Handover:
-        """Starts the loop and its thread, unless they run. Raises Unavailable if the process has
-        too many open files, and may be called again then."""
+        """Starts the loop and its thread, unless they are running. Raises Unavailable if the
+        process has too many open files; the call can then be retried."""
         with self._lock:
             if self.handover is not None:
                 return self.handover
@@ -161,8 +161,8 @@ def _work(loop: asyncio.AbstractEventLoop, stop: asyncio.Event, handover: Handov
 
 
 class _Selector(selectors.DefaultSelector):
-    """Looks for news less often while there is work to do: each time, the thread gives the
-    interpreter's lock away, and then has to wait for it."""
+    """Polls less often while the loop has work: each poll releases the GIL, and the thread then has
+    to wait to get it back."""
 
     _passed_over = 0
 

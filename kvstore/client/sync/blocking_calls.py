@@ -1,15 +1,15 @@
-"""Operations on one key, by threads.
+"""Runs operations on a single key in the calling thread.
 
-The client of a program without asyncio runs on an event loop in a thread of its own. Threads run
-the methods of AsyncClient for one key themselves: `BlockingCalls` takes the place of the client's
-Core and Dispatcher, and hands only the operation over to the event loop.
+`Client` has an event loop in a thread of its own, but callers run the single-key methods of
+AsyncClient themselves: `BlockingCalls` replaces the client's Core and Dispatcher, and hands only
+the operation over to the event loop.
 
-That wakes two threads, which takes as long as a third of a get. So a thread that calls alone waits
-at a socket of its own instead (direct.py), and threads that get at the same time do so
-together (shared_reads.py). All unusual cases are left to the real dispatcher. A write that got no
-answer goes there under its stamp, so it takes effect once.
+A handover wakes two threads, which costs a third of a get. So a thread that calls alone blocks on a
+socket of its own instead (direct.py), and concurrent gets are batched (shared_reads.py). All
+unusual cases are left to the real dispatcher. A write without a response goes there with the same
+request id (`stamp`), so it takes effect once.
 
-This module is compiled, so arguments that break a rule get as far as their checks only as Any.
+This module is compiled, so arguments are typed Any: invalid ones must reach their checks.
 """
 
 from __future__ import annotations
@@ -40,19 +40,19 @@ if TYPE_CHECKING:
     from kvstore.client.sync.background import Background
 
 CALLS_BEFORE: Final = 8
-"""So many calls go by the event loop first: shorter programs need no more connections."""
+"""The first calls use the event loop, so that short programs open no extra connections."""
 CROWDED_S: Final = 0.1
-"""For so long after two threads have met, none calls alone: their calls are sent together."""
+"""For this long after two threads have called at once, calls are batched and none goes alone."""
 WRITING_S: Final = 0.02
-"""For so long after a write by the event loop, gets go there, too: two ways at once are slower."""
+"""For this long after a write through the event loop, gets use it too: mixing paths is slower."""
 
 
 class AskLoop(Exception):
-    """The client has not begun: the method has to run on the event loop."""
+    """The client has not connected yet, so the method has to run on the event loop."""
 
 
 class BlockingCalls:
-    """See the module. Of one Client, for all of its threads."""
+    """A blocking stand-in for Core and Dispatcher, shared by all threads of one Client."""
 
     near_cache: Final = None
 
@@ -68,15 +68,15 @@ class BlockingCalls:
     def _begin(self) -> None:
         self._shared = SharedReads(self._sockets)
         self._sessions: dict[PartitionId, Session] = {}
-        """Without that of a write that is under way."""
+        """The idle session of each partition. A write takes its session out while it runs."""
 
     def on_fork(self) -> None:
-        """Leaves connections and sessions to the parent."""
+        """Leaves the connections and sessions to the parent process."""
         self._sockets.on_fork()
         self._begin()
 
     def close(self) -> None:
-        """Ends the connections, and leaves the sessions to the dispatcher, which closes next."""
+        """Closes the connections, and passes the sessions to the dispatcher, which closes next."""
         self._sockets.close()
         dispatcher = self._core.dispatcher
         for partition in list(self._sessions):
@@ -85,7 +85,7 @@ class BlockingCalls:
                 dispatcher.other_sessions.append((partition, session))
 
     def _is_alone(self, now_s: float) -> bool:
-        """Whether no other thread calls. This one then has the turn at the sockets."""
+        """Returns whether no other thread is calling. If so, this thread now owns the sockets."""
         if self._calls < CALLS_BEFORE:
             self._calls += 1
             return False
@@ -97,8 +97,8 @@ class BlockingCalls:
         return True
 
     def get(self, client: AsyncClient[V], key: Any, timeout_s: Any) -> V | None:
-        """The same as a linearizable `client.get`, without its coroutines. Threads run one after
-        the other, so each step of one delays all."""
+        """Does a linearizable `client.get` without coroutines. Threads share the GIL, so each step
+        of one thread delays all."""
         full: Any = key if type(key) is client._exact else client._full(key)
         try:
             _, deadline_s = self.begun(timeout_s)
@@ -111,7 +111,7 @@ class BlockingCalls:
     # --- as Core
 
     def begun(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
-        """See Core."""
+        """Implements `Core.begun`: returns this object and the deadline. Raises AskLoop."""
         dispatcher = self._core.dispatcher
         if dispatcher is None or not dispatcher.is_started:
             raise AskLoop
@@ -124,21 +124,21 @@ class BlockingCalls:
         return self, time.monotonic() + effective_timeout_s
 
     async def begin(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
-        """See Core."""
+        """Implements `Core.begin` like `begun`, without ever suspending."""
         return self.begun(timeout_s)
 
     # --- as Dispatcher
 
     def partition_of(self, key: bytes) -> PartitionId:
-        """See Dispatcher."""
+        """Implements `Dispatcher.partition_of`: returns the partition of `key`."""
         return self._dispatcher.partition_of(key)
 
     async def ask(self, *question: Any) -> Any:
-        """See Dispatcher."""
+        """Implements `Dispatcher.ask`: sends the request through the event loop, and blocks."""
         return self._ask_loop(partial(self._dispatcher.ask, *question))
 
     async def read(self, key: bytes, deadline_s: float) -> bytes | None:
-        """See Dispatcher."""
+        """Implements `Dispatcher.read`: returns the stored record of `key`, or None."""
         return self._record(key, deadline_s)
 
     def _record(self, key: bytes, deadline_s: float) -> bytes | None:
@@ -161,7 +161,7 @@ class BlockingCalls:
         return record
 
     def _group(self, now_s: float, deadline_s: float) -> Group | None:
-        """The threads to read with; None: there are none, or no time for a second try."""
+        """Returns the group to read with; None if there is none, or no time for a retry."""
         if not self._writing_until_s <= now_s < self._crowded_until_s:
             return None
         if deadline_s - now_s < TIMEOUT_S or not self._sockets.are_usable(now_s):
@@ -179,7 +179,7 @@ class BlockingCalls:
         deadline_s: float,
         receipts: list[Receipt] | None = None,
     ) -> Any:
-        """See Dispatcher."""
+        """Implements `Dispatcher.write`: writes directly if alone, else through the event loop."""
         now_s = time.monotonic()
         try:
             if receipts is None and self._is_alone(now_s):
@@ -241,12 +241,12 @@ class BlockingCalls:
     def _add(self, section: Section, key: bytes, deadline_s: float) -> PartitionId:
         section.keys.append(key)
         section.deadlines.append(deadline_s)
-        # Nobody else knows of it, unless it is handed over.
+        # No other thread sees this future, unless the section is handed over.
         section.futures.append(self._dispatcher.loop.create_future())
         return self._dispatcher.partition_of(key)
 
     def _hand_over(self, partition: PartitionId, section: WriteSection, doubt: str) -> Any:
-        """Has the dispatcher see to a write that may have been applied, and waits for it."""
+        """Has the dispatcher retry a write that may have been applied, and waits for its result."""
         section.lost = doubt
         section.tries = 1
 

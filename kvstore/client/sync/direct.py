@@ -1,8 +1,8 @@
-"""Connections at which the threads of a `Client` wait themselves, without the event loop.
+"""Connections on which the threads of a `Client` block directly, without the event loop.
 
-One thread at a time has the turn to use them. They serve the usual case only; all others raise
-NotDone or InDoubt, and are left to the dispatcher. An exception may come at any moment, as by
-Ctrl-C: a connection that it interrupts is not used again.
+One thread at a time has the turn to use them. They handle only the usual case; every other case
+raises NotDone or InDoubt, and is left to the dispatcher. An exception such as KeyboardInterrupt may
+come at any moment, and a connection that it interrupts is not used again.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ if TYPE_CHECKING:
     from kvstore.client.sync.background import Background
 
 TROUBLE_S: Final = 1.0
-"""After a call has failed, all calls go by the event loop, which finds out whom to ask."""
+"""For this long after a failure, all calls use the event loop, which finds the right node."""
 TIMEOUT_S: Final = 0.5
 """A node that takes longer may be paused or cut off."""
 FAILURES: Final = (OSError, ValueError, DecodeError)
-"""These come of a connection that breaks, or of an answer that makes no sense."""
+"""The errors of a broken connection or a malformed response."""
 _CONNECT_S: Final = 0.25
 _IDLE_S: Final = 10.0
-"""A connection that was not used for so long may have been forgotten on the way."""
+"""A connection that was idle for this long may have been dropped by a firewall or proxy."""
 CONNECTIONS_MAX: Final = 16
 _TIMEOUT_MS: Final = round(TIMEOUT_S * 1000)
 
@@ -70,25 +70,25 @@ class InDoubt(Exception):
 
 
 class OwnSockets:
-    """See the module."""
+    """The blocking connections of one Client, and the lock that gives them to one thread."""
 
     def __init__(self, core: Core, background: Background) -> None:
         self._core = core
         self._background = background
         self._not_before_s = 0.0
         self._is_off = core.tls is not None and core.tls.files.is_optional
-        """All goes by the event loop, which tries both."""
+        """All calls use the event loop. With optional TLS, only the loop tries both protocols."""
         self._connections: dict[tuple[str, tuple[str, int]], BlockingConnection] = {}
-        """By a node's address and the place where it answers: a proxy is the place of many."""
+        """Keyed by a node's address and the socket address that reaches it, maybe a proxy's."""
         self.turn = RLock()
         """The thread that acquires it has to call `end_turn`."""
 
     def are_usable(self, now_s: float) -> bool:
-        """Whether a thread should try them."""
+        """Returns whether a thread should try these connections now."""
         return now_s >= self._not_before_s and not self._is_off
 
     def end_turn(self) -> None:
-        """Lets another thread have them."""
+        """Releases the connections for other threads."""
         if self._is_off:
             self._drop_connections()
         self.turn.release()
@@ -105,7 +105,7 @@ class OwnSockets:
         self.turn = RLock()
 
     def close(self) -> None:
-        """Ends all connections. A call under way goes to the event loop, which ends it."""
+        """Closes all connections. A running call falls back to the event loop, which fails it."""
         self._is_off = True
         for connection in list(self._connections.values()):
             connection.hang_up()
@@ -117,7 +117,7 @@ class OwnSockets:
     def ask(
         self, dispatcher: Dispatcher, partition: PartitionId, section: Section, deadline_s: float
     ) -> bytes:
-        """The result of one section. Raises NotDone or InDoubt."""
+        """Sends one section and returns its result. Raises NotDone or InDoubt."""
         node = leader_of(dispatcher.routing, partition)
         if node is None:
             raise NotDone
@@ -140,14 +140,14 @@ class OwnSockets:
         return response.results[0]
 
     def opening(self, connection: BlockingConnection, node: NodeInfo) -> bytes:
-        """The header block of a call to `node`."""
+        """Returns the header block of a call to `node`."""
         more = (*self._core.login.headers, (NODE_KEY, node.node_id))
         return request_block(BATCH.path, connection.authority, _TIMEOUT_MS, more, connection.scheme)
 
     def response_in(
         self, dispatcher: Dispatcher, data: bytes, partitions: Sequence[PartitionId]
     ) -> kv_pb2.BatchResponse:
-        """Reads the answer to a call, and learns its map and indexes. Raises one of FAILURES."""
+        """Decodes a response, and records its map and indexes. Raises one of FAILURES."""
         response = kv_pb2.BatchResponse.FromString(data)
         if response.HasField("map"):
             self._background.call(partial(dispatcher.adopt, response.map))
@@ -160,7 +160,7 @@ class OwnSockets:
         return response
 
     def connection_to(self, dispatcher: Dispatcher, node: NodeInfo) -> BlockingConnection:
-        """A connection to where the event loop has one, too. Raises NotDone."""
+        """Returns a connection to where the event loop reaches `node`. Raises NotDone."""
         place = dispatcher.connections.place_of(node.address)
         if place is None:
             raise NotDone
@@ -196,7 +196,7 @@ class OwnSockets:
 
 
 def leader_of(routing: Routing, partition: PartitionId) -> NodeInfo | None:
-    """The node to ask; None: nobody has answered for this partition yet."""
+    """Returns the partition's leader, or None if no node has responded for the partition yet."""
     leader = routing.routes[partition].leader
     return None if leader is None or not routing.floors[partition] else routing.nodes.get(leader)
 
@@ -204,7 +204,7 @@ def leader_of(routing: Routing, partition: PartitionId) -> NodeInfo | None:
 def batch_of(
     routing: Routing, kind: int, partitions: list[PartitionId], bodies: list[bytes]
 ) -> bytes:
-    """`batch_request`, encoded. Raises NotDone for a large one."""
+    """Returns an encoded `batch_request`. Raises NotDone if it is too large."""
     request = batch_request(routing, kind, partitions, bodies).SerializeToString()
     if len(request) >= REQUEST_BYTES_MAX:
         raise NotDone

@@ -1,12 +1,12 @@
-"""Hands questions of threads to an event loop, and the threads their results.
+"""Passes calls from threads to an event loop, and the results back.
 
-What costs most are switches between threads, which all need the interpreter's lock. So if there are
-results for many threads, each thread wakes the next one. And while others are about to wake, a
-thread does not wake the event loop for its next call: the last one does, for all of them. Then the
-client sends these calls together.
+Thread switches cost the most, because every thread needs the GIL. So when many threads have
+results, each thread wakes the next one. And while others are about to wake, a thread does not wake
+the event loop for its next call: the last thread does that for all, and the client batches the
+calls.
 
-Calls that wait for a node to answer others go out behind the next calls of the threads that got
-these answers. If threads do not call again soon, nobody waits for them.
+Calls that were queued behind a node's response are sent after the next calls of the threads that
+got this response. If those threads do not call again soon, the loop stops waiting for them.
 
 A signal handler may raise an exception between any two steps of a thread, as Ctrl-C does. That
 thread may then fail to wake the event loop or the next thread. So it wakes the event loop on its
@@ -27,24 +27,24 @@ from typing import Any, Final
 from kvstore.errors import ClientClosed
 
 LOOK_S: Final = 0.002
-"""The event loop waits so long for a thread to wake the next one, which an interrupted one does not
-do, or to call again. The time counts from the last thread that was woken."""
+"""How long the event loop waits for a thread to call again, or to wake the next one, which an
+interrupted thread fails to do. The time counts from the last wake-up of a thread."""
 LOOKS_MAX: Final = 10
-"""While threads go on waking each other, new calls wait for at most so many times LOOK_S."""
+"""While threads keep waking each other, new calls wait at most this many times LOOK_S."""
 RECHECK_S: Final = 0.25
 
 
 class Call:
-    """What a thread asks the event loop for, and waits for."""
+    """One call that a thread has handed to the event loop and waits for."""
 
     __slots__ = ("arrived", "begin", "future", "is_done", "problem")
 
     def __init__(self, begin: Callable[[], Future[Any]]) -> None:
         self.begin = begin
         self.future: Future[Any] | None = None
-        """None: it has not begun."""
+        """None until the event loop has started the call."""
         self.problem: Exception | None = None
-        """Why it could not begin."""
+        """The error that kept the call from starting."""
         self.is_done = False
         self.arrived = Lock()
         """Held until there is a result."""
@@ -52,31 +52,31 @@ class Call:
 
 
 class Handover:
-    """See the module."""
+    """The queues of calls and results between the calling threads and one event loop."""
 
     def __init__(self, loop: AbstractEventLoop) -> None:
         self._loop = loop
         self.loop_thread: int | None = None
         """The identity of the thread that runs `loop`."""
-        # Taken again by the thread that has it when a scan is collected at that moment.
+        # Reentrant, because a scan may be garbage collected while this thread holds the lock.
         self._lock = RLock()
         self._is_closed = False
         self._begun: deque[Call] = deque()
-        """The event loop has not seen them yet."""
+        """Calls that the event loop has not seen yet."""
         self._done: deque[Call] = deque()
-        """Their threads are still to be woken."""
+        """Finished calls whose threads have not been woken yet."""
         self._is_called = False
         """The event loop will look at `_begun` soon."""
         self._is_waking = False
-        """A thread was woken, which wakes the next one."""
+        """A thread was woken, and will wake the next one."""
         self._awaited_since_s: float | None = None
-        """When threads were woken that have not called again; None: there are none."""
+        """When threads were woken that have not called again; None if there are none."""
         self._woken_s = 0.0
         """When the last thread was woken."""
         self._are_prompt = False
-        """The last ones called again before LOOK_S was over."""
+        """The threads that were last woken called again within LOOK_S."""
         self._postponed: list[Callable[[], object]] = []
-        """To be called behind them."""
+        """Functions to run after the next calls of the woken threads."""
         self._timer: TimerHandle | None = None
 
     # --- threads
@@ -108,7 +108,7 @@ class Handover:
             self._call_loop()
 
     def result(self, call: Call) -> Any:
-        """Waits for `call`; returns or raises what came of it."""
+        """Waits for `call`, and returns its result or raises its error."""
         self._wait(call)
         if call.problem is not None:
             raise call.problem
@@ -130,13 +130,13 @@ class Handover:
                     self._call_loop()  # else with its next call
 
     def close(self) -> None:
-        """Takes no further calls. The event loop begins the others before whatever comes next."""
+        """Refuses further calls. The event loop starts the accepted ones before any later work."""
         with self._lock:
             self._is_closed = True
         self._loop.call_soon_threadsafe(self.take)
 
     def end(self) -> None:
-        """The event loop is over: nobody waits for it any more."""
+        """Wakes all waiting threads, because the event loop has stopped."""
         self.loop_thread = None  # another thread may get its number
         self._done += self._begun
         self._begun.clear()
@@ -153,7 +153,7 @@ class Handover:
             self._loop.call_soon_threadsafe(function)
 
     def _wake_next(self) -> bool:
-        """Wakes a thread; False if there is none."""
+        """Wakes the next thread. Returns False if there is none."""
         try:
             self._done.popleft().arrived.release()
         except IndexError:
@@ -175,7 +175,7 @@ class Handover:
             function()
 
     def take(self) -> None:
-        """Begins what threads have handed over."""
+        """Starts the calls that threads have handed over."""
         self._is_called = False
         if self._awaited_since_s is not None:
             self._are_prompt = monotonic() - self._woken_s < LOOK_S
@@ -184,7 +184,7 @@ class Handover:
             call = self._begun.popleft()
             try:
                 call.future = call.begin()
-            except Exception as problem:  # the thread is told
+            except Exception as problem:  # raised in the calling thread
                 call.problem = problem
                 self._end(call)
             else:
@@ -215,7 +215,7 @@ class Handover:
             self._timer = self._loop.call_later(LOOK_S, self._make_up)
 
     def _make_up(self) -> None:
-        """Sees to it that nobody waits for threads that do not call again."""
+        """Stops waiting for threads that neither call again nor wake the next one."""
         self._timer = None
         now_s, since_s = monotonic(), self._awaited_since_s
         if since_s is not None:

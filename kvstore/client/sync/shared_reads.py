@@ -1,13 +1,13 @@
-"""Gets of several threads: one of them reads for all that wait, in one call to each node.
+"""Batches the gets of several threads: one thread reads for all, in one call to each node.
 
-That takes less processor time than the event loop, and threads run one after the other. A *baton*
-says whose move it is. Its holder wakes the next thread that has its answer. If there is none, it
-wakes one that waits for an answer, and that one reads a *round*. So the threads that call again
-at once are all in the next round.
+That takes less CPU time than the event loop, which matters because threads share the GIL. A *baton*
+says which thread acts next. Its holder wakes the next thread whose result has arrived. If there is
+none, it wakes a waiting thread, which then reads a *round*. So all threads that call again
+immediately are in the next round.
 
 A round waits for its slowest node, and an interrupted thread may drop the baton. So threads wait
-only briefly. After any delay or failure the group is over, and all gets go by the event loop for a
-while. A get may be repeated without harm.
+only briefly. After any delay or failure the group ends, and all gets use the event loop for a
+while. A get is safe to repeat.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from kvstore.codec.byteslist import CodecError, decode_optional_list, encode_lis
 from kvstore.net.http2.blocking import BlockingConnection, NoAnswer
 
 WAIT_S: Final = 0.05
-"""A thread waits so long for others, and a round for its answers."""
+"""How long a thread waits for other threads, and a round for its responses."""
 USUAL_S_MAX: Final = 0.005
 """If rounds take longer on average, the network costs more than the event loop does."""
 PAUSE_S_MIN: Final = 1.0
@@ -53,7 +53,7 @@ class Reader:
         self.has_record = False
         """The node has answered for this key; `record` is None if there is no such key."""
         self.is_served = False
-        """Its round has ended, with a record or without."""
+        """The reader's round has ended, with or without a record."""
         self.woken = Lock()
         """Held until the thread gets the baton."""
         self.woken.acquire()
@@ -78,7 +78,7 @@ class Group:
         self.is_over = False
 
     def read(self, key: bytes) -> bytes | None:
-        """The stored record of `key`. Raises NotDone."""
+        """Returns the stored record of `key`, or None. Raises NotDone."""
         reader = Reader(key)
         try:
             self._waiting.append(reader)
@@ -98,7 +98,7 @@ class Group:
     def _pass_baton(self) -> None:
         while not (self._served or self._waiting):
             self._baton.release()
-            # A thread may have come between the look and the release, and found the baton taken.
+            # A thread may have come between the check and the release, and found the baton taken.
             if not self._waiting or not self._baton.acquire(False):
                 return
         (self._served.popleft() if self._served else self._waiting[0]).woken.release()
@@ -124,7 +124,7 @@ class Group:
                 self._served.append(reader)
 
     def _ask(self, readers: list[Reader]) -> None:
-        """Sends all calls before it waits for any answer."""
+        """Sends all requests before waiting for any response."""
         sockets, dispatcher = self._sockets, self._dispatcher
         sent: list[tuple[BlockingConnection, Readers]] = []
         for node, some in self._by_leader(readers):
@@ -141,7 +141,7 @@ class Group:
                     _hand_out(section, result)
 
     def _by_leader(self, readers: list[Reader]) -> list[tuple[NodeInfo, Readers]]:
-        """Leaves out the partitions whose leaders are not known."""
+        """Groups readers by leader and partition. Omits partitions whose leader is unknown."""
         sections: Readers = {}
         for reader in readers:
             sections.setdefault(self._dispatcher.partition_of(reader.key), []).append(reader)
@@ -154,7 +154,7 @@ class Group:
 
 
 def _hand_out(section: list[Reader], result: bytes) -> None:
-    """`result` has the records of the first readers, or of all if the answer had room."""
+    """Gives readers their records. A response that was full covers only the first readers."""
     records, end = decode_optional_list(result)
     if end != len(result) or len(records) > len(section):
         raise CodecError(f"{len(records)} records in {len(result)} bytes answer {len(section)}")
@@ -164,17 +164,17 @@ def _hand_out(section: list[Reader], result: bytes) -> None:
 
 
 class SharedReads:
-    """Begins groups, and pauses between them."""
+    """Starts groups, and pauses after a group has ended."""
 
     def __init__(self, sockets: OwnSockets) -> None:
         self._sockets = sockets
         self._group: Group | None = None
         self._begins_s = 0.0
-        """When the present group has begun, or the next one may."""
+        """When the current group started, or when the next one may start."""
         self._pause_s = 0.0
 
     def group(self, dispatcher: Dispatcher, now_s: float) -> Group | None:
-        """The group to read with; None: the event loop reads."""
+        """Returns the group to read with, or None if the event loop should read."""
         group = self._group
         if group is not None and not group.is_over:
             return group

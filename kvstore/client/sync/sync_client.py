@@ -59,14 +59,14 @@ class Client(ThreadedClient[V]):
         value = kv.get("greeting")  # b"hello"
     ```
 
-    Has the methods and exceptions of AsyncClient. It runs one on an event loop in a thread of its
-    own, which ends with `close`, with the client, or with the program; `progress` is called there.
-    If only one thread calls, it speaks to the nodes itself, which is faster. After a fork the
-    client goes on in both processes: the child has a thread and connections of its own. Scans and
-    locks stay the parent's.
+    Has the methods and exceptions of AsyncClient. An event loop runs in a background thread, which
+    also calls `progress` callbacks. That thread ends on `close`, at exit, or when the client and
+    its scans, watches, locks and transactions are garbage collected. A thread that calls alone
+    talks to the nodes directly, which is faster. After a fork the client works in both processes:
+    the child gets its own thread and connections. Scans, watches and locks stay with the parent.
 
     The client stays usable after Ctrl-C. An interrupted write may have been applied, an interrupted
-    `acquire` leaves the lock free, and an interrupted scan raises ScanExpired if you go on with it.
+    `acquire` leaves the lock free, and an interrupted scan raises ScanExpired if you continue it.
     """
 
     def prefixed(self, prefix: bytes | str) -> Self:
@@ -885,14 +885,14 @@ class Client(ThreadedClient[V]):
 
 
 class SyncLock(ThreadedLock):
-    """A lock by name; made by `Client.lock`, for one holder at a time. See Lock.
+    """A named lock with one holder at a time: the blocking form of Lock. Made by `Client.lock`.
 
     ```python
     with kv.lock("{jobs}nightly", ttl=10) as lock:
         kv.put("{jobs}report", "done", fence=lock.fence)
     ```
 
-    It is kept alive in the client's own thread, whatever the holder's does meanwhile.
+    The client's background thread renews the lock, whatever the holder's thread is doing.
     """
 
     @property

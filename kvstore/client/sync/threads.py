@@ -1,4 +1,4 @@
-"""The parts of `Client` and its locks that do not follow from AsyncClient and Lock."""
+"""The handwritten parts of `Client` and of its scans, watches, locks and transactions."""
 
 from __future__ import annotations
 
@@ -53,14 +53,14 @@ class ThreadedClient(Generic[V]):
         value = kv.get("greeting")  # b"hello"
     ```
 
-    Has the methods and exceptions of AsyncClient. It runs one on an event loop in a thread of its
-    own, which ends with `close`, with the client, or with the program; `progress` is called there.
-    If only one thread calls, it speaks to the nodes itself, which is faster. After a fork the
-    client goes on in both processes: the child has a thread and connections of its own. Scans and
-    locks stay the parent's.
+    Has the methods and exceptions of AsyncClient. An event loop runs in a background thread, which
+    also calls `progress` callbacks. That thread ends on `close`, at exit, or when the client and
+    its scans, watches, locks and transactions are garbage collected. A thread that calls alone
+    talks to the nodes directly, which is faster. After a fork the client works in both processes:
+    the child gets its own thread and connections. Scans, watches and locks stay with the parent.
 
     The client stays usable after Ctrl-C. An interrupted write may have been applied, an interrupted
-    `acquire` leaves the lock free, and an interrupted scan raises ScanExpired if you go on with it.
+    `acquire` leaves the lock free, and an interrupted scan raises ScanExpired if you continue it.
     """
 
     def __init__(
@@ -91,11 +91,11 @@ class ThreadedClient(Generic[V]):
         is_plain = metrics is None and traces is None and not near_cache_bytes
         core = self._client._core
         self._calls = BlockingCalls(core, self._background) if is_plain else None
-        """None: whoever measures calls or answers them is on the event loop."""
+        """None with metrics, traces or a near cache, which all work on the event loop."""
         self._here = _here(self._client, self._calls)
-        """Does the same as `_client`, in the thread that calls."""
+        """A copy of `_client` that runs in the calling thread."""
         self._owner: ThreadedClient[Any] | None = None
-        """Whose connections and thread are used; None: they are its own."""
+        """The client whose connections and thread this one shares; None if it has its own."""
         # Holds no reference to this object; also called when the program ends.
         self._finalizer = weakref.finalize(
             self, _shut_down, self._background, self._client, self._calls
@@ -121,10 +121,10 @@ class ThreadedClient(Generic[V]):
         self.close()
 
     def close(self) -> None:
-        """Closes all connections and ends the thread; may be called twice.
+        """Closes all connections and stops the thread. Safe to call twice.
 
-        Calls that wait in other threads raise ClientClosed, or OutcomeUnknown where a write had
-        been sent.
+        Calls that wait in other threads raise ClientClosed, or OutcomeUnknown if a write had been
+        sent.
         """
         if self._owner is None:
             self._finalizer()
@@ -149,11 +149,11 @@ class ThreadedClient(Generic[V]):
         left = kv.run(move)
         ```
 
-        All that it reads and writes happens at one moment, or nothing does (docs/transactions.md).
-        `function` runs again, in this thread, if others change what it has read, so it should do
-        nothing else that counts. Such a try may see reads that do not fit together. If `function`
-        raises an error, nothing is written. The call raises TransactionConflict if others were
-        faster until `timeout_s` was over. `fence` applies to every write.
+        All its reads and writes take effect at one moment, or none does (docs/transactions.md).
+        `function` runs again, in this thread, if others change what it has read, so it should
+        have no side effects. An attempt that is retried may see inconsistent reads. If `function`
+        raises an error, nothing is written. The call raises TransactionConflict if conflicts
+        persist until `timeout_s` has passed. `fence` applies to every write.
         """
         if not callable(function):
             raise InvalidArgument(f"function is {function!r}; it must be a function")
@@ -177,7 +177,7 @@ class ThreadedClient(Generic[V]):
             raise
 
     def _do(self, job: Callable[[AsyncClient[V]], Coroutine[Any, Any, T]]) -> T:
-        """What `job` returns: an operation on one key. This thread runs it, if it can."""
+        """Runs `job`, an operation on one key, in this thread if possible. Returns its result."""
         if self._calls is not None:
             try:
                 job(self._here).send(None)
@@ -191,7 +191,7 @@ class ThreadedClient(Generic[V]):
         return self._background.run(job(self._client))
 
     def _known(self, key: bytes | str, consistency: Level) -> tuple[V | None] | None:
-        """The value of `key`, if the near cache may give it: in this thread, without a switch."""
+        """Looks `key` up in the near cache, in this thread. Returns None for a miss."""
         client = self._client
         near = client._core.near_cache
         if near is None:
@@ -200,7 +200,7 @@ class ThreadedClient(Generic[V]):
         return None if entry is None else (client._as_value(key, entry[0]),)
 
     def _sharing(self, client: AsyncClient[Any]) -> Any:
-        """One for `client`, which uses the connections of this one's."""
+        """Returns a Client that wraps `client` and shares this one's connections and thread."""
         view = object.__new__(type(self))
         view._client, view._background, view._owner = client, self._background, self
         view._calls, view._here = self._calls, _here(client, self._calls)
@@ -208,7 +208,7 @@ class ThreadedClient(Generic[V]):
 
 
 def _here(client: AsyncClient[V], calls: BlockingCalls | None) -> AsyncClient[V]:
-    """`client` over blocking calls."""
+    """Returns a copy of `client` that makes blocking calls."""
     here = copy(client)
     if calls is not None:
         here._core = cast("Core", calls)
@@ -224,9 +224,9 @@ def _shut_down(
 
 
 class Transaction(TransactionWrites[V]):
-    """Reads and writes that take effect at one moment, all or none. See `Client.run`.
+    """Reads and writes that take effect atomically. Made by `Client.run` and `Client.begin`.
 
-    A read sees the writes before it in the same transaction. Writes are held back until the end, so
+    A read sees the earlier writes of the same transaction. Writes are buffered until the commit, so
     they return nothing. Keys may be in any partitions.
     """
 
@@ -260,10 +260,9 @@ class Transaction(TransactionWrites[V]):
 
 
 class SyncScan(Generic[E]):
-    """The entries of a scan, in order: `for`. Made by Client's methods; see AsyncScan.
+    """An iterator over the entries of a scan, in order. Made by the scan methods of Client.
 
-    Entries are fetched some at a time, and `cursor` is behind the last one that was given, whatever
-    was fetched beyond it.
+    Entries are fetched ahead, but `cursor` always points just after the last entry returned.
     """
 
     def __init__(
@@ -297,23 +296,23 @@ class SyncScan(Generic[E]):
         return entry
 
     def close(self) -> None:
-        """Ends it; may be called twice (`contextlib.closing`)."""
+        """Ends the scan. Safe to call twice, and works with `contextlib.closing`."""
         self._entries.close()
 
     @property
     def cursor(self) -> str:
-        """See AsyncScan.cursor."""
+        """The position after the last entry returned. Pass it as `cursor` to continue there."""
         last = self._last
         return self._source._first_cursor if last is None else self._source.cursor_behind(last)
 
     @property
     def revisions(self) -> dict[int, int]:
-        """See AsyncScan.revisions."""
+        """For a consistent scan, the revision at which each partition is read."""
         return self._source.revisions
 
 
 class SyncWatch(Generic[V]):
-    """The changes of some keys, as they happen: `for`. Made by Client's methods; see AsyncWatch.
+    """An iterator over the changes of keys as they happen. Made by the watch methods of Client.
 
     ```python
     with kv.watch(prefix="user/") as changes:
@@ -321,8 +320,8 @@ class SyncWatch(Generic[V]):
             print(change.kind, change.key, change.value)
     ```
 
-    Without `with` it begins with the first step of the loop. A step that Ctrl-C interrupts leaves
-    its changes for the next step, and `cursor` stays before them.
+    Without `with`, the watch starts at the first step of the loop. A step interrupted by Ctrl-C
+    leaves its changes for the next step, and `cursor` stays before them.
     """
 
     def __init__(self, source: AsyncWatch[V], background: Background, owner: object = None) -> None:
@@ -332,7 +331,7 @@ class SyncWatch(Generic[V]):
         self._background = background
         self._process = background.process
         self._lock = threading.Lock()
-        """Of the thread that takes changes. They do not come from the event loop one by one."""
+        """Held by the thread that takes changes, which reads the inbox without the event loop."""
 
     def __enter__(self) -> Self:
         self._background.run(self._source.__aenter__())
@@ -351,7 +350,10 @@ class SyncWatch(Generic[V]):
         return changes[0]
 
     def take(self, limit: int = 256, *, wait_s: float | None = None) -> list[Change[V]]:
-        """See AsyncWatch.take."""
+        """Waits for changes, and returns up to `limit` of them.
+
+        Returns an empty list after `wait_s`, or once the watch is closed.
+        """
         if self._background.process is not self._process:
             raise RuntimeError(
                 "this watch is the parent's, from which the process was forked; begin another one "
@@ -369,7 +371,7 @@ class SyncWatch(Generic[V]):
             self._background.run(self._source.wait(min(left_s, WAIT_STEP_S)))
 
     def _there(self, limit: int) -> list[Change[V]]:
-        """The changes that have arrived. After an interrupt they stay for the next call."""
+        """Returns the changes that have arrived. After an interrupt they stay for the next call."""
         run, checkpoint = self._source._run, None
         if run is None:
             return []
@@ -386,35 +388,35 @@ class SyncWatch(Generic[V]):
             raise
 
     def close(self) -> None:
-        """Ends it, and the loops over it; may be called twice, and from any thread."""
+        """Ends the watch and all loops over it. Safe to call twice, and from any thread."""
         if self._background.process is self._process:
             with suppress(ClientClosed):
                 self._background.run(self._source.aclose())
 
     @property
     def cursor(self) -> str:
-        """See AsyncWatch.cursor."""
+        """The position after the last change returned. Pass it as `cursor` to continue there."""
         return self._source.cursor
 
     @property
     def progress(self) -> dict[int, int]:
-        """See AsyncWatch.progress."""
+        """For each partition, the revision up to which all changes have been returned."""
         return self._source.progress
 
 
 class ThreadedLock:
-    """A lock by name; made by `Client.lock`, for one holder at a time. See Lock.
+    """A named lock with one holder at a time: the blocking form of Lock. Made by `Client.lock`.
 
     ```python
     with kv.lock("{jobs}nightly", ttl=10) as lock:
         kv.put("{jobs}report", "done", fence=lock.fence)
     ```
 
-    It is kept alive in the client's own thread, whatever the holder's does meanwhile.
+    The client's background thread renews the lock, whatever the holder's thread is doing.
     """
 
     name: bytes
-    """The key."""
+    """The key of the lock."""
 
     def __init__(self, lock: Lock, background: Background, owner: object = None) -> None:
         self._owner = owner
@@ -434,15 +436,15 @@ class ThreadedLock:
         self.release()
 
     def acquire(self) -> None:
-        """Waits until the lock is held; raises LockTimeout where another has it for too long."""
+        """Waits until the lock is acquired. Raises LockTimeout if another holder keeps it."""
         self._release_if_interrupted(self._lock.acquire())
 
     def release(self) -> None:
-        """Lets others have the lock; does nothing where it is not held."""
+        """Releases the lock. Does nothing if the lock is not held."""
         self._release_if_interrupted(self._lock.release())
 
     def _release_if_interrupted(self, job: Coroutine[Any, Any, None]) -> None:
-        """After Ctrl-C nobody holds this lock, but the event loop would keep it alive for ever."""
+        """Runs `job`, and releases the lock after Ctrl-C: the event loop would renew it forever."""
         try:
             self._background.run(job)
         except (KVStoreError, RuntimeError):

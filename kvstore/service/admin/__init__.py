@@ -1,1 +1,5 @@
-"""The Admin service: status, joining, moves, users and backups."""
+"""The Admin service: status, joining, moves, users and backups.
+
+Begin with `admin_service.py`. Calls that change the cluster go through `meta_calls.py`, which has
+the leader of the meta group decide them.
+"""

@@ -1,7 +1,7 @@
-"""Tells and changes the users and roles of the cluster (Admin.GetAccess, Admin.ChangeAccess).
+"""Lists and changes the cluster's users and roles (Admin.GetAccess, Admin.ChangeAccess).
 
-The leader of the meta group decides. What it proposes counts only where nothing else was changed
-since, so two leaders cannot undo each other's changes.
+The leader of the meta group decides. A proposal takes effect only if nothing else has changed since
+it was made, so two leaders cannot undo each other's changes.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ _HASH_BYTES: Final = 32
 
 
 class AccessService:
-    """See the module."""
+    """Serves Admin.GetAccess and Admin.ChangeAccess."""
 
     def __init__(
         self, view: NodeView, calls: MetaCalls, levels: Callable[[], Mapping[ReplicaId, int]]
     ) -> None:
-        """`levels`: the feature levels that the nodes have announced which this one has met."""
+        """`levels` returns the feature levels that other nodes have announced to this one."""
         self._view = view
         self._calls = calls
         self._levels = levels
@@ -39,13 +39,13 @@ class AccessService:
     async def get_access(
         self, request: pb.GetAccessRequest, _context: Context
     ) -> pb.GetAccessResponse:
-        """All users and roles."""
+        """Returns all users and roles."""
         return await self._calls.answer(GET_ACCESS, request, self._tell)
 
     async def change_access(
         self, request: pb.ChangeAccessRequest, _context: Context
     ) -> pb.ChangeAccessResponse:
-        """Does what is asked for, or raises InvalidArgument."""
+        """Changes a user or a role. Raises InvalidArgument if the change is not possible."""
         return await self._calls.answer(CHANGE_ACCESS, request, self._decide)
 
     async def _tell(self, _map: ClusterMap, request: pb.GetAccessRequest) -> pb.GetAccessResponse:
@@ -74,7 +74,7 @@ class AccessService:
         meta = self._view.host.meta
         seen = request.seen_epoch if request.HasField("seen_epoch") else None
         has_proposed = False
-        # Another leader's change may come in between, but not for ever: this one leads now.
+        # A former leader's change may commit first, but only finitely often: this node leads now.
         while (change := _change_of(meta.access, request)) is not None:
             if seen is not None and meta.access.epoch != seen:
                 return pb.ChangeAccessResponse(epoch=meta.access.epoch, is_outdated=True)
@@ -86,7 +86,8 @@ class AccessService:
 
 
 def _change_of(access: Access, request: pb.ChangeAccessRequest) -> AccessChange | None:
-    """What `request` means for `access`; None: it is so already. Raises InvalidArgument."""
+    """Returns the change that `request` makes to `access`, or None if it is already in effect.
+    Raises InvalidArgument."""
     name = request.WhichOneof("change")
     if name is None:
         raise InvalidArgument("change says nothing that is known here")
@@ -117,4 +118,4 @@ _CHANGES: Final[Mapping[str, Callable[[Access, Any], AccessChange | None]]] = {
     "set_role": _set_role,
     "remove_role": rules.remove_role,
 }
-"""By the field of the request that asks for it."""
+"""The function that builds each change, by the name of its request field."""

@@ -1,4 +1,4 @@
-"""The admin service: what this node knows of itself and the cluster, scrubs, who should lead."""
+"""The core of the Admin service: node status, the cluster map, scrubs and preferred leaders."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ _OUTCOMES = {
 
 
 class AdminService:
-    """See the module."""
+    """Serves Admin.Status, GetMap, Scrub and PreferLeaders, and assembles the whole service."""
 
     def __init__(
         self,
@@ -59,28 +59,29 @@ class AdminService:
         data_bytes: Callable[[], int] = lambda: 0,
         open_for: Callable[[str], OpenChannel] | None = None,
     ) -> None:
-        """`data_bytes`: about how much the engine holds. For `open_for` see MetaCalls."""
+        """`data_bytes` estimates the size of the engine's data. `open_for` opens channels for calls
+        that are forwarded on behalf of a user."""
         self._view = view
         self._data_bytes = data_bytes
         self.calls: Final = MetaCalls(view, open_channel, tick_s, open_for)
-        """The way to the leader of the meta group."""
+        """Routes calls to the leader of the meta group."""
         self._rejoining = RejoinService(view, self.own_status, open_channel, self.calls)
         self._shape: Callable[[], pb.Shape | None] = lambda: None
 
     def handler(self, *others: object) -> Methods:
-        """The methods for a server. `others` answer those that are none of its own."""
+        """Returns the RPC handlers. `others` implement the remaining Admin methods."""
         return service(ADMIN, self, self._rejoining, *others)
 
     def show(self, shape: Callable[[], pb.Shape | None]) -> None:
-        """Has the status tell how partitions are spread, where that is known."""
+        """Sets the source of the partition placement that the status reports."""
         self._shape = shape
 
     async def status(self, _request: pb.StatusRequest, _context: Context) -> pb.StatusResponse:
-        """This node and its replicas."""
+        """Returns the status of this node and its replicas."""
         return self.own_status()
 
     def own_status(self) -> pb.StatusResponse:
-        """This node and its replicas."""
+        """Builds the status of this node and its replicas, without an RPC."""
         view = self._view
         host = view.host
         scrubber = host.scrubber
@@ -128,24 +129,24 @@ class AdminService:
         )
 
     async def get_map(self, request: pb.GetMapRequest, context: Context) -> pb.GetMapResponse:
-        """The cluster map, with who leads as far as it is known here."""
+        """Returns the cluster map, with the leaders that this node knows."""
         message = self._view.map_message(is_current=request.with_current_addresses)
         if message is None:
             raise Unavailable("the cluster is still starting")
         return pb.GetMapResponse(map=message)
 
     async def scrub(self, request: pb.ScrubRequest, _context: Context) -> pb.ScrubResponse:
-        """Begins scrubs of what is led here, and says how far they are."""
+        """Reports scrub progress of the groups that this node leads, and starts scrubs if asked."""
         groups = [GroupId(group) for group in request.group_ids]
         return pb.ScrubResponse(groups=[self._scrub(group, request.begin) for group in groups])
 
     async def prefer_leaders(
         self, request: pb.PreferLeadersRequest, _context: Context
     ) -> pb.PreferLeadersResponse:
-        """Says who should lead from now on; answers once a majority has it.
+        """Sets the preferred leaders, and returns once a majority has the change.
 
-        It becomes part of the cluster map, so it outlives restarts. The leaders follow the map as
-        always (`kvstore/control/leader_balancer.py`).
+        The preference is part of the cluster map, so it survives restarts. Leadership then follows
+        the map (`kvstore/control/leader_balancer.py`).
         """
         try:
             async with asyncio.timeout(_PREFER_TIMEOUT_S):
@@ -243,7 +244,7 @@ def _scrub_result(result: ScrubResult) -> pb.ScrubResult:
 
 
 def _unsaid(cluster_map: ClusterMap, node_id: str) -> dict[PartitionId, ReplicaId]:
-    """The preferred leaders that the map still lacks."""
+    """Returns the preferred leaders that the map still lacks."""
     if not node_id:
         return spread_leaders(cluster_map)
     node = cluster_map.node(NodeId(node_id))

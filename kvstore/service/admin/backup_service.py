@@ -1,11 +1,11 @@
-"""Backups: the data of one partition as they are at one moment, as a stream of chunks.
+"""Streams a backup of one partition: its data at one moment, in chunks.
 
-The node makes sure that it leads (ReadIndex), as for any read; then it takes a view of the engine,
-and sends what that shows, at the pace of whoever reads it. Losing the leadership meanwhile changes
-nothing: the view stays what it was, and every write acknowledged before the call is in it.
+The node confirms its leadership (ReadIndex), as for any read. It then opens a view of the engine
+and sends its contents at the reader's pace. Losing leadership meanwhile does no harm: the view does
+not change, and contains every write acknowledged before the call.
 
-One chunk is read at a time and handed to gRPC, which takes it when the one before has left; so a
-backup takes a few chunks of memory, however large the partition and however slow the reader.
+A chunk is read only after the previous one was handed to gRPC, so a backup needs a few chunks of
+memory, however large the partition and however slow the reader.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ BACKUPS_MAX: Final = 2
 BACKUPS_OF_ALL_MAX: Final = 8
 """The most backups that a node sends at once. An open view keeps deleted data on disk."""
 BEGIN_S_MAX: Final = 2.0
-"""A backup waits so long for the node to make sure that it leads."""
+"""The timeout for confirming leadership before a backup starts."""
 SILENCE_S_MAX: Final = 30.0
-"""If the caller takes no chunk for so long, the node closes the view."""
+"""If the caller accepts no chunk for this long, the node closes the view."""
 _ANYTHING: Final = Scan(b"", None, limit=1, bytes_max=1, count=True)
-"""Meets every hold of the partition, and is answered in one round."""
+"""A read that waits for every intent of the partition, and is answered in one round."""
 
 
 class BackupService:
-    """See the module. Beside AdminService, whose method it is on the wire."""
+    """Serves Admin.Backup, and limits how many backups run at once."""
 
     def __init__(self, view: NodeView, *, silence_s_max: float = SILENCE_S_MAX) -> None:
         self._view = view
@@ -60,11 +60,11 @@ class BackupService:
         return len(self._views)
 
     def handler(self) -> Methods:
-        """The methods for a server."""
+        """Returns the RPC handlers."""
         return service(ADMIN, self)
 
     def close(self) -> None:
-        """Lets go of all views; backups under way end as if the node had crashed."""
+        """Closes all views. Running backups end as if the node had crashed."""
         self._closed = True
         while self._views:
             self._views.popitem()[0].close()
@@ -92,7 +92,7 @@ class BackupService:
             raise Refusal(Code.ABORTED, sentence) from None
 
     async def _chunks(self, group: GroupId) -> AsyncGenerator[pb.BackupChunk, None]:
-        """The chunks; raises Unavailable and ResourceExhausted."""
+        """Yields the chunks of a partition. Raises Unavailable or ResourceExhausted."""
         user = self._admit()
         opened: list[PartitionView] = []
         try:
@@ -158,7 +158,7 @@ class BackupService:
 
     def _next_page(self, view: PartitionView) -> Page:
         if not self._closed:
-            # Damage that is found here stops the node, as it does wherever else it is found.
+            # Corruption found here stops the node, as it does everywhere else.
             with self._view.host.guard:
                 return view.next_page(CHUNK_BYTES)
         raise Unavailable("the node stops")

@@ -1,5 +1,7 @@
-"""How a node asks a cluster for a place: all nodes that it knows, again and again, until the meta
-group has given it a replica id or refused to. Until then it takes no part in anything.
+"""The client side of joining and rejoining a cluster.
+
+A node asks all nodes that it knows, and retries until the meta group assigns it a replica id or
+refuses. Until then the node takes no part in the cluster.
 """
 
 from __future__ import annotations
@@ -25,37 +27,37 @@ _CONNECT_TIMEOUT_S: Final = 1.0
 _ANSWER_TIMEOUT_S: Final = 5.0
 _PAUSE_S: Final = 0.5
 _REMIND_S: Final = 30.0
-"""The node logs so often that it still waits."""
+"""How often a node logs that it is still waiting."""
 
 _log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """The place that the cluster gives."""
+    """The identity that a cluster has assigned to a node, and what the node needs to start."""
 
     cluster_id: str
     replica: ReplicaId
     members: dict[ReplicaId, str]
-    """The addresses of all nodes, this one among them."""
+    """The addresses of all nodes, including this one."""
     level: int = 0
     """The feature level of the cluster."""
 
 
 class Asking:
-    """One question for a place. Its answer has a replica id, and the map in which it stands."""
+    """One Join or Rejoin request. The response has a replica id and a map that contains it."""
 
     def __init__(
         self, method: Method[Any, Any], request: Message, open_channel: OpenChannel, no: str
     ) -> None:
-        """`no` begins the sentence of a refusal: "the cluster gives this node no new place"."""
+        """`no` is the start of the error message if the cluster refuses."""
         self._method = method
         self._request = request
         self._open_channel = open_channel
         self._no = no
 
     async def ask(self, endpoints: Sequence[str], random: Random) -> Place:
-        """Asks until there is an answer; raises ConfigurationError when it is no."""
+        """Retries until the cluster decides. Raises ConfigurationError if it refuses."""
         loop = asyncio.get_running_loop()
         said, said_at_s = "", 0.0
         while True:
@@ -72,7 +74,7 @@ class Asking:
             await asyncio.sleep(_PAUSE_S * random.uniform(0.5, 1.5))
 
     async def _ask(self, endpoint: str) -> Place | str:
-        """The answer of the node at `endpoint`, or why it has none for now."""
+        """Returns the decision of the node at `endpoint`, or the reason why there is none yet."""
         channel = self._open_channel(endpoint)
         try:
             if not await channel.connected(_CONNECT_TIMEOUT_S):

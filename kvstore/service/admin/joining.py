@@ -1,7 +1,7 @@
-"""Takes new nodes into the cluster (Admin.Join).
+"""Adds new nodes to the cluster (Admin.Join).
 
-A newcomer holds nothing and has no vote. It learns what the meta group decides, and gets its share
-of the partitions later.
+A new node holds no partitions and has no vote. It follows the meta group as a learner, and gets its
+share of the partitions later.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Newcomer:
 
     node_id: NodeId
     life: int
-    """The token of its data directory."""
+    """The incarnation (`life`) of the node: the token of its data directory."""
     address: str
     zone: str
     weight: int
@@ -43,7 +43,7 @@ class Newcomer:
 async def ask_to_join(
     newcomer: Newcomer, endpoints: Sequence[str], open_channel: OpenChannel, random: Random
 ) -> Place:
-    """Asks until there is an answer; raises ConfigurationError when it is no."""
+    """Asks to join until the cluster decides. Raises ConfigurationError if it refuses."""
     request = pb.JoinRequest(
         node_id=newcomer.node_id,
         life=newcomer.life,
@@ -57,9 +57,10 @@ async def ask_to_join(
 
 
 def require_elastic(cluster_map: ClusterMap, levels: Mapping[ReplicaId, int]) -> None:
-    """Raises where the cluster cannot change its shape yet, and says because of which nodes.
+    """Raises unless the cluster's feature level allows membership changes.
 
-    `levels`: the feature levels that were announced.
+    `levels` are the feature levels that nodes have announced. The error names the nodes that are
+    too old or have not been heard from.
     """
     if cluster_map.level >= ELASTIC:
         return
@@ -77,7 +78,7 @@ def require_elastic(cluster_map: ClusterMap, levels: Mapping[ReplicaId, int]) ->
 
 
 class JoinService:
-    """Decides whom the cluster takes in."""
+    """Serves Admin.Join: decides whether a node may join."""
 
     def __init__(
         self,
@@ -86,15 +87,15 @@ class JoinService:
         levels: Callable[[], Mapping[ReplicaId, int]],
         met: Mapping[ReplicaId, Introduction],
     ) -> None:
-        """`levels`: the feature levels that the nodes have announced which this one has met.
-        `met`: their latest introductions."""
+        """`levels` returns the feature levels that other nodes have announced to this one. `met`
+        has their latest handshakes."""
         self._met = met
         self._view = view
         self._calls = calls
         self._levels = levels
 
     async def join(self, request: pb.JoinRequest, _context: Context) -> pb.JoinResponse:
-        """A replica id for the node that asks, and the addresses of all."""
+        """Returns a replica id for the calling node, and the cluster map."""
         return await self._calls.answer(JOIN, request, self._decide)
 
     async def _decide(self, cluster_map: ClusterMap, request: pb.JoinRequest) -> pb.JoinResponse:
@@ -116,7 +117,7 @@ class JoinService:
         return pb.JoinResponse(replica_id=replica, map=self._view.map_message())
 
     def _check(self, cluster_map: ClusterMap, request: pb.JoinRequest) -> None:
-        """Raises where the node cannot join."""
+        """Raises if the node cannot join."""
         require_elastic(cluster_map, self._levels())
         require_release(cluster_map, request.level)
         namesake = cluster_map.node(NodeId(request.node_id))
@@ -128,7 +129,7 @@ class JoinService:
             if node.address == request.address and not self._is_silent(node):
                 said = self._met.get(node.replica)
                 if said is None or said.address != node.address:
-                    # It may have moved, and left its address to the newcomer.
+                    # That node may have moved, and left its address to the newcomer.
                     raise Unavailable(f"node {node.node_id} has yet to say where it is now")
                 raise never(f"node {node.node_id} is reached at {node.address}: use another port")
 

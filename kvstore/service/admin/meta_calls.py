@@ -1,6 +1,6 @@
-"""Calls that the leader of the meta group decides, such as a node's question for a place.
+"""Calls that the leader of the meta group decides, such as a request to join.
 
-Any node takes them: one that does not lead passes them on. All may be asked again.
+Any node accepts these calls, and forwards them unless it is the leader. All are safe to retry.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from kvstore.service.rpc.handlers import Refusal
 
 DECISION_TIMEOUT_S: Final = 3.0
 _CONFIRM_S: Final = 2.0
-"""A leader without a majority says so before the time is up: nothing was decided then."""
+"""Shorter than the decision timeout, so that a leader without a majority fails definitely."""
 
 _PASSED_BACK: Final = (
     Code.FAILED_PRECONDITION,
@@ -37,7 +37,7 @@ _PASSED_BACK: Final = (
     Code.UNAUTHENTICATED,
     Code.PERMISSION_DENIED,
 )
-"""What the leader says to these concerns the caller."""
+"""Errors of the leader that concern the caller, and are passed back unchanged."""
 
 Q = TypeVar("Q", bound=Message)
 R = TypeVar("R", bound=Message)
@@ -45,7 +45,7 @@ T = TypeVar("T")
 
 
 class MetaCalls:
-    """See the module."""
+    """Runs decisions on the leader of the meta group, and proposes their commands."""
 
     def __init__(
         self,
@@ -54,21 +54,21 @@ class MetaCalls:
         tick_s: float,
         open_for: Callable[[str], OpenChannel] | None = None,
     ) -> None:
-        """`open_for` opens channels for calls that a user has made, by its name."""
+        """`open_for` takes a user's name, and opens channels that forward that user's calls."""
         self._view = view
         self._open_channel = open_channel
         self._open_for = open_for
         self._tick_s = tick_s
-        # One at a time: whether a second node can be done without depends on the first.
+        # One decision at a time: whether a second node can be removed depends on the first.
         self._lock = asyncio.Lock()
 
     async def answer(
         self, method: Method[Q, R], request: Q, decide: Callable[[ClusterMap, Q], Awaitable[R]]
     ) -> R:
-        """The answer of `decide` to the newest map and `request`, on the leader of the meta group.
+        """Runs `decide` with the latest map and `request` on the leader of the meta group.
 
-        Requests have a field `is_passed_on`. Raises Unavailable where nobody can decide now,
-        and OutcomeUnknown where somebody may yet.
+        `request` must have a field `is_passed_on`. Raises Unavailable if no node can decide now,
+        and OutcomeUnknown if the decision may still take effect.
         """
         host = self._view.host
         try:
@@ -108,7 +108,7 @@ class MetaCalls:
             raise Unavailable(error.details) from None
 
     def _opener(self) -> OpenChannel:
-        """What users ask is passed on for them: this node may do more than they."""
+        """Returns a channel opener that acts as the calling user: this node has more rights."""
         caller_context = CALLER_CONTEXT.get()
         if (
             caller_context is None
@@ -119,7 +119,7 @@ class MetaCalls:
         return self._open_for(caller_context.caller.user or "")
 
     async def propose(self, command: MetaCommand, result: Callable[[ClusterMap], T | None]) -> T:
-        """Has the meta group carry out `command`, and waits until the map has its `result`."""
+        """Proposes `command`, waits until `result` of the map is not None, and returns that."""
         host = self._view.host
         try:
             host.propose_meta(command)
@@ -132,7 +132,7 @@ class MetaCalls:
             await asyncio.sleep(self._tick_s)
 
     async def propose_access(self, change: AccessChange) -> None:
-        """Has the meta group change users or roles, and waits until something has changed them."""
+        """Proposes a change of users or roles, and waits until any such change is applied."""
         host = self._view.host
         before = host.meta.access
         try:
@@ -146,7 +146,7 @@ class MetaCalls:
 
 
 def require_release(cluster_map: ClusterMap, level: int) -> None:
-    """Raises where a node whose release knows only `level` could not read the cluster's data."""
+    """Raises if a node that supports only feature `level` could not read the cluster's data."""
     if level < cluster_map.level:
         raise never(
             f"cluster {cluster_map.cluster_id} has feature level {cluster_map.level}, and the"
@@ -155,5 +155,5 @@ def require_release(cluster_map: ClusterMap, level: int) -> None:
 
 
 def never(reason: str) -> Refusal:
-    """A refusal for good. Where a later try may do better, callers raise Unavailable instead."""
+    """Returns a permanent refusal. If a retry may succeed, callers raise Unavailable instead."""
     return Refusal(Code.FAILED_PRECONDITION, reason)

@@ -1,6 +1,6 @@
-"""Tells the meta group that a partition has moved (Admin.EndMove).
+"""Reports to the meta group that a partition's move has ended (Admin.EndMove).
 
-The leader of the partition's group says so, again and again until the map has changed.
+The partition's leader repeats the report until the map has changed.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ _log: Final = structlog.get_logger("kvstore.node")
 
 
 class MoveEnds:
-    """See the module."""
+    """Sends and serves Admin.EndMove."""
 
     def __init__(self, calls: MetaCalls) -> None:
         self._calls = calls
         self._under_way: dict[PartitionId, asyncio.Task[None]] = {}
 
     def tell(self, command: EndMove) -> None:
-        """Says it to the leader of the meta group, which may be this node, unless an earlier call
-        for the partition is under way."""
+        """Sends `command` to the leader of the meta group, which may be this node, unless an
+        earlier call for the partition is still running."""
         if command.partition not in self._under_way:
             task = asyncio.get_running_loop().create_task(self._tell(command))
             self._under_way[command.partition] = task
@@ -52,7 +52,7 @@ class MoveEnds:
             _log.debug("the end of a move is not in the map yet", reason=str(problem))
 
     async def end_move(self, request: pb.EndMoveRequest, _context: Context) -> pb.EndMoveResponse:
-        """Puts it into the map."""
+        """Proposes to record the end of a move in the map."""
         return await self._calls.answer(END_MOVE, request, self._decide)
 
     async def _decide(
@@ -69,7 +69,7 @@ class MoveEnds:
         return pb.EndMoveResponse()
 
     async def close(self) -> None:
-        """Gives up what is under way."""
+        """Cancels the running calls."""
         calls = list(self._under_way.values())
         for call in calls:
             call.cancel()

@@ -1,4 +1,4 @@
-"""Gives a node whose data are lost or damaged a new place in the cluster (Admin.Rejoin)."""
+"""Assigns a new replica id to a node whose data is lost or damaged (Admin.Rejoin)."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ REJOIN: Final = Method(pb.RejoinRequest, pb.RejoinResponse)
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """The node that asks for a place."""
+    """What a node says about itself when it asks to rejoin."""
 
     node_id: NodeId
     replica: ReplicaId | None
-    """Which it was; None: nothing says so any more."""
+    """The node's former replica id; None if that is lost, too."""
     life: int
-    """The token of the data that the node gives up; 0: they are lost."""
+    """The incarnation (`life`) of the data that the node gives up; 0 if the data is lost."""
     new_life: int
     level: int
     """The highest feature level that the node knows."""
@@ -40,7 +40,7 @@ class Question:
 async def ask_for_place(
     question: Question, endpoints: Sequence[str], open_channel: OpenChannel, random: Random
 ) -> Place:
-    """Asks until there is an answer; raises ConfigurationError when it is no."""
+    """Asks to rejoin until the cluster decides. Raises ConfigurationError if it refuses."""
     if not endpoints:
         raise ConfigurationError(
             "it knows no other node that could have its data: what is here may be the last copy."
@@ -58,10 +58,10 @@ async def ask_for_place(
 
 
 class RejoinService:
-    """Gives new places. The leader of the meta group decides; other nodes pass the call on to it.
+    """Serves Admin.Rejoin. The leader of the meta group decides; other nodes forward the call.
 
-    What it cannot know for certain it does not decide: the node asks again. It refuses for good
-    where the node's data may be the last copy of something.
+    If the leader is not certain that a rejoin is safe, it has the node retry. It refuses
+    permanently if the node may hold the last copy of any data.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class RejoinService:
         self._calls = calls
 
     async def rejoin(self, request: pb.RejoinRequest, _context: Context) -> pb.RejoinResponse:
-        """A new replica id for the node that asks."""
+        """Returns a new replica id for the calling node."""
         return await self._calls.answer(REJOIN, request, self._decide)
 
     async def _decide(
@@ -106,7 +106,7 @@ class RejoinService:
     def _check_identity(
         self, cluster_map: ClusterMap, node: NodeInfo, request: pb.RejoinRequest
     ) -> None:
-        """Whether it is the node's own replica that is given up."""
+        """Raises unless the replica that is given up belongs to the calling node."""
         if request.replica_id >= cluster_map.next_replica:
             raise Unavailable("this node's map of the cluster is not the newest")
         if request.replica_id not in (0, node.replica):
@@ -121,13 +121,13 @@ class RejoinService:
                     f" {node.node_id} by other data"
                 )
             return
-        # Nothing proves it. At least nobody must be at work under that name.
+        # The identity cannot be proved, so at least no running node may be using that name.
         host = self._view.host
         if host.admission.silence_ticks(node.replica) < host.config.election_ticks_min:
             raise Unavailable(f"replica {node.replica} of node {node.node_id} was heard just now")
 
     async def _check_copies(self, cluster_map: ClusterMap, node: NodeInfo) -> None:
-        """Whether, in each group, enough others have what has been committed."""
+        """Raises unless enough other replicas of each group have all committed entries."""
         reason = last_copy(cluster_map, node.replica)
         if reason:
             await self._take_back_vote(cluster_map, node.replica)
@@ -152,8 +152,10 @@ class RejoinService:
                 raise Unavailable(f"{name} is being given other members")
 
     async def _take_back_vote(self, cluster_map: ClusterMap, replica: ReplicaId) -> None:
-        """If only the map calls `replica` a voter, the meta group does not need it, and without
-        data it never gets its vote. Then this corrects the map, and has the node ask again."""
+        """Corrects the map if only the map lists `replica` as a voter, and has the node retry.
+
+        The meta group does not need such a replica, and without data it would never get its vote.
+        """
         if not cluster_map.level or replica not in cluster_map.voters:
             return
         voters = sorted(map(replica_of, self._view.host.replicas[META_GROUP].voters))
@@ -163,7 +165,7 @@ class RejoinService:
             raise Unavailable("the meta group is being given other members")
 
     async def _ask_leaders(self, cluster_map: ClusterMap, but: NodeInfo) -> Leaders:
-        """The status of each group by its leader, if that answers."""
+        """Returns the status of each group whose leader responds."""
         others = [
             each for each in cluster_map.nodes if each.replica not in (but.replica, self._view.me)
         ]

@@ -1,6 +1,6 @@
-"""Reports of all nodes on themselves and on the groups that they lead, for the planner.
+"""Collects reports on all nodes and on the groups that they lead, for the planner.
 
-The leader of the meta group asks all of them for their status while there is something to do.
+The leader of the meta group polls the status of all nodes while there is something to plan.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from kvstore.service.node_view import NodeView
 
 
 class StatusReports:
-    """See the module, and `control/rebalancer.py`."""
+    """The latest status of each node, in the form that `control/rebalancer.py` needs."""
 
     def __init__(
         self,
@@ -31,17 +31,17 @@ class StatusReports:
         self._answers: dict[ReplicaId, pb.StatusResponse] = {}
         self._asking: asyncio.Task[None] | None = None
         self.count = 0
-        """How often all were asked, and have answered or not."""
+        """The number of completed polls, whether or not all nodes responded."""
 
     def ask(self) -> bool:
-        """Asks all anew; False: they are still being asked."""
+        """Starts a poll of all nodes. Returns False if the previous poll is still running."""
         if self._asking is not None and not self._asking.done():
             return False
         self._asking = asyncio.get_running_loop().create_task(self._ask_all())
         return True
 
     async def refresh(self) -> None:
-        """Returns when all were asked after this call began."""
+        """Waits for a poll that started after this call."""
         is_new = False
         while not is_new:
             is_new = self.ask()
@@ -63,7 +63,7 @@ class StatusReports:
         self.count += 1
 
     def nodes(self) -> dict[ReplicaId, NodeReport]:
-        """The report of each node."""
+        """Returns the report of each node."""
         cluster_map = self._view.host.meta.map
         return {
             node.replica: self._node(node.replica)
@@ -82,12 +82,12 @@ class StatusReports:
         )
 
     def silent_s(self, replica: ReplicaId) -> float:
-        """For how long nothing was heard of a node."""
+        """Returns the seconds since a node was last heard from."""
         ticks = self._view.host.admission.silence_ticks(replica)
         return ticks * self._view.tick_ms / 1000
 
     def groups(self) -> dict[GroupId, GroupReport]:
-        """The report of each group that has a leader."""
+        """Returns the report of each group that has a leader."""
         return {
             group: GroupReport(
                 leader,
@@ -99,12 +99,12 @@ class StatusReports:
         }
 
     def _partition_bytes(self, leader: ReplicaId) -> int:
-        """About how much a partition takes that this node holds: keys are spread by hash."""
+        """Estimates the size of a partition on `leader`. Hashing makes partitions similar."""
         answer = self._answers[leader]
         return answer.data_bytes // max(1, len(answer.replicas) - 1)
 
     async def close(self) -> None:
-        """Gives up what is under way."""
+        """Cancels the running poll."""
         if self._asking is not None:
             self._asking.cancel()
             await asyncio.gather(self._asking, return_exceptions=True)

@@ -1,6 +1,6 @@
-"""Drains and removes nodes, and pauses balance (Admin.Reshape): what an operator asks for.
+"""Drains and removes nodes, and pauses rebalancing, at an operator's request (Admin.Reshape).
 
-Here only the map is changed. Partitions move as the planner says (`control/rebalancer.py`).
+This module changes only the map. The planner then moves partitions (`control/rebalancer.py`).
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import Context
 
 ELECTION_S: Final = 2.0
-"""A partition has a leader after so long, if it can elect one. The call itself ends soon after."""
+"""How long a drain waits for a partition to elect a leader. The call times out soon after."""
 _LOOK_S: Final = 0.1
 _DONE: Final = pb.ReshapeResponse(is_done=True)
 
 
 class ReshapeService:
-    """See the module."""
+    """Serves Admin.Reshape, and describes the placement of partitions for the status."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ class ReshapeService:
         reports: StatusReports,
         levels: Callable[[], Mapping[ReplicaId, int]],
     ) -> None:
-        """`levels`: the feature levels that the nodes have announced which this one has met."""
+        """`levels` returns the feature levels that other nodes have announced to this one."""
         self._view = view
         self._calls = calls
         self._planning = planning
@@ -50,7 +50,7 @@ class ReshapeService:
         self._levels = levels
 
     async def reshape(self, request: pb.ReshapeRequest, _context: Context) -> pb.ReshapeResponse:
-        """Does what is asked for, or raises InvalidArgument where that cannot be done."""
+        """Makes the requested change. Raises InvalidArgument if it is not possible."""
         return await self._calls.answer(RESHAPE, request, self._decide)
 
     async def _decide(
@@ -69,7 +69,7 @@ class ReshapeService:
         node = cluster_map.node(NodeId(request.node_id))
         if node is None:
             if change in _REMOVALS and cluster_map.has_replaced(ReplicaId(request.replica_id)):
-                return _DONE  # an answer was lost
+                return _DONE  # a retry after a lost response
             names = ", ".join(each.node_id for each in cluster_map.nodes)
             raise InvalidArgument(
                 f"there is no node {request.node_id or '(no name)'} in this cluster; it has {names}"
@@ -112,14 +112,14 @@ class ReshapeService:
         return _DONE
 
     def _may_vote(self, cluster_map: ClusterMap, replica: ReplicaId) -> bool:
-        """Whether a node still has a vote in the meta group, by the map or until that has followed
-        the map: nobody would hear the vote of a node that was removed."""
+        """Returns whether a node is a voter of the meta group, in the map or in the Raft
+        configuration. A voter must not be removed, because its vote would be ignored."""
         core = self._view.host.replicas[META_GROUP].core
         voters = map(replica_of, core.configuration.voters)
         return replica in cluster_map.voters or core.is_changing_members or replica in voters
 
     async def _check_drain(self, cluster_map: ClusterMap, node: NodeInfo) -> None:
-        """Raises where a drain could not end. Waits for partitions that elect a leader."""
+        """Raises if a drain could not finish. Waits for partitions that are electing a leader."""
         reports, loop = self._reports, asyncio.get_running_loop()
         until_s = loop.time() + ELECTION_S
         while True:
@@ -145,13 +145,14 @@ class ReshapeService:
         await self._see_to(SetDraining(node.node_id, is_draining), is_set)
 
     async def _see_to(self, command: MetaCommand, is_so: Callable[[ClusterMap], bool]) -> None:
-        """Proposes `command`, unless it is so already."""
+        """Proposes `command` and waits until `is_so` holds, unless it holds already."""
         newest = self._view.host.meta.map
         if newest is None or not is_so(newest):
             await self._calls.propose(command, lambda newest: is_so(newest) or None)
 
     def shape(self) -> pb.Shape | None:
-        """How partitions are spread, and what waits; None where this node does not know."""
+        """Returns the placement of partitions and what is pending, or None unless this node leads
+        the meta group."""
         host, cluster_map = self._view.host, self._view.host.meta.map
         if cluster_map is None or not host.replicas[META_GROUP].is_leader:
             return None

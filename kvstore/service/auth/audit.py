@@ -1,6 +1,6 @@
-"""The audit log: who has come, what was refused, and what admins do. It has keys and never values.
+"""The audit log: logins, refusals and admin calls. It contains keys, but never values.
 
-It is part of the node's log. Each of its lines has `logger=kvstore.audit`.
+The audit log is part of the node's log. Each of its lines has `logger=kvstore.audit`.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 
 _NAME: Final = "kvstore.audit"
 _SAME_S: Final = 60.0
-"""The first refusal of a call to a caller is logged at once, later ones as a count this often."""
+"""A caller's first refusal per method is logged at once, later ones as a count this often."""
 _KEPT_MAX: Final = 1024
 _TEXT_MAX: Final = 100
 _NOT_LOGGED: Final = frozenset({"token_hash", "is_passed_on", "seen_epoch", "omit_prefixes"})
-"""Fields of requests."""
+"""Request fields that are omitted from the log."""
 
 _log = structlog.get_logger(_NAME)
 
@@ -43,24 +43,24 @@ _repeats: Final[OrderedDict[tuple[object, ...], _Repeats]] = OrderedDict()
 
 
 def login(caller_context: CallerContext) -> None:
-    """A user is known on a connection from now on."""
+    """Logs that a user has authenticated on a connection."""
     _log.info("login", **_who(caller_context))
 
 
 def admin_call(caller_context: CallerContext, call: str, request: Message) -> None:
-    """Somebody manages the cluster."""
+    """Logs a call that needs admin rights, with the fields of its request."""
     _log.info("admin call", call=call, **dict(_fields_of(request)), **_who(caller_context))
 
 
 def access_changed(request: Message, epoch: int) -> None:
-    """The cluster has changed a user or a role, as `request` of the current call asks."""
+    """Logs that the current call has changed a user or a role."""
     _log.info(
         "access changed", epoch=epoch, **dict(_fields_of(request)), **_who(CALLER_CONTEXT.get())
     )
 
 
 def denied(reason: str, key: bytes | None) -> None:
-    """The caller whose call is answered may not do something with `key`; None: with a range."""
+    """Logs that the current caller was denied `key`, or a range of keys if `key` is None."""
     caller_context = CALLER_CONTEXT.get()
     if caller_context is not None:
         named = {} if key is None else {"key": _text(key)}
@@ -68,7 +68,7 @@ def denied(reason: str, key: bytes | None) -> None:
 
 
 def refused(caller_context: CallerContext, call: str, reason: str, **more: str) -> None:
-    """Somebody may not do what was asked."""
+    """Logs a refused call, or only counts it if the caller was recently refused the same method."""
     caller = caller_context.caller
     what = (caller.user, caller.node, caller.peer.rpartition(":")[0], call)
     fields = {"call": call, "reason": reason, **more, **_who(caller_context)}
@@ -84,7 +84,7 @@ def refused(caller_context: CallerContext, call: str, reason: str, **more: str) 
 
 
 def flush_refusals() -> None:
-    """Logs the counts of repeated refusals that are due. To be called often."""
+    """Logs the counts of repeated refusals that are due. Call this regularly."""
     now_s = time.monotonic()
     while _repeats and now_s - next(iter(_repeats.values())).since_s >= _SAME_S:
         what, repeats = _repeats.popitem(last=False)
@@ -99,14 +99,14 @@ def _log_repeats(repeats: _Repeats) -> None:
 
 
 def wrong_token(caller_context: CallerContext, call: str, in_a_row: int) -> None:
-    """A token was nobody's. Told for the 1st, 2nd, 4th, 8th: whoever guesses must not fill the
-    disk."""
+    """Logs an unknown token. Only the 1st, 2nd, 4th, 8th... in a row are logged, so that guessing
+    cannot fill the disk."""
     if in_a_row & (in_a_row - 1) == 0:
         _log.warning("wrong token", call=call, in_a_row=in_a_row, **_who(caller_context))
 
 
 def ended(caller_context: CallerContext, reason: str) -> None:
-    """A call under way is not allowed any more."""
+    """Logs that a running call was ended because its caller lost the permission."""
     _log.warning("ended", reason=reason, **_who(caller_context))
 
 
@@ -122,7 +122,7 @@ def _who(caller_context: CallerContext | None) -> dict[str, str]:
 
 
 def _fields_of(request: Message, prefix: str = "") -> Iterator[tuple[str, object]]:
-    """The fields that a request sets, shortened, under names such as `grant.role`."""
+    """Yields the fields that a request sets, shortened, under names such as `grant.role`."""
     for field, value in request.ListFields():
         name = prefix + field.name
         if field.name in _NOT_LOGGED:

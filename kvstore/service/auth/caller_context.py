@@ -1,4 +1,4 @@
-"""Who has made the call that is being answered, for all that is done for it."""
+"""The identity and rights of the current caller, available to all code that serves the call."""
 
 from __future__ import annotations
 
@@ -14,59 +14,61 @@ from kvstore.security.access import Access, Rights
 from kvstore.security.caller import Caller
 
 KeyRange = tuple[bytes, bytes | None]
-"""From a key, which is included, up to another one, which is not; None: to the last key."""
+"""An inclusive start key and an exclusive end key. An end of None means no upper bound."""
 NEWS_S: Final = 1.0
-"""By then all nodes that hear the others know of a change of users (docs/security.md)."""
+"""A change of users reaches all connected nodes within this time (docs/security.md)."""
 
 
 @dataclass(frozen=True, slots=True)
 class CallerContext:
-    """What is known of a caller, as of one epoch of `access` and one of the map."""
+    """A caller's identity and rights, as of one epoch of `access` and one of the map."""
 
     caller: Caller
     access: Access
     cluster_map: ClusterMap | None
     rights: Rights | None
-    """None: this node lets everybody do everything."""
+    """None if permissions are off on this node."""
     problem: str = ""
-    """Why it is not known who calls; empty: it is."""
+    """Why authentication failed; empty if it succeeded."""
     is_guess: bool = False
-    """A token was shown that is nobody's."""
+    """The caller sent a token that belongs to no user."""
     ranges: list[KeyRange] | None = field(default=None, compare=False)
-    """Of a call that takes long: what it goes on to read."""
+    """The key ranges that a long-running call keeps reading."""
 
     @property
     def is_of_member(self) -> bool:
-        """Whether a node of this cluster calls by itself. One that was removed is none any more,
-        though it has its certificate."""
+        """Whether the caller is a node of this cluster, acting for itself. A removed node is not a
+        member, although it still has its certificate."""
         node, cluster_map = self.caller.node, self.cluster_map
         return node is not None and is_member(node, cluster_map)
 
     @property
     def limits(self) -> Rights | None:
-        """What keys have to be compared with; None: the caller may read and write all."""
+        """The rights to check keys against; None if the caller may read and write every key."""
         rights = self.rights
         return None if rights is None or rights.are_for_all_keys else rights
 
 
 CALLER_CONTEXT: Final[ContextVar[CallerContext | None]] = ContextVar("visit", default=None)
-"""Of the call that the current task answers; None: nobody has asked who calls."""
+"""The caller that the current task serves; None if no caller was identified."""
 
 
 def is_member(node: str, cluster_map: ClusterMap | None) -> bool:
-    """Whether the cluster has a node of that name, as far as this one knows."""
+    """Returns whether this node's cluster map has a node with that name."""
     return cluster_map is not None and cluster_map.node(NodeId(node)) is not None
 
 
 def current_limits() -> Rights | None:
-    """What the current call may do with keys; None: everything."""
+    """Returns the current caller's rights to keys, or None if they are unrestricted."""
     caller_context = CALLER_CONTEXT.get()
     return None if caller_context is None else caller_context.limits
 
 
 def require_ranges(ranges: Sequence[KeyRange]) -> None:
-    """Raises PermissionDenied unless the current call may read all those keys. One that takes long
-    ends as soon as it may not any more. No ranges: all keys."""
+    """Raises PermissionDenied unless the current caller may read all of `ranges`.
+
+    No ranges means all keys. A long-running call is ended as soon as it loses the permission.
+    """
     caller_context = CALLER_CONTEXT.get()
     if caller_context is None or caller_context.rights is None:
         return
@@ -81,7 +83,7 @@ def require_ranges(ranges: Sequence[KeyRange]) -> None:
 
 
 def in_words(start: bytes, end: bytes | None) -> str:
-    """A range, for messages."""
+    """Describes a key range for error messages."""
     if end == start + b"\0":
         return f"key {start!r}"
     return f"all keys from {start!r} {'on' if end is None else f'up to {end!r}'}"

@@ -1,10 +1,11 @@
-"""Asks at the door of each call who makes it, and whether that may be (`permissions.py`).
+"""Authenticates the caller of each RPC and checks it against `permissions.py`.
 
-What a caller may do is looked up once for each connection, token and epoch of the users. Calls that
-take long are looked at again when the epoch has changed.
+A caller's rights are looked up once per connection, token and access epoch. Long-running calls are
+checked again when the epoch changes.
 
-A node that has lost the others may not know the newest users. It sends those on whom it would
-refuse: others may allow it. One that has just started serves no keys before it has caught up.
+A node that is cut off from the others may not know the latest users. Instead of refusing a caller,
+it answers Unavailable, because another node may allow the call. A node that has just started serves
+no keys until it has caught up.
 """
 
 from __future__ import annotations
@@ -37,18 +38,18 @@ from kvstore.service.rpc.handlers import Context, Methods, as_status
 from kvstore.storage.apply.meta_machine import MetaMachine
 
 _VISITS_MAX: Final = 64
-"""Of one connection: a proxy may bring calls of many users."""
+"""The most callers cached per connection. A proxy may carry the calls of many users."""
 _KEYS: Final = "/kvstore.v1.KV/"
 _BATCH: Final = "/kvstore.v1.KV/Batch"
 _EVENTS: Final = "/kvstore.v1.KV/Events"
 _DELAYED_MAX: Final = 4096
-"""So many refusals are held back at once; the next ones leave at once."""
+"""The most refusals that are delayed at once. Further ones are sent immediately."""
 _CATCHING_UP_S_MAX: Final = 5.0
-"""A node that finds no leader of the meta group goes on with the users that it knows."""
+"""After this time without a meta group leader, a node serves with the users that it knows."""
 
 
 class AuthInterceptor:
-    """See the module."""
+    """Wraps RPC handlers with authentication, permission checks and audit logging."""
 
     def __init__(
         self,
@@ -58,9 +59,9 @@ class AuthInterceptor:
         *,
         is_on: bool,
     ) -> None:
-        """`meta` has the newest users and nodes that are known here, and `has_news_of` says whether
-        these are all up to a moment. Unless it `is_on`, everybody may do everything, and calls that
-        are passed on still say for whom."""
+        """`meta` has the latest users and nodes known here. `has_news_of` returns whether that
+        knowledge is complete up to a given time. If `is_on` is false, every call is allowed, but
+        forwarded calls still name their user."""
         self._meta = meta
         self._now_s = now_s
         self._has_news_of = has_news_of
@@ -70,11 +71,11 @@ class AuthInterceptor:
         self._slowdown = Slowdown()
         self._delayed = 0
         self._checked = meta.access
-        """As of which the calls in `_long` are allowed."""
+        """The users and roles against which the calls in `_long` were last checked."""
         self._long: dict[Context, tuple[Need, CallerContext]] = {}
 
     def guarded(self, methods: Methods) -> Methods:
-        """The same methods for those who may call them."""
+        """Returns `methods` with each handler wrapped in its permission check."""
         missing = methods.keys() - NEEDS.keys()
         if missing:
             raise InvariantViolation(f"nobody says who may call {', '.join(sorted(missing))}")
@@ -83,17 +84,17 @@ class AuthInterceptor:
     def _guarded(self, path: str, handler: Handler) -> Handler:
         need = NEEDS[path]
         if not self._is_on:
-            if path in (_BATCH, _EVENTS):  # which are not passed on
+            if path in (_BATCH, _EVENTS):  # these are never forwarded
                 return handler
             return replace(handler, answer=partial(self._let_in, need, handler.answer))
         takes_long = handler.writes_many or path == _EVENTS
         answer = self._answer_long if takes_long else self._answer
         return replace(handler, answer=partial(answer, path, need, handler.answer))
 
-    # --- at the door
+    # --- admission
 
     async def _let_in(self, need: Need, answer: Any, request: Any, context: Context) -> Any:
-        """Of a node where permissions are off."""
+        """Serves a call while permissions are off, and only records its caller."""
         if need is not Need.NODE:
             CALLER_CONTEXT.set(self._caller_context_of(context))
         return await answer(request, context)
@@ -127,10 +128,10 @@ class AuthInterceptor:
             self._long.pop(context, None)
 
     def _caller_context_of(self, context: Context) -> CallerContext:
-        """Who calls, as this connection has shown it before, or as it is found out now."""
+        """Returns the caller from the connection's cache, or authenticates it now."""
         headers, visits = context.headers, context.visits
         shown = headers.get(TOKEN_HEADER), headers.get(USER_HEADER)
-        # A dict looks at hashes that only this process can make: its time tells nothing of tokens.
+        # String hashes are randomized per process, so the lookup time reveals nothing about tokens.
         caller_context: CallerContext | None = visits.get(shown)
         access, cluster_map = self._meta.access, self._meta.map
         if (
@@ -183,7 +184,7 @@ class AuthInterceptor:
         return CallerContext(caller, access, cluster_map, rights, problem, is_guess)
 
     async def _admitted(self, path: str, need: Need, context: Context) -> CallerContext:
-        """Who calls; raises CallFailed where that may not be."""
+        """Returns the caller. Raises CallFailed if the call is not allowed."""
         caller_context = self._caller_context_of(context)
         if caller_context.is_guess and self._knows_all:
             await self._hold_back(path, caller_context, context.time_remaining())
@@ -204,7 +205,7 @@ class AuthInterceptor:
 
     @property
     def _knows_all(self) -> bool:
-        """Whether no change of users is older than it may be before all nodes know it."""
+        """Whether this node knows every change of users that is older than NEWS_S."""
         return self._has_news_of(self._now_s() - NEWS_S)
 
     async def _hold_back(
@@ -222,10 +223,10 @@ class AuthInterceptor:
             finally:
                 self._delayed -= 1
 
-    # --- later
+    # --- running calls
 
     def tick(self) -> None:
-        """Ends the calls under way that are not allowed any more."""
+        """Ends the running calls that are no longer allowed."""
         if self._is_on:
             self._ask_for_news()
             audit.flush_refusals()
@@ -244,7 +245,7 @@ class AuthInterceptor:
             context.end(as_status(reason))
 
     def _ask_for_news(self) -> None:
-        """In time, so that nobody who is refused has to wait for it."""
+        """Confirms early that the users are up to date, so that no refusal has to wait for it."""
         now_s = self._now_s()
         self._has_news_of(now_s - NEWS_S / 2)
         if self._is_catching_up:
@@ -263,9 +264,9 @@ _NO_NEWS: Final = Unavailable("this node may not know the cluster's newest users
 
 
 def _refusal(caller_context: CallerContext, need: Need) -> KVStoreError | None:
-    """Why a call is refused; None: it is not."""
+    """Returns the error that refuses a call, or None if the call is allowed."""
     if caller_context.problem and caller_context.cluster_map is None:
-        return _NO_NEWS  # it may be new, or have lost its data
+        return _NO_NEWS  # this node may be new, or have lost its data
     if caller_context.problem:
         return Unauthenticated(caller_context.problem)
     if need is Need.USER:

@@ -1,7 +1,7 @@
-"""Compares the keys of a section with what its caller may read and write.
+"""Checks the keys of a section against what its caller may read and write.
 
-Only callers who may not do everything come here. What tells something of a value or has a condition
-on it needs to read, too: a write that gives the previous record, a sum, a comparison.
+Only callers with restricted rights are checked. A write that reveals a value or depends on it also
+needs read permission: one that returns the previous record, an increment, or a comparison.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ _LINES_CHARACTERS_MAX: Final = 400
 
 
 class Denied(Exception):
-    """The caller may not do all of a section."""
+    """The caller may not do some of the operations of a section."""
 
     def __init__(self, places: Sequence[int], sentence: str, key: bytes | None = None) -> None:
-        """`places` are those of the operations that are not allowed. The others would be done if
-        they were sent without these. `key` is that of the first."""
+        """`places` are the positions of the denied operations. The others would succeed if they
+        were sent without these. `key` is the first forbidden key or lock."""
         super().__init__(sentence)
         self.encoded_places = encode_places(places)
         self.key = key
@@ -165,5 +165,5 @@ _CHECKS: Final[Mapping[int, Callable[[bytes, bytes, Rights], Forbidden | None]]]
     OperationKind.ABORT: _check_end,
     OperationKind.FORGET: _check_end,
 }
-"""KEYS OF NEW OPERATIONS ARE CHECKED HERE: whether a key and its argument are allowed. An operation
-that is missing here is refused to all who may not read and write every key."""
+"""The permission check of each kind of operation. ADD NEW OPERATIONS HERE: a missing kind is denied
+to every caller who may not read and write all keys."""

@@ -1,7 +1,7 @@
-"""What every RPC needs (docs/security.md). One that is missing here stops the node's start.
+"""The permission that each RPC needs (docs/security.md). An unlisted RPC fails the node's start.
 
-Keys are looked at where the calls are answered (`key_checks.py`): a user may make any call for
-keys, and is answered for its own keys only.
+Keys are checked later, where calls are served (`key_checks.py`): any user may call the KV methods,
+but only for the keys that its roles allow.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from typing import Final
 
 @unique
 class Need(Enum):
-    """What a caller has to be for a call. The values stand in docs/security.md."""
+    """The kind of caller that an RPC requires. The values appear in docs/security.md."""
 
     USER = "a user, or a node"
-    """Whoever the cluster knows. Of keys it hears what its roles allow."""
+    """Any authenticated caller. Its roles decide which keys it may use."""
     READ_ALL = "a user who may read all keys"
     ADMIN = "an admin, or a node"
-    """Nodes hold all data and decide all else: whoever has a node's key needs no further role."""
+    """Nodes hold all data and make all decisions, so a node's private key needs no further role."""
     NODE = "a node"
 
 
@@ -58,4 +58,4 @@ NEEDS: Final[Mapping[str, Need]] = {
     "/kvstore.v1.Admin/EndMove": Need.NODE,
     "/cluster.v1.Peer/Rounds": Need.NODE,
 }
-"""By the path of the method."""
+"""The requirement of each RPC, by its method path."""

@@ -1,6 +1,6 @@
-"""The node's own clients, by which it passes plain calls on: one for each user who makes them.
+"""The clients through which a node forwards gateway calls, one for each user.
 
-So the leaders check what the user may do, and not what this node may.
+Partition leaders therefore check the user's permissions, not those of the forwarding node.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from kvstore.client import AsyncClient
 from kvstore.service.auth.caller_context import CALLER_CONTEXT
 
 CLIENTS_MAX: Final = 64
-"""Beyond this, those that nobody uses now are closed. Each has connections to the nodes."""
+"""Above this number, idle clients are closed. Each client has connections to the nodes."""
 
 
 class _Client:
@@ -25,7 +25,7 @@ class _Client:
         self.calls: set[asyncio.Task[Any]] = set()
 
     def used_by(self, call: asyncio.Task[Any] | None) -> AsyncClient:
-        """Is needed until `call` ends."""
+        """Returns the client, and marks it as in use until `call` ends."""
         if call is not None and call not in self.calls:
             self.calls.add(call)
             call.add_done_callback(self.calls.discard)
@@ -33,10 +33,10 @@ class _Client:
 
 
 class UserClients:
-    """See the module. Has all that an AsyncClient has: that of the user whose call is answered."""
+    """A proxy for AsyncClient that delegates to the client of the current call's user."""
 
     def __init__(self, nobody: AsyncClient, make: Callable[[str], AsyncClient]) -> None:
-        """`nobody` is for callers who have not said who they are; `make` makes a user's client."""
+        """`nobody` serves anonymous callers. `make` creates the client of a user."""
         self._nobody = nobody
         self._make = make
         self._clients: OrderedDict[str, _Client] = OrderedDict()
@@ -47,7 +47,7 @@ class UserClients:
 
     @property
     def router(self) -> AsyncClient:
-        """This, for those who use it as a client."""
+        """This proxy, typed as an AsyncClient."""
         return cast("AsyncClient", self)
 
     def _current(self) -> AsyncClient:
@@ -73,6 +73,6 @@ class UserClients:
                 closing.add_done_callback(self._closing.discard)
 
     async def close(self) -> None:
-        """Ends all of them."""
+        """Closes all clients."""
         clients = [self._nobody, *(known.client for known in self._clients.values())]
         await asyncio.gather(*(client.aclose() for client in clients), *self._closing)
