@@ -162,9 +162,9 @@ def _export(options: Options, typed: Namespace) -> None:
 
         async def work(client: AsyncClient) -> None:
             nonlocal count
-            expirer = KeyExpirer(client, (await client.cluster_map()).settings.partitions)
+            ttls = TtlReader(client, (await client.cluster_map()).settings.partitions)
             async for key, record in client.scan_records(prefix=typed.prefix):
-                if (found := await expirer.living(key, record)) is not None:
+                if (found := await ttls.living(key, record)) is not None:
                     writer.write(key, *found)
                     count += 1
                     advance(0, count)
@@ -179,7 +179,7 @@ def _export(options: Options, typed: Namespace) -> None:
             options.show({"records": count, **seconds}, line)
 
 
-class KeyExpirer:
+class TtlReader:
     """Converts the expiry times of records to remaining TTLs, for files that outlive the cluster.
 
     A record has its expiry on the clock of its partition, but not the current time of that clock.
