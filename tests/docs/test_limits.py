@@ -17,7 +17,7 @@ from kvstore.replica.admission import AdmissionLimits
 from kvstore.replica.reads import read_server
 from kvstore.security import access
 from kvstore.service import request_limits
-from kvstore.service.admin.backup_service import BACKUPS_MAX
+from kvstore.service.admin.backup_service import BACKUPS_MAX, BACKUPS_OF_ALL_MAX
 from kvstore.service.kv import batch, events
 from kvstore.service.kv import gateway as plain_calls
 from kvstore.service.kv import gateway_watch as plain_watch
@@ -87,7 +87,8 @@ LIMITS = {
     "name or zone": NAME_LENGTH_MAX,
     "weight": WEIGHT_MAX,
     "`group_ids`": request_limits.ENTRIES_MAX["group_ids"],
-    "backups": BACKUPS_MAX,
+    "backups of one user": BACKUPS_MAX,
+    "backups": BACKUPS_OF_ALL_MAX,
 }
 """By the beginning of each row."""
 
