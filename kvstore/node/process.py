@@ -53,14 +53,14 @@ _log = structlog.get_logger("kvstore.node")
 def real_seams(
     loop: asyncio.AbstractEventLoop,
     clock: Clock,
-    fallback_routes: Mapping[str, str],
+    peer_routes: Mapping[str, str],
     tls: Credentials | None = None,
     warnings: Callable[[], Sequence[str]] = tuple,
     spans: ExportedSpans | None = None,
     certificate_expiries: Callable[[], Mapping[str, float]] = dict,
     reserve_bytes: int = 0,
 ) -> Seams:
-    """This machine, for a node on `loop`; `fallback_routes` are where it connects instead, by
+    """This machine, for a node on `loop`; `peer_routes` are where it connects instead, by
     address. Without `tls` its connections are not encrypted."""
     servers: list[NodeServer] = []
 
@@ -69,7 +69,7 @@ def real_seams(
         return servers[-1]
 
     def open_channel(address: str, login: Login = NO_LOGIN) -> DirectChannel:
-        return DirectChannel(fallback_routes.get(address, address), tls, login)
+        return DirectChannel(peer_routes.get(address, address), tls, login)
 
     return Seams(
         clock=clock,
@@ -80,7 +80,7 @@ def real_seams(
         open_engine=partial(RocksEngine, reserve_bytes=reserve_bytes),
         start_log_worker=lambda: ThreadWorker(loop, name="kvstore-log"),
         start_flush_worker=lambda: ThreadWorker(loop, name="kvstore-flush"),
-        open_peer_links=partial(PeerTransport, fallback_routes=fallback_routes, tls=tls),
+        open_peer_links=partial(PeerTransport, peer_routes=peer_routes, tls=tls),
         open_channel=open_channel,
         open_channel_for=lambda user: partial(open_channel, login=passed_on_for(user)),
         call_soon=loop.call_soon,
@@ -106,7 +106,7 @@ async def serve(
     waiting = loop.create_task(asked.wait())
     reserve = settings.disk_reserve_bytes
     seams = partial(
-        real_seams, loop, clock, settings.fallback_routes, spans=spans, reserve_bytes=reserve
+        real_seams, loop, clock, settings.peer_routes, spans=spans, reserve_bytes=reserve
     )
     async with AsyncExitStack() as cleanup:
         cleanup.callback(waiting.cancel)

@@ -25,7 +25,7 @@ RETRY_S: Final = 1.0
 Check = Callable[[ssl.SSLContext, ssl.SSLContext], None]
 """Is given the calling and the serving context of new files; may raise ConfigurationError."""
 
-_RequestId = tuple[tuple[int, ...], ...]
+_FileVersions = tuple[tuple[int, ...], ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +95,7 @@ class Credentials:
         return contexts
 
 
-def _stamp(files: Tls) -> _RequestId:
+def _stamp(files: Tls) -> _FileVersions:
     """Changes when one of the files is replaced or written."""
     return tuple(_stamps(files))
 

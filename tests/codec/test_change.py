@@ -38,7 +38,7 @@ from tests.codec.robustness import (
 
 u64s = st.integers(0, 2**64 - 1)
 i64s = st.integers(INTEGER_MIN, INTEGER_MAX)
-expirer = st.none() | st.integers(1, TTL_MS_MAX)
+ttls = st.none() | st.integers(1, TTL_MS_MAX)
 increments = st.builds(increment_operand, i64s, i64s)
 appends = st.builds(append_operand, st.integers(0, 2**32 - 1), byte_strings)
 
@@ -58,7 +58,7 @@ def changes_of(actions: st.SearchStrategy[Action]) -> st.SearchStrategy[Change]:
             draw(st.booleans()),
             draw(st.none() | u64s),
             draw(st.none() | byte_strings),
-            draw(expirer) if action is not Action.DELETE else None,
+            draw(ttls) if action is not Action.DELETE else None,
             draw(st.booleans()),
             draw(st.none() | st.builds(Fence, byte_strings, u64s)),
         )

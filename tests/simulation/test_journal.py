@@ -43,9 +43,9 @@ def _done(kind: Kind, begins_s: float, **fields: object) -> Operation:
 def is_right(
     *found: Ttl | Operation, fastest: float = 1.0, jumps: Sequence[tuple[int, float]] = ()
 ) -> bool:
-    expirer = [each for each in found if isinstance(each, tuple)]
+    ttls = [each for each in found if isinstance(each, tuple)]
     operations = [each[0] if isinstance(each, tuple) else each for each in found]
-    history = History([*operations, *ends_of(expirer, fastest, jumps)])
+    history = History([*operations, *ends_of(ttls, fastest, jumps)])
     return judge(history).verdict is Ruling.FINE
 
 

@@ -99,7 +99,7 @@ class Feed:
         self._loop = dispatcher.loop
         self._questions = Questions(dispatcher, random, keys_only=keys_only, previous=previous)
         self._sources = self._questions.sources
-        self._local_member: dict[ReplicaId, LongPoll] = {}
+        self._long_polls: dict[ReplicaId, LongPoll] = {}
         self._arranging: TimerHandle | None = None
         self._arranging_s = 0.0
         """When `_arranging` fires. The handles of uvloop do not always report that."""
@@ -170,7 +170,7 @@ class Feed:
 
     def close(self, problem: KVStoreError) -> list[Task[None]]:
         """Fails all subscriptions with `problem`, and returns the cancelled tasks to await."""
-        tasks = [each.task for each in self._local_member.values() if each.task is not None]
+        tasks = [each.task for each in self._long_polls.values() if each.task is not None]
         tasks += self._readers.values()
         for following in list(self._followings.values()):
             self._fail(following, problem)
@@ -221,10 +221,10 @@ class Feed:
         """Ensures that every partition is being polled, for all subscribed ranges."""
         self._arranging = None
         wanted, waits_s = self._sources.of(self.subscribers.through)
-        for replica in self._local_member.keys() - wanted.keys():
-            self._local_member.pop(replica).drop()
+        for replica in self._long_polls.keys() - wanted.keys():
+            self._long_polls.pop(replica).drop()
         for replica, partitions in wanted.items():
-            question = self._local_member.setdefault(replica, LongPoll())
+            question = self._long_polls.setdefault(replica, LongPoll())
             question.partitions, question.ranges = partitions, self.subscribers.ranges
             if question.lacks_something():
                 grace_s = question.grace_s(self._loop.time())
@@ -245,13 +245,13 @@ class Feed:
             through = self.subscribers.through
             positions = {each: through[each] for each in partitions if each in through}
             if not positions:
-                del self._local_member[replica]
+                del self._long_polls[replica]
                 return
             ranges = question.ask(positions, began_s)
             try:
                 answers = await self._questions.ask(replica, positions, ranges, WAIT_MS)
             except KVStoreError:
-                del self._local_member[replica]
+                del self._long_polls[replica]
                 self._doubt_all(positions)
                 return
             question.answered()
@@ -269,7 +269,7 @@ class Feed:
             if untold:
                 self.subscribers.lost(untold)
             if untold or not self._is_well_placed(replica, positions):
-                del self._local_member[replica]
+                del self._long_polls[replica]
                 self._arrange_soon()
                 return
             if any(answer.records for answer in answers):

@@ -401,7 +401,7 @@ class NodeSettings(BaseModel):
         return [address for address in named if address != self.advertised_address]
 
     @property
-    def fallback_routes(self) -> dict[str, str]:
+    def peer_routes(self) -> dict[str, str]:
         """By a node's address: the address to connect to instead."""
         return {self.initial_nodes[node]: address for node, address in self.peer_via.items()}
 

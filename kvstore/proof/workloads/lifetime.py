@@ -14,7 +14,7 @@ TTL_S: Final = (0.5, 3.0)
 _LOOKS_EVERY_S: Final = 0.5
 
 
-class KeyExpirer(Workload):
+class Ttls(Workload):
     """See the module."""
 
     name = "lifetime"

@@ -215,12 +215,12 @@ class PeerTransport:
         introduce: Introduce,
         on_refused: Callable[[str], None],
         random: Random,
-        fallback_routes: Mapping[str, str] = MappingProxyType({}),
+        peer_routes: Mapping[str, str] = MappingProxyType({}),
         tls: Credentials | None = None,
     ) -> None:
-        """`fallback_routes`: where to connect instead, by the address of the peer that is meant.
+        """`peer_routes`: where to connect instead, by the address of the peer that is meant.
         Without `tls` nothing is encrypted."""
-        self._fallback_routes = fallback_routes
+        self._peer_routes = peer_routes
         self._make = partial(
             PeerStream, me, introduce=introduce, on_refused=on_refused, random=random, tls=tls
         )
@@ -231,7 +231,7 @@ class PeerTransport:
         """See PeerLinks."""
         before, self._streams = self._streams, {}
         for replica, known_at in ways.items():
-            addresses = [self._fallback_routes.get(address, address) for address in known_at]
+            addresses = [self._peer_routes.get(address, address) for address in known_at]
             stream = before.get(replica)
             if stream is None or stream.ways[0] != addresses[0]:
                 stream = self._make(to=replica, ways=addresses)

@@ -41,7 +41,7 @@ def is_busy(kv: AsyncClient) -> bool:
     feeds = kv._core.feeds
     assert feeds is not None
     return any(
-        each._followings or each._local_member or each._readers for each in feeds._feeds.values()
+        each._followings or each._long_polls or each._readers for each in feeds._feeds.values()
     )
 
 

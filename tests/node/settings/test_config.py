@@ -46,9 +46,9 @@ def test_a_node_is_reached_by_its_address_in_initial_nodes_not_by_what_it_listen
 
 
 def test_a_way_to_a_peer_stands_for_its_address_and_changes_nothing_else() -> None:
-    assert load_settings(VALID).fallback_routes == {}
+    assert load_settings(VALID).peer_routes == {}
     settings = load_settings(VALID | {"peer_via": "n3=localhost:9003"})
-    assert settings.fallback_routes == {"10.0.0.3:7001": "localhost:9003"}
+    assert settings.peer_routes == {"10.0.0.3:7001": "localhost:9003"}
     assert settings.initial_nodes["n3"] == "10.0.0.3:7001"
 
 

@@ -111,7 +111,7 @@ async def test_messages_arrive_whole_and_in_order(
     assert receiver.messages == sent
 
 
-async def test_a_peer_is_reached_by_the_fallback_route_that_is_given_for_its_address(
+async def test_a_peer_is_reached_by_the_route_that_is_given_for_its_address(
     receiver: Receiver,
 ) -> None:
     elsewhere = "127.0.0.1:1"
@@ -120,7 +120,7 @@ async def test_a_peer_is_reached_by_the_fallback_route_that_is_given_for_its_add
         lambda _to: SAID,
         lambda _reason: None,
         Random(1),
-        fallback_routes={elsewhere: receiver.address},
+        peer_routes={elsewhere: receiver.address},
     )
     transport.follow({PEER: [elsewhere]})
     await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))

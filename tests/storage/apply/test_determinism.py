@@ -42,7 +42,7 @@ Step = tuple[OperationKind, bytes, bytes]
 
 keys = st.sampled_from([b"a", b"b", b"c"])
 values = st.sampled_from([b"", b"1", b"-9", b"x"])
-expirer = st.none() | st.integers(1, 30)
+ttls = st.none() | st.integers(1, 30)
 fences = st.none() | st.builds(Fence, st.just(b"lock"), st.integers(1, 4))
 
 
@@ -61,7 +61,7 @@ def changes(draw: st.DrawFn) -> bytes:
             draw(st.sampled_from([False, False, False, True])),
             draw(st.none() | st.integers(0, 5)),
             draw(st.none() | values),
-            draw(expirer) if action is not Action.DELETE else None,
+            draw(ttls) if action is not Action.DELETE else None,
             draw(st.booleans()),
             draw(fences),
         )

@@ -125,13 +125,13 @@ class RunJournal(Journal):
         self._kernel.note(kind, name, operation.op.value, key, *more, text)
 
 
-def ends_of(expirer: Sequence[Ttl], fastest: float, jumps: Jumps) -> list[Operation]:
+def ends_of(ttls: Sequence[Ttl], fastest: float, jumps: Jumps) -> list[Operation]:
     """The ends of all values with a lifetime, as deletes that may happen once from then on, or not.
 
     The judge of registers then finds a key that ended too early, and one that came back.
     """
     writes: dict[tuple[bytes, bytes | None], list[Ttl]] = {}
-    for operation, ttl_s in expirer:
+    for operation, ttl_s in ttls:
         if operation.outcome is not Ending.FAIL and operation.applied is not False:
             writes.setdefault((operation.key, operation.input), []).append((operation, ttl_s))
     return [
@@ -148,13 +148,13 @@ def ends_of(expirer: Sequence[Ttl], fastest: float, jumps: Jumps) -> list[Operat
     ]
 
 
-def _may_be_last(expirer: Sequence[Ttl]) -> list[Ttl]:
+def _may_be_last(ttls: Sequence[Ttl]) -> list[Ttl]:
     """Those which may be the one that holds: none is known to have come after them. A new lifetime
     for a value comes after its put."""
-    renewals = [each for each, _ttl_s in expirer if each.op is Kind.CAS and each.applied]
+    renewals = [each for each, _ttl_s in ttls if each.op is Kind.CAS and each.applied]
     return [
         (each, ttl_s)
-        for each, ttl_s in expirer
+        for each, ttl_s in ttls
         if not (each.op is Kind.PUT and renewals)
         and not any(
             each.returned_ns is not None and renewal.invoked_ns > each.returned_ns

@@ -144,7 +144,7 @@ class Network:
         now_s = self._kernel.now_ns / NS_PER_S
         arrival_s = now_s + self._delay_s(state)
         if conditions.overtake and random.random() < conditions.overtake:
-            arrival_s += self._fallback_route_s(state)
+            arrival_s += self._extra_delay_s(state)
             txn_status = "held back"
         else:
             # In the order of sending, as on the connection that there is between real nodes.
@@ -152,7 +152,7 @@ class Network:
             state.last_arrival_s = arrival_s
         self._kernel.after(arrival_s - now_s, deliver)
         if conditions.repeat and random.random() < conditions.repeat:
-            self._kernel.after(arrival_s - now_s + self._fallback_route_s(state), deliver)
+            self._kernel.after(arrival_s - now_s + self._extra_delay_s(state), deliver)
             txn_status = "repeated"
         return txn_status
 
@@ -198,7 +198,7 @@ class Network:
         else:
             waiting.deliver()
 
-    def _fallback_route_s(self, state: LinkState) -> float:
+    def _extra_delay_s(self, state: LinkState) -> float:
         """How much later than usual: a little, or so much that others have gone on since."""
         if self._random.random() < _LONG_FALLBACK_ROUTES:
             return self._random.uniform(0, DELAY_S_MAX)
