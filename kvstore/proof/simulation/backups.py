@@ -1,7 +1,7 @@
-"""The connection of a backup in simulation.
+"""A simulated connection for backups.
 
-The client opens it by itself, without a channel. During a run this one takes its place, so that
-the client's and the node's real code make the backup. All chunks arrive together.
+The client opens its backup connection directly, not through a channel. A run substitutes this
+connection, so that the real client and node code make the backup. All chunks arrive together.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _OPENER: Final = "_connected"
 
 
 class _Link:
-    """Both the connection and its one call: the parts of ClientLink and ReadStream in use."""
+    """A connection and its single call: the parts of ClientLink and ReadStream that backups use."""
 
     def __init__(self, machine: Machine, cluster: Cluster, address: str) -> None:
         self._machine = machine
@@ -40,12 +40,12 @@ class _Link:
     def read_stream(
         self, path: str, request: bytes, decode: Callable[[bytes], Any], _headers: object
     ) -> _Link:
-        """See ClientLink."""
+        """Records the request, which is sent on the first `read`."""
         self._request, self._decode = (path, request), decode
         return self
 
     async def read(self) -> Any:
-        """See ReadStream."""
+        """Returns the next chunk, or None at the end of the stream."""
         if self._chunks is None:
             answer = await self._channel.call_path(*self._request, backup.SILENCE_S_MIN)
             self._chunks = decode_list(answer)[0]
@@ -54,7 +54,7 @@ class _Link:
 
 @contextmanager
 def simulated_backups(cluster: Cluster, machines: Sequence[Machine]) -> Iterator[None]:
-    """Lets the clients on `machines` make backups, for the time of a run."""
+    """Lets the clients on `machines` make backups for the duration of a run."""
 
     def connected(_node: object, address: str, _tls: object, _headers: object) -> _Link:
         loop: object = asyncio.get_running_loop()

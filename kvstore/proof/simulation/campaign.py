@@ -1,4 +1,4 @@
-"""Many seeds, in several processes, and what they add up to."""
+"""Runs many seeds in several processes and sums up their reports."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kvstore.proof.simulation.runtime.trace import Report
 
 @dataclass(slots=True)
 class Totals:
-    """The sums of a campaign so far; times in seconds."""
+    """The running totals of a campaign. Times are in seconds."""
 
     seeds: int = 0
     virtual_s: float = 0.0
@@ -29,12 +29,12 @@ class Totals:
     undecided: int = 0
     """Keys whose histories the judge could not decide within its bounds."""
     hashes: list[str] = field(default_factory=list)
-    """Of the traces, in the order in which the reports came."""
+    """The trace hashes, in the order in which the reports arrived."""
     failures: list[Report] = field(default_factory=list)
     started_s: float = field(default_factory=time.monotonic)
 
     def add(self, report: Report) -> None:
-        """Takes one seed's report."""
+        """Adds the report of one seed."""
         self.seeds += 1
         self.virtual_s += report.virtual_s
         self.events += report.events
@@ -52,17 +52,17 @@ class Totals:
 
     @property
     def elapsed_s(self) -> float:
-        """Real time so far."""
+        """The real time that has elapsed so far."""
         return max(1e-9, time.monotonic() - self.started_s)
 
     @property
     def seeds_per_hour(self) -> float:
-        """By all processes together."""
+        """The throughput of all processes together."""
         return self.seeds * 3600 / self.elapsed_s
 
     @property
     def times_real(self) -> float:
-        """Virtual seconds in a real one, by all processes together."""
+        """Virtual seconds per real second, for all processes together."""
         return self.virtual_s / self.elapsed_s
 
 
@@ -80,13 +80,13 @@ def run_task(task: Task) -> Report:
 
 
 def run_traced(task: Task, path: Path) -> Report:
-    """The same, with all its events as JSON lines in a file."""
+    """Runs one seed under all checkers, and writes its events to `path` as JSON lines."""
     with path.open("w", encoding="utf-8") as file:
         return run_seed(task.seed, profile_named(task.profile), all_checkers, file)
 
 
 def run_all(tasks: Sequence[Task], jobs: int) -> Iterator[Report]:
-    """The reports as they come: in order with one job, which then runs in this process."""
+    """Yields reports as they finish. A single job runs in this process, in order."""
     if jobs == 1 or len(tasks) == 1:
         yield from map(run_task, tasks)
         return
@@ -95,12 +95,12 @@ def run_all(tasks: Sequence[Task], jobs: int) -> Iterator[Report]:
 
 
 def _start_processes(jobs: int) -> Pool:
-    """Started anew rather than forked: what gRPC has going here does not survive a fork.
+    """Spawns the worker processes. They are not forked, as gRPC's state does not survive a fork.
 
-    Ctrl-C goes to all processes of a terminal. These inherit that it is held back from them: this
-    one hears it, and ends them.
+    Ctrl-C goes to all processes of a terminal. The workers inherit a mask that blocks it, so only
+    this process receives it, and terminates them.
     """
-    # The library's helper process comes first: starting it would let Ctrl-C through again.
+    # Start multiprocessing's resource tracker first: starting it would unblock Ctrl-C again.
     resource_tracker.ensure_running()
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
@@ -112,8 +112,10 @@ def _start_processes(jobs: int) -> Pool:
 def run_campaign(
     tasks: Sequence[Task], jobs: int, totals: Totals, progress: Callable[[], None]
 ) -> None:
-    """Runs all of `tasks`, or up to the first failure, into `totals`: what was done so far is there
-    also when this is interrupted. `progress` is told after each."""
+    """Runs `tasks` until the first failure, and calls `progress` after each.
+
+    Results are added to `totals` as they arrive, so they survive an interruption.
+    """
     for report in run_all(tasks, jobs):
         totals.add(report)
         progress()

@@ -25,17 +25,20 @@ from kvstore.proof.simulation.soundness import Soundness
 from kvstore.storage.state.sessions import SESSIONS_MAX
 
 _NOBODY: Final = "nobody"
-"""The machine at an address that no node has."""
+"""The machine name for an address that belongs to no node."""
 _RESTART_S_MIN: Final = 0.5
 _RESTART_S_MAX: Final = 5.0
-"""A process that ended by itself is started again after a while, as service managers do."""
+"""A process that exits is restarted after a delay, as a service manager would do."""
 _SAME_NAME: Final = 0.7
 _SESSIONS_MAX: Final = (2, 3, 6, SESSIONS_MAX)
-"""With few, clients are forgotten."""
+"""With a low limit, partitions evict the sessions of clients."""
 
 
 class Cluster:
-    """See the module. To checkers it is the `cluster`; to channels it is the Directory."""
+    """The simulated nodes and their network.
+
+    Implements `Cluster` for checkers, and `Directory` for channels.
+    """
 
     def __init__(self, kernel: Kernel, shape: Shape, checkers: Iterable[object]) -> None:
         self.kernel: Final = kernel
@@ -47,19 +50,19 @@ class Cluster:
         self.leadership: Final = Leadership(self)
         self._random = kernel.random("cluster")
         self.sessions_max: Final[int] = kernel.random("sessions").choice(_SESSIONS_MAX)
-        """That a partition keeps."""
+        """The most sessions that a partition keeps."""
         self.jumps: Final[list[tuple[int, float]]] = []
-        """When clocks of nodes went ahead, and by how many seconds."""
+        """When node clocks jumped ahead, and by how many seconds."""
         self.map: ClusterMap | None = None
-        """The newest that any node has known, whether it is up or not."""
+        """The newest map that any node has known, whether or not that node is still up."""
         self.soundness: Final = Soundness(self)
         self.operator: Final = Operator(self)
         self.machines: Final[dict[str, SimulatedNode]] = {}
-        """All nodes there ever were, by name."""
+        """All nodes that ever existed, by name."""
         self.copies: Final[dict[str, SimulatedNode]] = {}
-        """Processes with copies of their data, by machine."""
+        """The processes that run on copies of a node's data, by machine name."""
         self.owners: Final[dict[str, str]] = {}
-        """The nodes that have the addresses."""
+        """The name of the machine at each address."""
         for number, (name, settings) in enumerate(shape.settings.items(), 1):
             node = SimulatedNode(self, name, ReplicaId(number), settings)
             node.rate = shape.clock_rates.get(name, 1.0)
@@ -69,12 +72,12 @@ class Cluster:
 
     @property
     def nodes(self) -> list[SimulatedNode]:
-        """Those that are up and run; one that is paused is not at rest."""
+        """The nodes that are up, excluding paused ones, which are not at rest."""
         return [node for node in self.up if node.state is State.RUNNING]
 
     @property
     def up(self) -> list[SimulatedNode]:
-        """Those that are up, also if they are paused."""
+        """The nodes that are up, including paused ones."""
         return [node for node in self.machines.values() if node.is_up]
 
     @property
@@ -84,11 +87,11 @@ class Cluster:
 
     @property
     def now_s(self) -> float:
-        """Since the beginning."""
+        """The virtual time since the start of the run."""
         return self.kernel.now_ns / NS_PER_S
 
     def add_node(self) -> SimulatedNode:
-        """A new node, which joins when it is started. Some have the names of removed ones."""
+        """Returns a new node, which joins when started. It may reuse a removed node's name."""
         removed = [
             name
             for name, node in self.machines.items()
@@ -98,7 +101,7 @@ class Cluster:
         removed = [
             name
             for name in removed
-            # The operator waits for his answer before he sets up another machine.
+            # The operator waits for the removal to finish before reusing the name.
             if self.is_removed(self.machines[name]) and name not in self.operator.doing
         ]
         name = f"n{len(self.machines) + 1}"
@@ -111,7 +114,7 @@ class Cluster:
             "initial_nodes": {},
             "join": tuple(self.endpoints),
         }
-        # It has the zone and the weight of one of those that were there first.
+        # Take the zone and weight of one of the initial nodes.
         settings = self._random.choice(list(self.shape.settings.values())).model_copy(
             update=changes
         )
@@ -121,7 +124,7 @@ class Cluster:
         return node
 
     def copy_node(self, original: SimulatedNode, *, is_clone: bool) -> CopiedNode:
-        """A second machine with the data of `original`, to be started."""
+        """Returns a second machine with the data of `original`, not yet started."""
         copy = CopiedNode(self, original, is_clone=is_clone)
         self.copies[copy.name] = copy
         if not is_clone:
@@ -129,16 +132,16 @@ class Cluster:
         return copy
 
     def follow(self, cluster_map: ClusterMap | None) -> None:
-        """A node has applied a map."""
+        """Records a map that a node has applied, if it is the newest so far."""
         if cluster_map is None or (self.map and cluster_map.epoch <= self.map.epoch):
             return
         self.map = cluster_map
         self.soundness.follow(cluster_map)
 
-    # What is known of it from outside
+    # The view from outside the cluster
 
     def leader_names(self) -> list[str]:
-        """The nodes that lead something but the meta group, as they believe."""
+        """Returns the names of the nodes that believe they lead a partition."""
         return [
             node.name
             for node in self.up
@@ -150,7 +153,7 @@ class Cluster:
         ]
 
     def is_removed(self, node: SimulatedNode) -> bool:
-        """Whether an operator had `node` removed."""
+        """Returns whether the operator has removed `node`."""
         return (
             node.is_to_go
             and self.map is not None
@@ -159,28 +162,28 @@ class Cluster:
         )
 
     def newest_map(self) -> ClusterMap | None:
-        """That any node that is up knows."""
+        """Returns the newest map among the nodes that are up."""
         maps = [node.host.meta.map for node in self.up]
         return max(
             (each for each in maps if each is not None), key=lambda each: each.epoch, default=None
         )
 
     def on_exit(self, node: SimulatedNode) -> None:
-        """A node's process has ended by itself: its service manager starts it again."""
+        """Schedules the restart of a node whose process has exited, like a service manager."""
         delay_s = self._random.uniform(_RESTART_S_MIN, _RESTART_S_MAX)
         self.kernel.after(delay_s, node.start)
 
     # Directory
 
     def machine_at(self, address: str) -> str:
-        """See Directory."""
+        """Returns the name of the machine at `address`."""
         return self.owners.get(address, _NOBODY)
 
     def is_on(self, machine: str) -> bool:
-        """See Directory."""
+        """Returns whether `machine` has power."""
         return machine == _NOBODY or (self.machines.get(machine) or self.copies[machine]).is_on
 
     def server_on(self, machine: str) -> SimulatedServer | None:
-        """See Directory."""
+        """Returns the server of the process on `machine`, or None if there is none."""
         node = self.machines.get(machine) or self.copies.get(machine)
         return node.server if node is not None and node.loop is not None else None

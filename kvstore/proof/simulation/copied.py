@@ -1,5 +1,7 @@
-"""A second process with the data of a node: somebody has copied them, and started the copy on
-another machine. It has to end, and must harm nobody while it runs. Checkers do not see it."""
+"""A second process that someone started on another machine, with a copy of a node's data.
+
+The process must exit, and must do no harm while it runs. Checkers do not see it.
+"""
 
 from __future__ import annotations
 
@@ -18,10 +20,10 @@ _PORT: Final = 7001
 
 
 class CopiedNode(SimulatedNode):
-    """See the module."""
+    """A machine that runs on a copy of another node's data."""
 
     def __init__(self, cluster: Cluster, original: SimulatedNode, *, is_clone: bool) -> None:
-        """`is_clone`: it has the settings of the original, too; else it is told where it is."""
+        """With `is_clone`, the copy advertises the original's address; otherwise, its own."""
         name = f"{original.name}-copy-{len(cluster.copies) + 1}"
         changes: dict[str, object] = {"listen": f"{name}:{_PORT}"}
         if is_clone:
@@ -36,7 +38,7 @@ class CopiedNode(SimulatedNode):
 
     @property
     def is_up(self) -> bool:
-        """Never, to others."""
+        """Always False, which hides the copy from checkers and faults."""
         return False
 
     async def _live(self, loop: ProcessLoop) -> None:

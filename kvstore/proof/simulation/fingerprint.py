@@ -15,10 +15,10 @@ _LENGTHS: Final = Struct("<QQ")
 
 
 def fingerprint(state: PartitionState) -> int:
-    """A 64-bit hash of everything that the log has made, data and sessions among them."""
+    """Returns a 64-bit hash of everything that the log produced, including data and sessions."""
     digest = xxhash.xxh3_64()
     start, end = state.data_prefix, replica_end(state.group, state.generation)
-    cut = len(start) - 1  # the section belongs to it, the generation does not
+    cut = len(start) - 1  # hash the section, but not the generation
     while True:
         page = state.engine.scan(start, end, limit=PAGE_KEYS_MAX, bytes_max=PAGE_BYTES_MAX)
         for key, record in zip(page.keys, page.values, strict=True):

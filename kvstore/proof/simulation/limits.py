@@ -1,8 +1,8 @@
-"""Limits that a short run would not reach: some seeds have smaller ones.
+"""Lowers, for some seeds, limits that a short run would never reach.
 
-Then readers fall behind, snapshots take several turns, and answers hold a part of what there is.
-Nodes abort transactions that are still on their way, and forget early that they did.
-What is Final would stay as it is in compiled modules.
+Then readers fall behind, snapshots take several steps, and responses are partial. Nodes abort
+transactions that are still in flight, and forget those aborts early. The limits must not be
+`Final`, because compiled modules would ignore the change.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ _SMALLER: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
 _LATE_RESOLVES: Final = {"_MANY": 0, "_PARTS_EVERY_S": 0.2}
 """Clients with many open transactions resolve them later and together."""
 _BUSY_MIN: Final = {"READ_BYTES": 4000, "SIFTED_BYTES": 4000, "RECORDS_MAX": 40}
-"""Busy clients write thousands of times: who reads one change at a time never catches up."""
+"""Busy clients write thousands of times, so a reader of one change at a time never catches up."""
 _SHARE: Final = 0.3
-"""Of seeds that have a smaller limit, for each of them."""
+"""For each limit, the share of seeds that lower it."""
 
 
 @contextmanager
 def smaller_limits(random: Random, *, is_busy: bool) -> Iterator[None]:
-    """For the time of a run. `is_busy`: its clients ask as much as real ones do."""
+    """Lowers random limits for one run. `is_busy` says that clients send a realistic load."""
     before = [(module, name, getattr(module, name)) for module, name, _ in _SMALLER]
     try:
         for module, name, choices in _SMALLER:
@@ -59,7 +59,7 @@ def smaller_limits(random: Random, *, is_busy: bool) -> Iterator[None]:
 
 @contextmanager
 def late_resolves(random: Random) -> Iterator[None]:
-    """In half of all runs, the parts of committed transactions stay unresolved for a while."""
+    """Delays the resolution of committed transactions' intents in half of all runs."""
     before = {name: getattr(two_phase, name) for name in _LATE_RESOLVES}
     if random.random() < 0.5:
         vars(two_phase).update(_LATE_RESOLVES)

@@ -1,7 +1,7 @@
-"""A simulated node: a machine with a disk and a clock, and the real node that lives on it.
+"""A simulated node: a machine with a disk and a clock, and the real node that runs on it.
 
-The node's process may end and start again many times; the disk keeps what a disk would.
-`node_life.py` is the process, and `node_world.py` all that the real node touches.
+The node's process may exit and restart many times, and the disk keeps what a real disk would.
+`node_life.py` is the process, and `node_world.py` simulates everything that the real node touches.
 """
 
 from __future__ import annotations
@@ -32,18 +32,21 @@ if TYPE_CHECKING:
 
 
 class SimulatedNode(Machine):
-    """See the module. To checkers it is a `node`."""
+    """A machine that runs a real node, and that faults can crash, pause or damage.
+
+    Implements `Node` for checkers.
+    """
 
     held_ns = 0
-    """When its process last went on, or its clock jumped."""
+    """When the process last resumed, or its clock last jumped."""
 
     def __init__(self, cluster: Cluster, name: str, me: ReplicaId, settings: NodeSettings) -> None:
         super().__init__(cluster.kernel, name)
         self.replica_id = me
-        """In the life that runs, or ran last."""
+        """The replica id of the current or most recent incarnation."""
         self.settings = settings
         self.home: Final = settings.advertised_address
-        """Its address, but for a while."""
+        """The node's original address (`home`), which faults change only temporarily."""
         self.files = MemoryFileSystem()
         self.engine = SimulatedEngine()
         self.speed: Final = DiskSpeed()
@@ -51,28 +54,30 @@ class SimulatedNode(Machine):
         self.is_on = True
         """Whether the machine has power."""
         self.may_fail = False
-        """Its disk was made to fail, so that it may stop itself."""
+        """A disk failure was injected, so the node is allowed to exit."""
         self.is_rotten = False
-        """Its disk has lost bits, so that it may find its data damaged."""
+        """Bit rot was injected, so the node is allowed to report corruption."""
         self.has_failed_to_begin = False
-        """It did not start for want of room, or as its disk failed."""
+        """The last start failed because the disk was full or failing."""
         self.is_stranger = False
-        """It was wiped, and runs as if it were new: the others have to refuse it. It is not shown
-        to checkers, who would take it for the one that it was."""
+        """The node was wiped and runs as if it were new, so its peers must refuse it.
+
+        It is hidden from checkers, which would mistake it for its previous incarnation.
+        """
         self.rejoins = False
-        """It was wiped, and is told so."""
+        """The node was wiped, and starts with the `rejoin` setting."""
         self.crashes_after_flush = False
-        """Its power goes when its engine has been flushed next."""
+        """The power will be cut after the next engine flush."""
         self.is_expendable = False
-        """The others can do without what it has had: it has to be given a new place."""
+        """The other nodes have all of this node's data, so it must be allowed to rejoin."""
         self.damage: SilentDamage | None = None
-        """That was done to it in this life, so that a scrub may stop it."""
+        """The damage injected into this incarnation, for which a scrub may stop the node."""
         self.level = LEVEL
-        """The highest feature level that its release knows; holds from the next process on."""
+        """The highest feature level of the node's release. A change takes effect on restart."""
         self.is_to_go = False
-        """An operator has asked for its removal."""
+        """The operator has requested the node's removal."""
         self.refusals = 0
-        """How often it was told that it is removed: its service manager starts it again."""
+        """How often the node was refused as removed. Its service manager keeps restarting it."""
         self.server: SimulatedServer | None = None
         self._cluster = cluster
         self.running: Node | None = None
@@ -80,7 +85,7 @@ class SimulatedNode(Machine):
         self.world: Final = World(self, cluster)
         self._life = Life(self, cluster)
         self.changed_ns = 0
-        """When its process last began, ended, hung or went on, or its clock jumped."""
+        """When the process last started, ended, paused or resumed, or its clock last jumped."""
 
     def __repr__(self) -> str:
         return f"<SimulatedNode {self.name}, {self.state.name}>"
@@ -89,18 +94,18 @@ class SimulatedNode(Machine):
 
     @property
     def host(self) -> Host:
-        """The host of the node that runs."""
-        node = self.running  # asked more often than all else
+        """The host of the running node."""
+        node = self.running  # hot path
         return self._started.host if node is None else node.host
 
     @property
     def admission(self) -> Admission:
-        """Its door."""
+        """The admission control of the running node."""
         return self._started.host.admission
 
     @property
     def commit_log(self) -> CommitLog:
-        """Its commit log."""
+        """The commit log of the running node."""
         node = self.running
         return self._started.commit_log if node is None else node.commit_log
 
@@ -112,17 +117,17 @@ class SimulatedNode(Machine):
 
     @property
     def is_up(self) -> bool:
-        """Whether a node runs here, paused or not, that has come up."""
+        """Whether a node has finished starting here. It may be paused."""
         return self.running is not None and not self.is_stranger
 
     @property
     def is_member(self) -> bool:
-        """Whether it has belonged to the cluster, and still does as far as is known."""
+        """Whether the node has joined the cluster and is not known to be removed."""
         return self.replica_id != 0 and not self._cluster.is_removed(self)
 
     @property
     def is_damaged_in_silence(self) -> bool:
-        """Whether it takes part with a state that nobody wrote."""
+        """Whether the node is still serving with a silently damaged state."""
         return (
             self.damage is not None
             and self.is_damaged(self.damage.group)
@@ -130,7 +135,7 @@ class SimulatedNode(Machine):
         )
 
     def is_damaged(self, group: GroupId) -> bool:
-        """Whether it has a state of `group` that nobody wrote; it may be about to stop for that."""
+        """Returns whether the state of `group` is damaged, even if the node is already stopping."""
         return (
             self.damage is not None
             and self.damage.group == group
@@ -139,7 +144,7 @@ class SimulatedNode(Machine):
         )
 
     def has_waited_for_disk(self, since_ns: int) -> bool:
-        """Whether its disk has not answered in time, then or later."""
+        """Returns whether a disk write has timed out at or after `since_ns`."""
         worker, loop = self.world.log_worker, self.loop
         if worker is None or loop is None:
             return False
@@ -147,17 +152,17 @@ class SimulatedNode(Machine):
         return worker.has_kept_waiting(loop.time() - ago_s)
 
     def observe(self, hook: str, *arguments: object) -> None:
-        """Calls that hook of all checkers."""
+        """Calls `hook` on all checkers for this node."""
         self._cluster.observers.tell_of(self, hook, *arguments)
 
     def caller(self) -> Caller:
-        """See Machine."""
+        """Returns the identity in the node's certificate."""
         return Caller(f"{self.name}:1", node=self.settings.node_id)
 
-    # Its lives
+    # Starting and stopping
 
     def start(self) -> None:
-        """Starts the process; whether the node comes up is seen later."""
+        """Starts the process. The node may still fail to come up."""
         if self.state is not State.DOWN:
             return
         self.note_change("start")
@@ -168,32 +173,32 @@ class SimulatedNode(Machine):
         loop.spawn(self._live(loop))
 
     def crash(self) -> None:
-        """The power goes: what was not synced is gone, but for what got through."""
+        """Cuts the power. A random part of the unsynced writes is lost."""
         if self._end("crash", power_is_on=False):
             self.is_on = False
             self.server = None
             self.files.crash(self.world.disk_random)
 
     def kill(self) -> None:
-        """Only the process ends: what was written stays, and the system closes its connections."""
+        """Kills only the process: writes survive, and the OS closes the connections."""
         if self._end("kill", power_is_on=True):
             self._leave_to_system()
 
     def stop(self) -> None:
-        """Asks the process to end, as SIGTERM does; it may take its time."""
+        """Asks the process to stop, like SIGTERM. Stopping may take a while."""
         node, loop = self.running, self.loop
         if node is not None and loop is not None and self.state is State.RUNNING:
             self.note_change("stop")
             loop.spawn(self._life.stop(node, loop))
 
     def lose(self, reason: str) -> None:
-        """The machine is gone for good."""
+        """Destroys the machine for good."""
         self.wipe(reason)
         self.state = State.LOST
         self.is_on = False
 
     def wipe(self, reason: str) -> None:
-        """Nothing is left of its data."""
+        """Crashes the node and erases all of its data."""
         self.note("lose", reason)
         self.crash()
         self.is_rotten = False
@@ -201,14 +206,14 @@ class SimulatedNode(Machine):
         self.engine = SimulatedEngine()
 
     def pause(self) -> None:
-        """Holds the process, like SIGSTOP."""
+        """Pauses the process, like SIGSTOP."""
         if self.state is State.RUNNING and self.loop is not None:
             self.note_change("pause")
             self.state = State.PAUSED
             self.loop.pause()
 
     def resume(self) -> None:
-        """Lets it go on."""
+        """Resumes the process, like SIGCONT."""
         if self.state is State.PAUSED and self.loop is not None:
             self.note_change("resume")
             self.held_ns = self.kernel.now_ns
@@ -216,7 +221,7 @@ class SimulatedNode(Machine):
             self.loop.resume()
 
     def move(self, address: str) -> None:
-        """Gives the machine another address, and tells its next process so, but nobody else."""
+        """Gives the machine a new address, which only its own next process is told."""
         self.note("move", address)
         nodes = self.settings.initial_nodes
         if not self.settings.join:
@@ -228,7 +233,7 @@ class SimulatedNode(Machine):
         self.settings = self.settings.model_copy(update={"initial_nodes": nodes, "listen": address})
 
     def learn_of(self, other: SimulatedNode) -> None:
-        """Names `other` in its settings, for its next process."""
+        """Adds the address of `other` to the settings of the next process."""
         address = other.settings.advertised_address
         self.note("learn", other.name, address)
         if self.settings.join:
@@ -238,18 +243,18 @@ class SimulatedNode(Machine):
         self.settings = self.settings.model_copy(update=changes)
 
     def jump(self, ahead_s: float) -> None:
-        """The clock of its process goes ahead at once."""
+        """Makes the process's clock jump ahead."""
         if self.loop is not None:
             self.changed_ns = self.held_ns = self.kernel.now_ns
             self.loop.jump(ahead_s)
 
     def note_change(self, how: str, *fields: Field) -> None:
-        """Its process is another one from now on, or does something else."""
+        """Records in the trace and in `changed_ns` that the process has changed state."""
         self.changed_ns = self.kernel.now_ns
         self.note(how, *fields)
 
     def _end(self, how: str, *, power_is_on: bool) -> bool:
-        """Ends the process without warning, if there is one."""
+        """Ends the process without warning. Returns whether there was one."""
         if self.state not in (State.RUNNING, State.PAUSED):
             return False
         self.note_change(how)
@@ -263,7 +268,7 @@ class SimulatedNode(Machine):
         return True
 
     def exit(self, loop: ProcessLoop) -> None:
-        """The process of `loop` has ended by itself."""
+        """Handles the exit of the process that runs on `loop`."""
         if self.loop is loop and self.state is State.RUNNING:
             self.note_change("exit")
             self.end_process()
@@ -273,12 +278,12 @@ class SimulatedNode(Machine):
             self._cluster.on_exit(self)
 
     async def _live(self, loop: ProcessLoop) -> None:
-        """As a process does: where data are damaged, the next life begins at once."""
+        """Runs the node and, like the real process, restarts it at once if its data is corrupt."""
         while await self._life.live(loop):
             pass
 
     def _leave_to_system(self) -> None:
-        """The process has ended; its system has not."""
+        """Does what the OS does when a process ends: releases files and closes connections."""
         self.files.restart()
         server, self.server = self.server, None
         if server is not None:

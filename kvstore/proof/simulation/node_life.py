@@ -1,4 +1,4 @@
-"""The process of a simulated node: it starts the real node, and judges its refusals and stops."""
+"""The process of a simulated node."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ _REFUSALS: Final = 2
 
 
 class Life:
-    """See the module."""
+    """Runs the real node, and checks that it refuses to start, or exits, only for good reason."""
 
     def __init__(self, machine: SimulatedNode, cluster: Cluster) -> None:
         self._machine = machine
         self._cluster = cluster
 
     async def live(self, loop: ProcessLoop) -> bool:
-        """Runs the node to its end. Returns whether its data turned out to be damaged."""
+        """Runs the node until it stops. Returns whether its data turned out to be corrupt."""
         machine = self._machine
         settings = machine.settings.model_copy(update={"rejoin": machine.rejoins})
         try:
@@ -42,7 +42,7 @@ class Life:
         machine.world.forget_roles()
         machine.note_change("up", node.me)
         if not machine.is_stranger:
-            # What is damaged in a log is found at each start, and nothing was.
+            # Every start detects damage in the log, and this start found none.
             machine.is_rotten = (
                 machine.is_rotten and node.me == machine.replica_id and machine.engine.is_rotten
             )
@@ -69,13 +69,16 @@ class Life:
             machine.kernel.fail(Violation("nodes start again", f"{machine.name}: {problem}"))
 
     async def stop(self, node: Node, loop: ProcessLoop) -> None:
-        """As a process does after SIGTERM."""
+        """Stops the node gracefully and exits, as the real process does on SIGTERM."""
         await node.stop()
         self._machine.exit(loop)
 
     def _on_refused(self, problem: Exception) -> bool:
-        """It does not start: right where its data are damaged, or its disk fails, or where they may
-        be the last copy. Whether the next life may begin."""
+        """Handles a failed start, and returns whether a new incarnation may begin.
+
+        A refusal is legitimate if the data is corrupt or may be the last copy, if the disk fails,
+        or if the node was removed. Any other refusal raises Violation.
+        """
         machine = self._machine
         machine.note("refuse", type(problem).__name__)
         machine.say("refuse", str(problem))
@@ -86,7 +89,7 @@ class Life:
             return True
         machine.has_failed_to_begin = machine.may_fail or is_want_of_room(problem)
         gives_up = machine.is_rotten or machine.rejoins or machine.damage is not None
-        # A partition may have come to have fewer replicas since.
+        # A partition may have lost replicas since then.
         is_expendable = machine.is_expendable and self._cluster.soundness.can_do_without(
             machine.name
         )
@@ -104,7 +107,7 @@ class Life:
         return False
 
     def _on_stopped_itself(self, problem: BaseException) -> None:
-        """It stopped: right where its disk fails or its data are damaged."""
+        """Handles a node that stopped itself. Raises Violation if it had no good reason."""
         machine = self._machine
         machine.note("stop itself", type(problem).__name__)
         machine.say("stop itself", str(problem))
@@ -120,13 +123,15 @@ class Life:
             raise Violation("nodes go on", f"{machine.name}: {problem!r}") from problem
         soundness = self._cluster.soundness
         if isinstance(problem, CorruptionError) and machine.name not in soundness.rebuilding:
-            # Named for a damage that was written over meanwhile: it has given up its life all the
-            # same.
+            # A scrub blamed the node for damage that has since been overwritten. The node has given
+            # up its incarnation anyway.
             soundness.expect_rebuilding(machine.name)
 
     def _has_no_log_yet(self) -> bool:
-        """Whether a new life had begun when its log could not: to the next start that is a log that
-        is gone, and it asks for another life."""
+        """Returns whether a new incarnation began but failed to create its log.
+
+        The next start sees a missing log, and asks for another incarnation.
+        """
         machine = self._machine
         is_new = not machine.replica_id or machine.name in self._cluster.soundness.rebuilding
         return machine.has_failed_to_begin and is_new

@@ -1,6 +1,6 @@
-"""The seams of a simulated node: its port, engine, log thread, links and rounds.
+"""The seams of a simulated node: its port, engine, log thread, peer links and rounds.
 
-They also tell the trace and the checkers what the real node does with them.
+They also report the real node's activity to the trace and the checkers.
 """
 
 from __future__ import annotations
@@ -37,30 +37,33 @@ if TYPE_CHECKING:
 
 _PROCESS_ID: Final = 1
 _FLUSH_S_MEAN: Final = 2.0
-"""Between two flushes of the engine, as RocksDB has them when its memtables are full."""
+"""The mean time between automatic flushes, which RocksDB does when its memtables are full."""
 
 
 class World:
-    """See the module. It outlasts the processes of its machine."""
+    """Builds the seams for each process of one machine, and outlives those processes."""
 
     def __init__(self, machine: SimulatedNode, cluster: Cluster) -> None:
         self._machine = machine
         self._cluster = cluster
-        # Of one that joins, others may have had the name.
+        # A joining node may reuse the name of an earlier one.
         place = machine.name if machine.replica_id else f"{machine.name} from {cluster.now_s}"
         self._random: Random = cluster.kernel.random(f"node {place}")
         self.disk_random: Final[Random] = cluster.kernel.random(f"disk {place}")
         self.log_worker: LogWorker | None = None
         self._map: ClusterMap | None = None
-        """That the node had when it was looked at last."""
+        """The node's cluster map after its last round."""
         self._roles: dict[GroupId, Role] = {}
         self._done = (0, 0, 0)
-        """When roles were looked at last: messages sent, writes of the log, replicas."""
+        """The counts of sent messages, log syncs and replicas when roles were last checked."""
         self._streams = cluster.kernel.now_ns
-        """The number of the last; of one that joins, others may have had the name and numbers."""
+        """The last stream number.
+
+        Starts at the current time, as a joining node may reuse a name.
+        """
 
     def seams(self, loop: ProcessLoop) -> Seams:
-        """For a node that starts in `loop`."""
+        """Returns the seams for a node that starts on `loop`."""
         machine, cluster = self._machine, self._cluster
         return Seams(
             clock=machine,
@@ -91,20 +94,22 @@ class World:
         return machine.server
 
     def _open_engine(self, loop: ProcessLoop, folder: str) -> SimulatedEngine:
-        """The engine as it is on disk; a new one where the folder was set aside."""
+        """Returns the engine as it is on disk, or a new one if its folder was set aside."""
         machine = self._machine
         if machine.files.exists(folder):
             machine.engine = machine.engine.after_crash()
         else:
             machine.files.make_folder(folder)
             machine.engine = SimulatedEngine()
-        # With no delay, but behind the round that follows if there is one.
+        # No delay, but after the next round if one is scheduled.
         machine.engine.on_caught_up = partial(loop.call_later, 0.0, self._on_caught_up)
         return machine.engine
 
     def _on_caught_up(self) -> None:
-        """What the engine had refused is applied, with a tick: no round need follow, in which
-        checkers would look."""
+        """Runs the checkers after a tick has applied the writes that the engine had refused.
+
+        No round need follow that tick, so the checkers might otherwise miss the change.
+        """
         machine = self._machine
         if machine.is_up:
             machine.observe("on_round")
@@ -170,7 +175,7 @@ class World:
             self._cluster.follow(self._map)
         if len(self._cluster.soundness.electorates) > 1:
             self._cluster.soundness.see_voters(host.replicas[META_GROUP])
-        # Whoever takes another role says or persists something, if not at once.
+        # A replica that changes its role sends or persists something, sooner or later.
         done = (host.messages_sent, host.pipeline.syncs, len(host.replicas))
         if done != self._done:
             self._done = done
@@ -178,7 +183,7 @@ class World:
         machine.observe("on_round")
 
     def forget_roles(self) -> None:
-        """Another node has come up, whose replicas begin as followers."""
+        """Resets the known roles after a restart, as replicas begin as followers."""
         self._roles, self._done = {}, (0, 0, 0)
 
     def _note_roles(self, host: Host) -> None:
@@ -195,8 +200,10 @@ class World:
                     self._mend()
 
     def _mend(self) -> None:
-        """What a leader has it may pass on as a snapshot, and then nobody could be named any
-        more."""
+        """Repairs a damaged replica that became leader.
+
+        It could spread the damage in a snapshot, and a scrub could then blame no single replica.
+        """
         machine = self._machine
         if machine.damage is not None:
             machine.note("mended")
@@ -215,7 +222,7 @@ class World:
             machine.observe("on_persisted")
 
     def _on_flushed(self) -> None:
-        """The engine was flushed for the node, which does not know it yet."""
+        """Cuts the power, if requested, between an engine flush and the node learning of it."""
         machine = self._machine
         if machine.crashes_after_flush:
             machine.crashes_after_flush = False
@@ -223,7 +230,7 @@ class World:
             self._cluster.on_exit(machine)
 
     def flush_later(self, node: Node) -> None:
-        """The engine flushes by itself now and then, while the life of `node` lasts."""
+        """Schedules automatic engine flushes for as long as `node` runs."""
         delay_s = self._random.expovariate(1 / _FLUSH_S_MEAN)
         self._cluster.kernel.after(delay_s, partial(self._flush, node))
 

@@ -1,5 +1,8 @@
-"""Nodes of an older release, played by today's code: they announce its level, and nothing may reach
-them that the release does not know. The releases themselves take part in `make test-upgrade`."""
+"""Emulates nodes of older releases with today's code.
+
+Such a node announces the older feature level, and must receive nothing that its release cannot
+read. `make test-upgrade` tests against the actual releases.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +28,11 @@ _COMMANDS: Final = frozenset(
     {"BootstrapCluster", "SetPreferredLeaders", "RecordLives", "ReplaceReplica"}
 )
 _FIELDS: Final = {pb.Round: 6, pb.CommonMessages: 4, pb.Message: 19}
-"""The highest field of each message. An introduction may have more: they are passed over."""
+"""The highest known field of each message. An introduction may have more, which are ignored."""
 
 
 class OlderServer(SimulatedServer):
-    """The port of a node of an older feature level."""
+    """The server of a node with an older feature level."""
 
     def __init__(self, loop: ProcessLoop, machine: str, level: int) -> None:
         super().__init__(loop, machine)
@@ -37,7 +40,7 @@ class OlderServer(SimulatedServer):
         self._understood: set[bytes] = set()
 
     def receive_round(self, key: StreamKey, method: str, data: bytes) -> CallFailed | None:
-        """See SimulatedServer."""
+        """Checks that the older release could read the round, then delivers it."""
         if data not in self._understood:
             self._understood.add(data)
             message = pb.Round.FromString(data)
@@ -48,13 +51,13 @@ class OlderServer(SimulatedServer):
         return super().receive_round(key, method, data)
 
     def look_at(self, cluster_map: ClusterMap | None) -> None:
-        """Looks at a map that the node has applied."""
+        """Checks that the map that the node has applied does not exceed its feature level."""
         if cluster_map is not None and cluster_map.level > self._level:
             raise Violation("old nodes understand", f"{self.machine} has a map of a later level")
 
 
 def _news_of_rules(message: pb.Round) -> Iterator[str]:
-    """The commands of a round that releases before feature level 2 cannot read."""
+    """Yields the commands in a round that releases before feature level 2 cannot read."""
     for group, decoded in decode_round(message):
         if group != META_GROUP and isinstance(decoded, AppendRequest):
             for entry in decoded.entries:
@@ -64,8 +67,8 @@ def _news_of_rules(message: pb.Round) -> Iterator[str]:
 
 
 def _news(message: pb.Round) -> Iterator[str]:
-    """The fields of a round that f8b6424 does not know."""
-    # Where the package is compiled, nothing is known of the types of messages.
+    """Yields the parts of a round that release 0.1.0 does not know."""
+    # The types of protobuf messages are unknown when the package is compiled.
     parts: tuple[Any, ...] = (message, message.common, *message.messages)
     for part in parts:
         for field, _ in part.ListFields():

@@ -1,4 +1,4 @@
-"""The operator of a simulated cluster: has nodes join, drained and removed, as the commands do."""
+"""The operator of a simulated cluster, who drains and removes nodes as the CLI does."""
 
 from __future__ import annotations
 
@@ -22,63 +22,65 @@ if TYPE_CHECKING:
 ADMIN_USER: Final = "admin"
 _PAUSE_S: Final = 0.5
 _LOOKS_TIMEOUTS: Final = 2.0
-"""The operator looks for lost nodes once in so many of the longest election timeouts."""
+"""The interval between checks for lost nodes, in maximum election timeouts."""
 _DRAIN_S_MAX: Final = 30.0
-"""After that the operator changes his mind and keeps the node."""
+"""If a drain takes longer, the operator undoes it and keeps the node."""
 
 
 class Operator(Machine):
-    """See the module. Its process begins with the first command."""
+    """The machine that runs admin commands. Its process starts with the first command."""
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster.kernel, "op")
         self._cluster = cluster
         self._client: AsyncClient | None = None
         self._turns: Final[dict[str, asyncio.Lock]] = {}
-        """By node: what was asked for first is done first."""
+        """One lock per node, so that its commands run in the order requested."""
         self.doing: Final[dict[str, None]] = {}
         """The nodes that are being removed."""
         self._drains: Final[Counter[str]] = Counter()
-        """By node: drains that were asked for, and are not decided yet."""
+        """By node: the number of requested drains that are still undecided."""
 
     def is_about_to_drain(self, name: str) -> bool:
-        """Whether the map may soon say that a node is drained."""
+        """Returns whether the map may soon mark the node as draining."""
         return name in self.doing or self._drains[name] > 0
 
     def caller(self) -> Caller:
-        """See Machine."""
+        """Returns the identity of the admin user."""
         return Caller(f"{self.name}:1", user=ADMIN_USER)
 
     def pause_balance(self) -> None:
-        """`kvstore rebalance pause`."""
+        """Does what `kvstore rebalance pause` does."""
         self._spawn(lambda client: self._reshape(client, "pause"))
 
     def resume_balance(self) -> None:
-        """`kvstore rebalance resume`."""
+        """Does what `kvstore rebalance resume` does."""
         self._spawn(lambda client: self._reshape(client, "resume"))
 
     def drain(self, node: SimulatedNode) -> None:
-        """`kvstore node drain`."""
+        """Does what `kvstore node drain` does."""
         self._drains[node.name] += 1
         self._spawn(lambda client: self._drain(client, node.name))
 
     def undrain(self, node: SimulatedNode) -> None:
-        """`kvstore node undrain`."""
+        """Does what `kvstore node undrain` does."""
         self._spawn(lambda client: self._reshape(client, "undrain", node.name))
 
     def remove(self, node: SimulatedNode, *, is_dead: bool) -> None:
-        """`kvstore node drain --wait`, then `kvstore node remove`; for a dead node the latter."""
+        """Drains the node unless it is dead, waits, and then does `kvstore node remove`."""
         if node.name not in self.doing:
             self.doing[node.name] = None
             self._spawn(lambda client: self._remove(client, node, is_dead=is_dead))
 
     def watch(self, look: Callable[[ClusterStatus], None]) -> None:
-        """Shows `look` the status of the cluster from now on."""
+        """Polls the cluster status from now on, and passes each result to `look`."""
         self._spawn(lambda client: self._watch(client, look))
 
     def help_the_lost(self, names: Sequence[str]) -> None:
-        """From now on, looks at the nodes `names`. If one knows no address that leads to another
-        node any more, the operator names one in its settings, as its log asks for."""
+        """Periodically checks whether a node in `names` has lost the addresses of all its peers.
+
+        The operator restarts such a node with a peer's address, as the node's log asks.
+        """
         running = {node.name: node for node in self._cluster.nodes if node.name in names}
         lost = [node for node in running.values() if self._is_lost(node)]
         guide = next((node for node in running.values() if node not in lost), None)
@@ -112,7 +114,7 @@ class Operator(Machine):
             self.loop.spawn(run())
 
     async def _reshape(self, client: AsyncClient, change: ShapeChange, name: str = "") -> str:
-        """Insists until it is done; gives the reason where it cannot be."""
+        """Retries a change until it is done. Returns the reason if it is refused, or else ""."""
         async with self._turns.setdefault(name, asyncio.Lock()):
             while True:
                 try:

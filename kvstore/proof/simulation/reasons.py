@@ -1,4 +1,4 @@
-"""A node needs a reason to stop itself, to lead no more, or to leave a read unanswered."""
+"""Checks that a node has a good reason to exit, step down, or leave a read unanswered."""
 
 from __future__ import annotations
 
@@ -25,17 +25,16 @@ if TYPE_CHECKING:
     from kvstore.proof.simulation.runtime.engine import SimulatedEngine
 
 _AFTERMATH_TIMEOUTS: Final = 2.0
-"""Of elections, the longest: so long a leader may fall for what happened."""
+"""How long a fault may still cause a leader to step down, in maximum election timeouts."""
 _TICKS: Final = 3
-"""After the engine has caught up: so long reads may take to notice."""
+"""The ticks that waiting reads may take to notice that the engine has caught up."""
 
 
 class Leadership:
-    """Leaders stay where nothing speaks against them: a change costs the group an election timeout.
+    """Checks that leaders do not step down needlessly, which costs the group an election timeout.
 
-    A leader whose life goes on has a reason to lead no more where it handed its group over, where
-    something has just happened to a voter or to a link between it and a voter, and where no
-    majority is connected to it with disks that answer. Each other fall is needless.
+    A running leader may step down if it transferred leadership, if a fault recently hit a voter or
+    a link to a voter, or if it cannot reach a majority whose disks respond.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -44,17 +43,19 @@ class Leadership:
         """When a voter was last told to campaign."""
         echo_s = DELAY_S_MAX if cluster.shape.has_noisy_network else 0.0
         self._echo_ns = int(echo_s * NS_PER_S)
-        """How late rounds of a life that has ended may arrive. Until then peers may take it for
-        being at work, and refuse the next life."""
+        """How late the rounds of a dead process may arrive.
+
+        Until then, peers may believe that it is still running, and refuse its successor.
+        """
 
     def on_send(self, messages: Sequence[GroupMessage]) -> None:
-        """A node sends."""
+        """Records leadership transfers among the messages that a node sends."""
         for group, message in messages:
             if type(message) is TimeoutNow:
                 self._handed_over_ns[group] = self._cluster.kernel.now_ns
 
     def on_fall(self, node: SimulatedNode, group: GroupId) -> None:
-        """`node` has led `group` until now. Raises Violation where it had no reason to stop."""
+        """Raises Violation if `node` had no reason to step down as the leader of `group`."""
         if not self._may_be_chance(group) and self._is_needless(node, group):
             raise Violation(
                 "leaders stay",
@@ -63,8 +64,10 @@ class Leadership:
             )
 
     def _may_be_chance(self, group: GroupId) -> bool:
-        """Whether a message that came twice or late may have woken a follower of a quiet group,
-        which then hears of no leader. Groups with much to do are not quiet."""
+        """Returns whether a late or duplicate message may have woken a follower of a quiet group.
+
+        That follower then hears from no leader. Busy groups are never quiet.
+        """
         shape = self._cluster.shape
         is_busy = shape.load.is_open and self._cluster.now_s < shape.safety_s
         return shape.has_noisy_network and (group == META_GROUP or not is_busy)
@@ -98,7 +101,9 @@ class Leadership:
         )
 
     def _supports(self, voter: SimulatedNode, leader: SimulatedNode, since_ns: int) -> bool:
-        """Whether `voter` runs, is connected to the leader, and has a disk that answers."""
+        """Returns whether `voter` is running, is connected to the leader, and has a responsive
+        disk.
+        """
         network = self._cluster.network
         return (
             voter.is_up
@@ -110,8 +115,10 @@ class Leadership:
 
 
 def is_want_of_room(problem: BaseException | None) -> bool:
-    """Whether it comes of a disk that is full to the last byte: its node cannot write down what it
-    has to, not even that its data are damaged, and is started again later."""
+    """Returns whether `problem` was caused by a completely full disk.
+
+    The node then cannot record anything, not even that its data is corrupt, and is restarted later.
+    """
     while problem is not None:
         if isinstance(problem, OSError) and problem.errno == errno.ENOSPC:
             return True
@@ -122,7 +129,7 @@ def is_want_of_room(problem: BaseException | None) -> bool:
 
 
 def was_named(damage: SilentDamage | None, problem: BaseException) -> bool:
-    """Whether a scrub has named what is damaged."""
+    """Returns whether `problem` says that a scrub found `damage`."""
     return (
         damage is not None
         and isinstance(problem, CorruptionError)
@@ -132,7 +139,7 @@ def was_named(damage: SilentDamage | None, problem: BaseException) -> bool:
 
 
 def may_stop(node: SimulatedNode, problem: BaseException) -> bool:
-    """Whether `node` is right to stop itself: its disk fails, or its data are damaged."""
+    """Returns whether `node` may exit with `problem`: its disk fails or its data is damaged."""
     if isinstance(problem, CorruptionError):
         return node.is_rotten or was_named(node.damage, problem)
     fails = isinstance(problem, CommitLogFailed | KVStoreError | OSError)
@@ -140,7 +147,7 @@ def may_stop(node: SimulatedNode, problem: BaseException) -> bool:
 
 
 def watch_reads(node: SimulatedNode, engine: SimulatedEngine) -> None:
-    """The engine of `node` takes writes again: soon the reads that waited for them are served."""
+    """Checks that the reads that waited for a stalled engine are served soon after it recovers."""
     refusals = engine.refusals
     delay_s = _TICKS * node.settings.tick_ms / 1000 / node.rate
     node.kernel.after(delay_s, partial(_check_reads, node, engine, refusals, node.changed_ns))
@@ -150,7 +157,7 @@ def _check_reads(
     node: SimulatedNode, engine: SimulatedEngine, refusals: int, changed_ns: int
 ) -> None:
     if node.changed_ns != changed_ns or engine.refusals != refusals or not node.is_up:
-        return  # It has had no peace since.
+        return  # Another fault has hit the node since.
     if node.host.is_stopped:
         return
     for group, replica in node.host.replicas.items():

@@ -1,6 +1,6 @@
-"""When the faults are over, a cluster whose nodes come and go comes to rest.
+"""Checks that a cluster whose membership changed comes to rest after the faults have ended.
 
-Then all partitions have their replicas, or the cluster says why not.
+All partitions must then have their replicas, or the cluster status must say why not.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from kvstore.proof.simulation.cluster import Cluster
 from kvstore.proof.simulation.runtime.machine import State
 
 _STABLE_S: Final = 8.0
-"""What waits for longer than the planner takes to look again will go on to wait."""
+"""A wait that outlasts the planner's interval will last indefinitely."""
 _META_VOTERS: Final = range(3, 6)
 
 
 class Rest:
-    """See the module. It is shown what the operator sees."""
+    """Decides, from the status that the operator sees, whether the cluster is at rest."""
 
     def __init__(self, cluster: Cluster, healthy: list[str]) -> None:
         self._cluster = cluster
@@ -30,16 +30,16 @@ class Rest:
         self._seen: object = None
         self._since_s = 0.0
         self.left = "nobody has told the state of the cluster"
-        """The things that must happen yet; empty: the cluster is at rest."""
+        """What must still happen; empty once the cluster is at rest."""
 
     def look(self, status: ClusterStatus) -> None:
-        """Takes the newest status."""
+        """Updates `left` from the newest status."""
         cluster_map, shape = self._cluster.map, status.shape
         if cluster_map is None or shape is None or status.epoch != cluster_map.epoch:
             self.left = "nobody knows the newest map and leads the meta group"
             return
         if not cluster_map.level:
-            self.left = ""  # old nodes that are not there: nothing moves
+            self.left = ""  # nodes of an old release are down, so nothing moves
             return
         self.left = next(self._unrest(cluster_map, shape), "")
 
@@ -76,7 +76,9 @@ class Rest:
         yield from self._strays(cluster_map, there)
 
     def _may_wait(self, cluster_map: ClusterMap, there: set[str]) -> bool:
-        """Whether too few nodes are there, or a partition is lost, or several nodes are silent."""
+        """Returns whether too few nodes are up, a partition is lost, or several nodes are
+        silent.
+        """
         active = [node for node in cluster_map.nodes if not node.is_draining]
         missed = [
             node
@@ -91,7 +93,7 @@ class Rest:
         )
 
     def _strays(self, cluster_map: ClusterMap, there: set[str]) -> Iterator[str]:
-        """Nodes that are not in or still there, and data that are left where they do not belong."""
+        """Yields complaints about incomplete joins and removals, and about leftover data."""
         for node in self._cluster.machines.values():
             if node.name not in there or node.state is State.LOST:
                 continue

@@ -1,4 +1,4 @@
-"""One seed: a phase with faults, in which nothing may break, then one in which all has to work."""
+"""Runs one seed: a safety phase with faults, then a liveness phase in which all must work."""
 
 from __future__ import annotations
 
@@ -40,17 +40,17 @@ from kvstore.proof.simulation.shape import (
 from kvstore.proof.simulation.upgrade import Upgrade
 
 LIVENESS_TIMEOUTS: Final = 10
-"""Of elections, the longest: within so many, all that was asked for has ended and works again."""
+"""Within this many maximum election timeouts, all requests must end and new ones must succeed."""
 _REST_TIMEOUTS: Final = 4
 _REST_S_MAX: Final = 180.0
-"""Dead nodes are replaced and all partitions moved by then, one after another."""
+"""The time allowed for replacing dead nodes and moving all partitions, one after another."""
 _JUDGE_POSITIONS_MAX: Final = 100_000
 
 MakeCheckers = Callable[[], Iterable[object]]
 
 
 class Run:
-    """See the module. Everything that happens in it follows from `seed` and `profile`."""
+    """One simulated run. Everything in it is determined by `seed` and `profile`."""
 
     def __init__(
         self, seed: int, profile: Profile, trace: Trace, checkers: Iterable[object]
@@ -78,7 +78,7 @@ class Run:
         self._undecided = 0
 
     def run(self) -> None:
-        """All of it; raises the first violation."""
+        """Runs both phases and judges the history. Raises the first violation."""
         kernel = self.kernel
         for node in self.cluster.machines.values():
             node.start()
@@ -96,16 +96,16 @@ class Run:
         self._see_that_all_are_rebuilt()
         if self.shape.is_elastic:
             self._see_that_it_rests(healthy)
-            self._see_that_all_are_rebuilt()  # also those that a move has held up
+            self._see_that_all_are_rebuilt()  # including nodes that a move has delayed
         kernel.run_until(kernel.now_ns + self._timeouts_ns(_REST_TIMEOUTS))
-        # A scrub or a heartbeat may have something written at this very moment.
+        # A scrub or a heartbeat may be causing a write at this very moment.
         kernel.run_until(kernel.now_ns + self._timeouts_ns(1), self._is_nothing_written)
         self.cluster.observers.tell("at_end", self.cluster, nodes=self.cluster.nodes)
         kernel.run_until(kernel.now_ns)
         self._judge()
 
     def _see_that_it_lives(self, healthy: list[str]) -> None:
-        """Everything under way ends in time, and what is asked for anew is done."""
+        """Checks liveness: operations in flight end in time, and new operations succeed."""
         kernel = self.kernel
         for client in self.clients:
             client.is_stopping = True
@@ -126,11 +126,11 @@ class Run:
             yield from self._not_rebuilt()
             yield from self.upgrade.left(healthy)
             yield from self.keeper.left(healthy)
-            if not self.shape.is_elastic:  # there, one move follows another
+            if not self.shape.is_elastic:  # in elastic runs, one move follows another
                 moving = self.cluster.soundness.moving(healthy)
                 yield from (f"the move of partition {each}" for each in moving)
 
-        # Asked after every event: the first that is left says enough.
+        # Evaluated after every event, so stop at the first item that is left.
         if not kernel.run_until(deadline_ns, lambda: next(left_to_do(), None) is None):
             raise Violation(
                 "liveness",
@@ -139,10 +139,9 @@ class Run:
             )
 
     def _see_that_damage_is_found(self, healthy: list[str]) -> None:
-        """A scrub that is asked for stops whoever has a state that nobody wrote, if a majority can
-        tell."""
+        """Checks that a requested scrub stops every damaged node that a majority can identify."""
         kernel = self.kernel
-        # Whose data were lost, and cannot be had from others, has nothing to compare.
+        # A node whose data was lost and cannot be rebuilt has nothing to compare.
         there = {
             node.replica_id
             for node in self.cluster.nodes
@@ -174,7 +173,7 @@ class Run:
         raise Violation("damage is found", f"{LIVENESS_TIMEOUTS} scrubs left {undetected()}")
 
     def _see_that_all_are_rebuilt(self) -> None:
-        """Also those that a scrub has found."""
+        """Checks that all nodes are rebuilt in time, including those that a scrub has stopped."""
         deadline_ns = self.kernel.now_ns + self._timeouts_ns(LIVENESS_TIMEOUTS)
         if not self.kernel.run_until(deadline_ns, lambda: not self._not_rebuilt()):
             raise Violation(
@@ -182,7 +181,7 @@ class Run:
             )
 
     def _see_that_it_rests(self, healthy: list[str]) -> None:
-        """Partitions are where they should be, or it is said why not."""
+        """Checks that partitions end up where they belong, or that the status says why not."""
         rest = Rest(self.cluster, healthy)
         self.cluster.operator.watch(rest.look)
         deadline_ns = self.kernel.now_ns + int(_REST_S_MAX * NS_PER_S)
@@ -190,7 +189,7 @@ class Run:
             raise Violation("rest", f"{_REST_S_MAX:g} s later, with {healthy}: {rest.left}")
 
     def _not_rebuilt(self) -> list[str]:
-        """The nodes whose data were lost, or are known to be damaged, and are not all back."""
+        """Lists the nodes whose data was lost or found damaged, and is not yet fully rebuilt."""
         machines, soundness = self.cluster.machines, self.cluster.soundness
         return [
             f"{name} rebuilt"
@@ -204,7 +203,7 @@ class Run:
         return not any(node.host.pipeline.waiting for node in self.cluster.nodes)
 
     def _under_way(self) -> Iterator[str]:
-        """The operations for which clients still wait."""
+        """Yields the operations that clients are still waiting for."""
         for each in self.journal.under_way:
             yield f"{each.op.value} {each.key.decode()} of c{each.client}"
         for guest in self.guests:
@@ -212,7 +211,7 @@ class Run:
                 yield f"a step of {name} of c{client}"
 
     def _timeouts_ns(self, count: int) -> int:
-        """So many election timeouts, by the slowest clock."""
+        """Returns the duration of `count` election timeouts on the slowest clock."""
         return int(count * self.shape.election_timeout_s / self._slowest * NS_PER_S)
 
     def _judge(self) -> None:
@@ -230,7 +229,7 @@ class Run:
         self._undecided = judgement.undecided_objects
 
     def report(self, seed: int, profile: Profile, violation: Exception | None) -> Report:
-        """The report of the run."""
+        """Returns the report of the run."""
         trace = self.kernel.trace
         operations: dict[str, int] = {}
         for each in self.journal.operations:
@@ -256,7 +255,7 @@ def run_seed(
     make_checkers: MakeCheckers,
     trace_file: TextIO | None = None,
 ) -> Report:
-    """Runs one seed to its end or to its first violation. One at a time in a process."""
+    """Runs one seed to its end or its first violation. A process can run only one at a time."""
     with _collected():
         return _run_seed(seed, profile, make_checkers, trace_file)
 
@@ -279,7 +278,7 @@ def _run_seed(
 
 
 def _limits(run: Run, profile: Profile) -> ExitStack:
-    """Changes limits of the product until the stack ends. Progress is judged by the real ones."""
+    """Overrides product limits until the stack is closed. Progress runs keep the real limits."""
     stack, random = ExitStack(), run.kernel.random("limits")
     if profile.guests is Guests.SOME:
         stack.enter_context(smaller_limits(random, is_busy=run.shape.load.is_open))
@@ -308,8 +307,10 @@ def _logs_into(kernel: Kernel) -> Iterator[None]:
 
 @contextmanager
 def _collected() -> Iterator[None]:
-    """Cycles are collected after a run, when nothing holds it any more, and not in it. That is
-    quicker, and finalizers run at a known time."""
+    """Defers garbage collection until after the run, when nothing references it any more.
+
+    This is faster, and finalizers run at a known time.
+    """
     was_enabled = gc.isenabled()
     gc.disable()
     _freeze_modules()
@@ -317,7 +318,7 @@ def _collected() -> Iterator[None]:
         yield
     finally:
         with endings_unheard():
-            # Finalizers leave more garbage, whose finalizers must not be heard either.
+            # Finalizers leave more garbage, whose finalizers must be silenced too.
             while gc.collect():
                 pass
         if was_enabled:
@@ -326,6 +327,8 @@ def _collected() -> Iterator[None]:
 
 @cache
 def _freeze_modules() -> None:
-    """The collector need not look through them after every run. This happens once only: a later
-    call would also freeze the remains of the last run, and keep them for good."""
+    """Freezes the loaded modules, so that the collector does not scan them after every run.
+
+    Runs only once: a later call would also freeze the garbage of the last run, and leak it.
+    """
     gc.freeze()

@@ -1,4 +1,4 @@
-"""A seed first draws the cluster, its settings, its network and its load."""
+"""The shape of a run, drawn from its seed: cluster, settings, network and load."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from kvstore.proof.simulation.runtime.network import Conditions, Link
 
 PORT: Final = 7001
 DRIFT_PPM: Final = 250_000
-"""Clocks go this much faster or slower at most, in millionths."""
+"""The maximum clock drift, in ppm."""
 _SAFETY_S: Final = (15.0, 30.0)
 _OPERATIONS_PER_S: Final = (1, 2, 4, 8)
-"""Of all clients. An operation costs far more real time than the ticks while nothing is asked."""
+"""For all clients together. Operations cost far more real time than idle ticks do."""
 _BUSY_SAFETY_S: Final = (6.0, 10.0)
 _BUSY_OPERATIONS_PER_S: Final = (60.0, 250.0)
 _ELASTIC_SAFETY_S: Final = (30.0, 60.0)
@@ -29,7 +29,7 @@ _USERS_S: Final = 15.0
 _ZONES: Final = (("",), ("",), ("a", "b"), ("a", "b", "c"), ("", "a"))
 _WEIGHTS: Final = (1, 1, 1, 2)
 _ONLY_WRITES: Final = 0.5
-"""Share of busy seeds."""
+"""Share of busy seeds whose clients only write."""
 
 
 @unique
@@ -37,33 +37,33 @@ class Guests(Enum):
     """What the guests of a seed do."""
 
     SOME = auto()
-    """Some of the workloads that have keys of their own."""
+    """Some of the workloads, each on its own keys."""
     MIXED = auto()
     """The mixed workload."""
     CROWDS = auto()
-    """The load for the judge of progress."""
+    """The load for the progress judge."""
 
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """A choice of faults and conditions, under a name."""
+    """A named selection of faults and conditions."""
 
     name: str
     kinds: tuple[str, ...]
     always: tuple[str, ...] = ()
-    """Those of `kinds` that no seed does without."""
+    """The members of `kinds` that every seed includes."""
     noisy_network: bool = False
-    """Messages are lost, repeated and overtaken all the time."""
+    """Messages are constantly lost, duplicated and reordered."""
     drifting_clocks: bool = False
     """The clocks of the nodes run at different rates."""
     busy: float = 0.0
-    """Share of seeds whose clients ask as much as real ones do, of one or two partitions."""
+    """Share of seeds whose clients send a realistic load to one or two partitions."""
     elastic: float = 0.0
-    """Share of seeds in which nodes come and go, and dead ones are replaced."""
+    """Share of seeds in which nodes join and leave, and dead nodes are replaced."""
     guarded: float = 0.0
-    """Share of seeds whose nodes ask who calls, while users and their rights change."""
+    """Share of seeds with auth on, in which users and their permissions change."""
     elastic_kinds: tuple[str, ...] = ()
-    """Kinds of faults that those seeds have beside the others."""
+    """The additional kinds of fault in elastic seeds."""
     guests: Guests = Guests.SOME
     upgrades: float = 0.3
     """Share of seeds that begin with nodes of older releases."""
@@ -71,66 +71,66 @@ class Profile:
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """The load of the clients; times in seconds."""
+    """The load that the clients generate. Times are in seconds."""
 
     clients: int
     workers: int
-    """Of each client: operations that it may have under way at once."""
+    """Workers per client, which is the number of operations that it may run concurrently."""
     keys: int
     think_s_mean: float
-    """Between two operations of a worker."""
+    """The mean time between two operations of a worker."""
     timeout_s: float
-    """Of each operation."""
+    """The timeout of each operation."""
     burst_max: int
-    """Operations that a client begins at once around a fault, at most."""
+    """The most operations that a client starts in a burst around a fault."""
     plain: float
-    """Share of operations that go to any node by the plain service, which passes them on."""
+    """Share of operations that are sent to a random node as gateway calls."""
     scans: float
     """Share of operations that are scans."""
     value_bytes_max: int
     is_open: bool = False
-    """Workers begin an operation when it is due, whatever became of those before."""
+    """Open-loop load: workers start operations on schedule, without waiting for earlier ones."""
     only_writes: bool = False
-    """As when much is loaded: a leader then hears of its peers by what they have written."""
+    """As in a bulk load, where a leader hears from its peers only through append responses."""
 
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """See the module."""
+    """The cluster, settings, network conditions and load of one run."""
 
     nodes: int
     settings: dict[str, NodeSettings]
-    """By node."""
+    """The settings of each node, by name."""
     conditions: Conditions
     disk_latency_s_mean: float
     load: Load
     safety_s: float
     """How long the phase with faults lasts."""
     clock_rates: dict[str, float] = field(default_factory=dict)
-    """By node, where it is not 1."""
+    """The clock rate of each node whose rate is not 1."""
     distances_s: dict[Link, float] = field(default_factory=dict)
-    """The links between nodes that always take so much longer than others."""
+    """The permanent extra delay of some links between nodes."""
     is_elastic: bool = False
-    """Nodes come and go, and dead ones are replaced."""
+    """Nodes join and leave, and dead nodes are replaced."""
 
     @property
     def is_guarded(self) -> bool:
-        """Whether nodes ask who calls."""
+        """Whether auth is on."""
         return self.any_settings.auth == "on"
 
     @property
     def any_settings(self) -> NodeSettings:
-        """Those of one node: all but its own name are the same on all."""
+        """The settings of one node, for reading the values that all nodes share."""
         return next(iter(self.settings.values()))
 
     @property
     def has_noisy_network(self) -> bool:
-        """Whether messages are lost, repeated or overtaken all the time."""
+        """Whether messages are constantly lost, duplicated or reordered."""
         return bool(self.conditions.loss or self.conditions.repeat or self.conditions.overtake)
 
     @property
     def election_timeout_s(self) -> float:
-        """The longest."""
+        """The maximum election timeout."""
         return self.any_settings.election_timeout_ms_max / 1000
 
     def __str__(self) -> str:
@@ -143,7 +143,7 @@ class Shape:
 
 
 def draw_shape(random: Random, busy_random: Random, profile: Profile) -> Shape:
-    """The shape of a seed. `busy_random` draws what is else where the seed is a busy one."""
+    """Draws the shape of a seed. `busy_random` draws the busy and elastic variants."""
     is_shared = profile.guests is not Guests.SOME
     nodes = random.choice((1, 3, 3, 3, 4) if is_shared else (1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7))
     shape = Shape(
@@ -173,12 +173,12 @@ def draw_shape(random: Random, busy_random: Random, profile: Profile) -> Shape:
 
 
 def with_guards(shape: Shape) -> Shape:
-    """The same, but its nodes ask who calls. There is time to make users and to change them."""
+    """Returns `shape` with auth on, and with extra time to create and change users."""
     return _with_settings(replace(shape, safety_s=shape.safety_s + _USERS_S), {"auth": "on"})
 
 
 def with_leases(shape: Shape, random: Random) -> Shape:
-    """`shape` with nodes that serve reads by leases: all, some or none of them."""
+    """Returns `shape` with lease reads enabled on all, some or none of the nodes."""
     share = random.choice((0.0, 0.0, 0.7, 1.0))
     own = {
         name: each.model_copy(update={"lease_reads": DRIFT_PPM * (random.random() < share)})
@@ -188,8 +188,11 @@ def with_leases(shape: Shape, random: Random) -> Shape:
 
 
 def _for_shared_keys(random: Random, shape: Shape) -> Shape:
-    """A short run in which the guests do most of the work. The judge needs the whole change stream:
-    so the cluster keeps it, and any majority of the nodes serves all partitions."""
+    """Returns a short run in which the guests do most of the work.
+
+    The judge needs the whole change stream, so the cluster retains it, and any majority of the
+    nodes serves all partitions.
+    """
     settings = {
         "partitions": random.choice((1, 2, 3, 3, 4, 4)),
         "replicas": min(3, shape.nodes),
@@ -224,8 +227,7 @@ def _for_shared_keys(random: Random, shape: Shape) -> Shape:
 
 
 def _for_crowds(shape: Shape) -> Shape:
-    """Nodes have their usual limits. The network is slow, so that a crowd needs few calls to keep
-    a key busy."""
+    """Returns `shape` with default limits and a slow network, so that few calls saturate a key."""
     defaults = {name: NodeSettings.model_fields[name].default for name in _CROWD_DEFAULTS}
     slow = replace(
         shape,
@@ -238,7 +240,7 @@ def _for_crowds(shape: Shape) -> Shape:
 
 
 def _make_elastic(random: Random, shape: Shape) -> Shape:
-    """There is time to replace a node, and there are few partitions to move."""
+    """Returns `shape` with enough time to replace a node, and few partitions to move."""
     settings = {
         "partitions": random.choice((1, 2, 3, 4, 8)),
         "replicas": random.choice((1, 2, 3, 3, 3, 3)),
@@ -262,8 +264,7 @@ def _with_settings(shape: Shape, changes: Mapping[str, float | str]) -> Shape:
 
 
 def _make_busy(random: Random, shape: Shape) -> Shape:
-    """Requests follow each other closely in every group: there is always something under way when a
-    fault strikes."""
+    """Returns `shape` with so much load that every fault hits requests in flight."""
     clients = random.choice((3, 40, 40))
     election_ms = random.choice((500, 600, 600, 800))
     load = replace(
@@ -292,7 +293,7 @@ def _make_busy(random: Random, shape: Shape) -> Shape:
 
 
 def node_names(nodes: int) -> list[str]:
-    """n1, n2, …"""
+    """Returns the names n1, n2, and so on."""
     return [f"n{number}" for number in range(1, nodes + 1)]
 
 
@@ -319,7 +320,7 @@ def _draw_settings(random: Random, nodes: int) -> dict[str, NodeSettings]:
         "commit_log_kept_segments": random.choice((0, 1, 4)),
         "commit_log_lagging_segments": random.choice((0, 1, 8)),
         "snapshot_chunk_bytes": random.choice((512, 4096, 1 << 18)),
-        # Disks rot far more often than they may.
+        # Simulated disks rot far more often than the default limit allows.
         "rebuilds_max": 1000,
     }
     return {
@@ -329,7 +330,7 @@ def _draw_settings(random: Random, nodes: int) -> dict[str, NodeSettings]:
             | {
                 "node_id": name,
                 "listen": f"{name}:{PORT}",
-                # Every second node keeps nothing back: its log meets the end of the disk.
+                # Every second node has no reserve, so its log runs into a full disk.
                 "disk_reserve_bytes": 4096 * (place % 2),
             },
         )

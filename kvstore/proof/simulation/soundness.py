@@ -1,4 +1,4 @@
-"""Whose data count, and which majorities are left: what faults may do, and what must heal."""
+"""Tracks which nodes have intact data and which majorities remain."""
 
 from __future__ import annotations
 
@@ -26,26 +26,28 @@ if TYPE_CHECKING:
 
 
 class Soundness:
-    """See the module. It sees all nodes from outside."""
+    """An outside view of all nodes that decides which faults are allowed and what must heal."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.rebuilding: Final[dict[str, ReplicaId]] = {}
-        """The nodes whose data are lost or damaged, until they are rebuilt: who they were."""
+        """The nodes with lost or damaged data and their old replica ids, until they are rebuilt."""
         self.given_up: set[PartitionId] = set()
-        """Partitions without a majority, in the end."""
+        """The partitions that have no majority after the faults have ended."""
         self.electorates: list[frozenset[str]] = [frozenset(cluster.shape.settings)]
-        """The nodes that may vote in the meta group now: those of the map, and before them those of
-        earlier ones, until the group has followed."""
+        """The possible sets of voters of the meta group.
+
+        The last is that of the newest map. Earlier ones stay until the group has adopted it.
+        """
 
     def follow(self, cluster_map: ClusterMap) -> None:
-        """There is a newer map."""
+        """Records the meta group's voters in a newer map."""
         voters = frozenset(_name_of(cluster_map, voter) for voter in cluster_map.voters)
         if voters != self.electorates[-1]:
             self.electorates.append(voters)
 
     def see_voters(self, meta: Replica) -> None:
-        """A replica of the meta group has had a round."""
+        """Drops the old sets of voters once the meta group's leader has adopted the newest."""
         core = meta.core
         if meta.is_leader and not core.is_changing_members and self._cluster.map is not None:
             names = {
@@ -55,7 +57,7 @@ class Soundness:
                 self.electorates = self.electorates[-1:]
 
     def unsound(self) -> dict[str, None]:
-        """The nodes without data that count: lost, damaged or not yet rebuilt."""
+        """Returns the nodes without intact data: lost, damaged or not yet rebuilt."""
         for name in list(self.rebuilding):
             if self._is_rebuilt(self._cluster.machines[name]):
                 del self.rebuilding[name]
@@ -64,7 +66,7 @@ class Soundness:
         return dict.fromkeys((*lost, *self.rebuilding))
 
     def may_lose_another(self, name: str) -> bool:
-        """Whether one more node may lose its data, so that a majority stays."""
+        """Returns whether a majority remains if node `name` loses its data too."""
         unsound = self.unsound()
         gone = {*unsound, name}
         return (
@@ -77,13 +79,15 @@ class Soundness:
         )
 
     def may_drain(self, name: str) -> bool:
-        """Whether the nodes that stay keep a majority, even if all damage so far shows."""
+        """Returns whether the remaining nodes keep a majority, even if all damage so far is
+        found.
+        """
         unsound = self.unsound()
         return not self.rebuilding or _is_majority_left(self._staying_names - {name}, unsound)
 
     @property
     def _staying_names(self) -> frozenset[str]:
-        """The members that vote in the end, or may: those that nobody drains."""
+        """The members that are not being drained, and so may be voters in the end."""
         nodes = () if self._cluster.map is None else self._cluster.map.nodes
         staying = self.member_names - {node.node_id for node in nodes if node.is_draining}
         return frozenset(
@@ -92,7 +96,7 @@ class Soundness:
 
     @property
     def needs_everybody(self) -> bool:
-        """Whether users cannot be made yet: first, all nodes have to say that they know of them."""
+        """Whether users cannot be created until all nodes have announced their feature level."""
         level = 0 if self._cluster.map is None else self._cluster.map.level
         return self._cluster.shape.is_guarded and level < ELASTIC
 
@@ -104,11 +108,11 @@ class Soundness:
         return frozenset(node.node_id for node in self._cluster.map.nodes)
 
     def can_vote_without(self, gone: Container[str]) -> bool:
-        """Whether majorities of the meta group are left."""
+        """Returns whether the meta group keeps its majorities without the nodes in `gone`."""
         return all(_is_majority_left(names, gone) for names in self.electorates)
 
     def can_do_without(self, name: str) -> bool:
-        """Whether all that one more node has is on majorities of others, too."""
+        """Returns whether every group of node `name` keeps a majority without it."""
         cluster_map = self._cluster.newest_map()
         if cluster_map is None:
             return False
@@ -123,7 +127,9 @@ class Soundness:
         )
 
     def can_be_rebuilt(self, name: str) -> bool:
-        """Whether, in the end, majorities have all that the node has had, so that it must be."""
+        """Returns whether all partitions of the node have a majority, so that it must be
+        rebuilt.
+        """
         cluster_map = self._cluster.newest_map()
         info = None if cluster_map is None else cluster_map.node(NodeId(name))
         if cluster_map is None or info is None or self._cluster.machines[name].state is State.LOST:
@@ -131,9 +137,9 @@ class Soundness:
         return self.given_up.isdisjoint(cluster_map.partitions_of(info.replica))
 
     def is_held_up(self, name: str) -> bool:
-        """Whether the node's earlier life votes in a partition that moves to a node that is down.
+        """Returns whether the node's old incarnation votes in a partition moving to a down node.
 
-        The planner takes such a move back only once it calls that node silent.
+        The planner cancels such a move only once it declares the target node silent.
         """
         cluster_map = self._cluster.newest_map()
         if cluster_map is None:
@@ -146,12 +152,12 @@ class Soundness:
         )
 
     def expect_rebuilding(self, name: str) -> None:
-        """From now on the node has no data that count, until it has a place and all data again."""
+        """Marks the node's data as unsound until the node has rejoined and is fully rebuilt."""
         self._cluster.machines[name].is_expendable = self.can_do_without(name)
         self.rebuilding[name] = self._cluster.machines[name].replica_id
 
     def do_all_know(self, name: str) -> bool:
-        """Whether all other nodes know, whatever happens, by which data this one is known."""
+        """Returns whether all other nodes have durably recorded this node's incarnation."""
         me = self._cluster.machines[name].replica_id
         others = [node for each, node in self._cluster.machines.items() if each != name]
         for node in others:
@@ -164,8 +170,9 @@ class Soundness:
         return True
 
     def _is_rebuilt(self, node: SimulatedNode) -> bool:
-        """Whether a new life of `node` has its vote in all groups that the map gives it, by the
-        word of their leaders."""
+        """Returns whether the leaders count a new incarnation of `node` as a voter in its
+        groups.
+        """
         cluster_map = self._cluster.newest_map()
         info = None if cluster_map is None else cluster_map.node(NodeId(node.name))
         if info is None or cluster_map is None or not node.is_up or node.is_rotten:
@@ -176,7 +183,7 @@ class Soundness:
             return False
         was = self.rebuilding[node.name]
         if was == node.replica_id:
-            return True  # what was damaged was never needed again, and is gone
+            return True  # the damaged data was never needed again, and is gone
         groups = {
             group_of(each.partition): each.replicas
             for each in cluster_map.partitions
@@ -194,13 +201,12 @@ class Soundness:
         replica: ReplicaId,
         wanted: Iterable[ReplicaId],
     ) -> bool:
-        """Whether a group needs nobody who is gone, and `replica` votes in it, unless that is to
-        leave."""
+        """Returns whether all voters still exist, and `replica` is one unless it is not wanted."""
         is_settled = bool(voters) and all(cluster_map.replica(each) for each in voters)
         return is_settled and (replica in voters or replica not in wanted)
 
     def _voters(self, group: GroupId) -> frozenset[ReplicaId]:
-        """Those of a group, by its leader; none while it is not settled."""
+        """Returns a group's voters according to its leader; none during a membership change."""
         led = [
             node.host.replicas[group].core
             for node in self._cluster.up
@@ -214,7 +220,10 @@ class Soundness:
     def served_partitions(
         self, cluster_map: ClusterMap, healthy: Iterable[str]
     ) -> list[PartitionId]:
-        """The partitions of which a majority of replicas is on `healthy` nodes that have data."""
+        """Returns the partitions that have a majority on `healthy` nodes with intact data.
+
+        Records the other partitions in `given_up`.
+        """
         there = {name for name in healthy if name not in self.unsound()}
 
         def has_majority(replicas: Iterable[ReplicaId]) -> bool:
@@ -230,8 +239,9 @@ class Soundness:
         return served
 
     def moving(self, healthy: Iterable[str]) -> list[PartitionId]:
-        """The partitions that move, though nothing keeps them from coming to an end: all that they
-        move between are `healthy` and have data."""
+        """Returns the partitions still moving, although all nodes involved are healthy and
+        sound.
+        """
         cluster_map = self._cluster.newest_map()
         if cluster_map is None:
             return []
@@ -249,7 +259,7 @@ class Soundness:
 
 
 def _name_of(cluster_map: ClusterMap, replica: ReplicaId) -> str:
-    """The node that has it."""
+    """Returns the name of the node with this replica id, or "" if there is none."""
     info = cluster_map.replica(replica)
     return "" if info is None else info.node_id
 
@@ -259,8 +269,10 @@ def _is_majority_left(names: Collection[str], gone: Container[str]) -> bool:
 
 
 def _electorates(info: PartitionInfo) -> Iterator[list[ReplicaId]]:
-    """Those that may vote for a partition. While it moves, its group may be the old one, the new
-    one, or need majorities of both."""
+    """Yields the possible sets of voters of a partition.
+
+    During a move, its group may need a majority of the old set, of the new set, or of both.
+    """
     leaving = [replica_of(member) for member in info.leaving]
     yield [*info.replicas]
     yield [*info.settled, *leaving]

@@ -1,4 +1,4 @@
-"""Some clusters begin with nodes of an older release, which are replaced one by one."""
+"""Rolling upgrades: some clusters start with nodes of an older release."""
 
 from __future__ import annotations
 
@@ -12,13 +12,15 @@ from kvstore.proof.simulation.runtime.machine import State
 from kvstore.proof.simulation.shape import Guests, Profile
 
 _ALL: Final = 0.7
-"""Share of those in which no node is new in the beginning."""
+"""Share of upgrade runs in which all nodes start with the older release."""
 _DOWN_S: Final = (0.1, 2.0)
 _POLITE: Final = 0.5
 
 _Route = tuple[int, list[tuple[int, float, float]]]
-"""The level with which a node begins, and those that follow. Each comes between two shares of the
-time with faults."""
+"""A node's initial feature level and its upgrades.
+
+Each upgrade has a level and a time window, given as fractions of the fault phase.
+"""
 _DIRECT: Final[_Route] = (0, [(LEVEL, 0.0, 1.0)])
 _ROUTES_OF_MIXED: Final[list[_Route]] = [
     (0, [(ELASTIC, 0.0, 0.2), (LEVEL, 0.5, 0.7)]),
@@ -27,14 +29,14 @@ _ROUTES_OF_MIXED: Final[list[_Route]] = [
 
 
 class Upgrade:
-    """See the module."""
+    """Chooses the nodes that start with an older release, and upgrades them one by one."""
 
     def __init__(self, cluster: Cluster, profile: Profile) -> None:
         self._cluster = cluster
         self._random = cluster.kernel.random("upgrade")
         nodes = list(cluster.machines.values())
         self._older: list[SimulatedNode] = []
-        # Users can be made when all nodes know of them.
+        # Users can be created only once all nodes support them.
         if self._random.random() < profile.upgrades and not cluster.shape.is_guarded:
             fewest = len(nodes) if self._random.random() < _ALL else 1
             self._older = self._random.sample(nodes, self._random.randint(fewest, len(nodes)))
@@ -45,24 +47,24 @@ class Upgrade:
             node.level = first
 
     def start(self) -> None:
-        """Plans when each is replaced: at the latest when the faults end."""
+        """Schedules the upgrades, all of which happen before the faults end."""
         for node in self._older:
             for level, start, end in self._steps:
                 delay_s = self._random.uniform(start, end) * self._cluster.shape.safety_s
                 self._cluster.kernel.after(delay_s, partial(self._replace, node, level))
 
     def _replace(self, node: SimulatedNode, level: int) -> None:
-        node.level = level  # of the next process
+        node.level = level  # takes effect on restart
         node.note("upgrade")
         is_polite = node.state is State.RUNNING and self._random.random() < _POLITE
-        if is_polite and node.is_up:  # one that still waits for its place would not hear it
+        if is_polite and node.is_up:  # a node that is still joining would miss the signal
             node.stop()
         elif node.state in (State.RUNNING, State.PAUSED):
             node.kill()
             self._cluster.kernel.after(self._random.uniform(*_DOWN_S), node.start)
 
     def left(self, healthy: list[str]) -> list[str]:
-        """The things that must happen yet. The level rises once all nodes are there with data."""
+        """Returns what must still happen: the level must rise once all nodes are up and sound."""
         cluster_map = self._cluster.newest_map()
         soundness = self._cluster.soundness
         everybody = soundness.member_names <= set(healthy) - soundness.unsound().keys()

@@ -1,7 +1,7 @@
-"""Invariants that hold in every cluster, at every moment: a checker for each.
+"""Checkers for the invariants that hold in every cluster at every moment.
 
-The safety properties of Raft are those of figure 3.2 of Ongaro, "Consensus: Bridging Theory and
-Practice" (2014), here called the dissertation.
+Begin with `checker.py`, which defines the hooks. Raft's safety properties are those of figure 3.2
+of Ongaro, "Consensus: Bridging Theory and Practice" (2014), called "the dissertation" here.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ __all__ = ["Checker", "Violation", "all_checkers"]
 
 
 def all_checkers() -> list[Checker]:
-    """Every checker, new, for one run; to be called in this order."""
+    """Returns new instances of all checkers for one run, in the order in which to call them."""
     disk = DiskRecord()
     of_replicas: list[ReplicaChecker] = [
         ElectionSafety(),

@@ -1,4 +1,4 @@
-"""Bounds: nothing of a host, a replica or a partition's sessions grows without end."""
+"""Checks that hosts, replicas and the sessions of partitions do not grow without bound."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from kvstore.storage.state.sessions import WINDOW
 
 _INVARIANT: Final = "bounded hosts"
 _BATCH_BYTES_MAX: Final = 64 << 20
-"""One batch is admitted whatever its size, which the transport bounds."""
+"""A single batch is admitted whatever its size, which only the transport limits."""
 _BUNDLES_PER_GROUP_MAX: Final = 4096
-"""While a disk stalls, a group gets no more than a window of appends, and some heartbeats."""
+"""While a disk stalls, a group receives at most one window of appends and some heartbeats."""
 
 
 class BoundedHosts(Checker):
-    """Nothing of a host grows without bound: requests, what waits for the disk, logs in memory.
+    """Checks the bounds of a host: its requests, pending disk writes and cached logs.
 
-    At the end, with nothing under way, nothing may be counted either.
+    At the end of a run, with nothing in flight, all counts must be zero.
     """
 
     def on_round(self, node: Node) -> None:
-        """See Checker."""
+        """Checks the admitted requests, the open scrub views and the pending disk writes."""
         host = node.host
         admission, limits = host.admission, host.admission.limits
         if admission.requests < 0 or admission.bytes < 0:
@@ -41,9 +41,9 @@ class BoundedHosts(Checker):
             raise self._violation(node, f"{waiting} bundles wait for the disk")
 
     def on_persisted(self, node: Node) -> None:
-        """See Checker."""
+        """Checks how much of each log is cached in memory."""
         host = node.host
-        # What is not yet applied or written cannot be forgotten, nor the last record.
+        # Entries that are not yet applied or written cannot be evicted, nor can the last record.
         kept_bytes_max = host.config.uncommitted_bytes_max + 2 * RECORD_BYTES_AIM
         for group, replica in host.replicas.items():
             cached = replica.log.cached_bytes
@@ -51,7 +51,7 @@ class BoundedHosts(Checker):
                 raise self._violation(node, f"{cached} bytes of group {group}'s log are in memory")
 
     def at_end(self, cluster: Cluster) -> None:
-        """See Checker."""
+        """Checks that all counts have returned to zero."""
         for node in cluster.nodes:
             host = node.host
             counts = {
@@ -71,25 +71,23 @@ class BoundedHosts(Checker):
 
 
 class BoundedReplicas(ReplicaChecker):
-    """Nothing of a replica grows without bound: proposals, windows, reads, what is not yet
-    committed.
+    """Checks the bounds of a replica: its proposals, windows, reads and uncommitted entries.
 
-    Bounds that are too high to be reached in a small run are worth little there. So it is also
-    checked that a count falls to nothing when nothing is left to count: one that leaks is a queue
-    that some day stays full.
+    A small run never reaches high bounds. So this also checks that each count returns to zero when
+    nothing is left to count: a count that leaks is a queue that will one day stay full.
     """
 
     def __init__(self) -> None:
         self._config = RaftConfig()
         self._highest: dict[tuple[MemberId, GroupId], int] = {}
-        """The highest index that a log had in this life: no proposal stands above."""
+        """The highest log index since the node started. No proposal can be above it."""
 
     def on_start(self, node: Node) -> None:
-        """See Checker."""
+        """Records the limits that the node is configured with."""
         self._config = node.host.config
 
     def on_change(self, change: Change) -> None:
-        """See ReplicaChecker."""
+        """Checks the pending proposals and, on a leader, the reads and windows."""
         key = (change.node, change.group)
         highest = int(change.now.last_index)
         if change.before is not None:
@@ -109,7 +107,7 @@ class BoundedReplicas(ReplicaChecker):
 
     def _problem_of_leader(self, status: Status) -> str | None:
         config = self._config
-        # Of the status alone: `now` may be from before the latest proposal.
+        # Use only the status: `now` may predate the latest proposal.
         if status.applied == status.last_index and status.uncommitted_bytes:
             return f"all is applied, and {status.uncommitted_bytes} bytes count as uncommitted"
         if status.reads_waiting > config.reads_waiting_max:
@@ -133,10 +131,10 @@ class BoundedReplicas(ReplicaChecker):
 
 
 class BoundedSessions(ReplicaChecker):
-    """A partition keeps no more sessions than it may, and no more results of each."""
+    """Checks that a partition limits its sessions, and the results that it keeps for each."""
 
     def on_change(self, change: Change) -> None:
-        """See ReplicaChecker."""
+        """Checks both limits whenever the replica has applied entries."""
         state = change.replica.state
         sessions = None if state is None else state.sessions_read
         if state is None or sessions is None:

@@ -1,4 +1,4 @@
-"""The hooks of checkers: they hear of all events in a cluster, and of each change of a replica."""
+"""The hooks through which checkers observe cluster events and every change of a replica."""
 
 from __future__ import annotations
 
@@ -25,72 +25,76 @@ if TYPE_CHECKING:
 _ALL_BYTES: Final = 1 << 62
 
 Electorate = tuple[frozenset[MemberId], ...]
-"""The sets of voters of each of which a majority is needed: two while a configuration is joint
-(dissertation 4.3)."""
+"""The sets of voters that each need a majority: two in a joint configuration (dissertation 4.3)."""
 
 _HOOKS: Final = ("on_start", "on_round", "on_send", "on_persisted", "on_crash", "on_done", "at_end")
 
 
 class Node(Protocol):
-    """One life of a node, simulated or of a test."""
+    """A running node, in the simulation or in a test."""
 
     @property
     def replica_id(self) -> ReplicaId:
-        """Of this life."""
+        """The replica id of this incarnation."""
         ...
 
     @property
     def host(self) -> Host:
-        """With all its replicas."""
+        """The host that runs all of the node's replicas."""
         ...
 
     @property
     def commit_log(self) -> CommitLog:
-        """Of all its groups."""
+        """The log that all of the node's groups share."""
         ...
 
     def is_damaged(self, group: GroupId) -> bool:
-        """Whether its state of `group` was damaged on purpose."""
+        """Returns whether the node's state of `group` was damaged on purpose."""
         ...
 
 
 class Cluster(Protocol):
-    """The nodes that run."""
+    """A cluster, as checkers see it."""
 
     @property
     def nodes(self) -> Sequence[Node]:
-        """Without those that are paused."""
+        """The running nodes, excluding paused ones."""
         ...
 
 
 class Checker:
-    """Watches a cluster through hooks, and raises Violation. Each hook may be called many thousand
-    times a run: what it costs has to grow with what changed, not with what there is."""
+    """Observes a cluster through hooks, and raises Violation when an invariant is broken.
+
+    A hook may be called many thousand times per run, so its cost must grow with what changed, not
+    with the size of the state.
+    """
 
     def on_start(self, node: Node) -> None:
-        """A life of `node` begins; its host has not yet had a round."""
+        """Called when `node` has started, before the first round of its host."""
 
     def on_round(self, node: Node) -> None:
-        """Its host has had a round."""
+        """Called after each round of the node's host."""
 
     def on_send(self, node: Node, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
-        """It hands `messages` to the network."""
+        """Called when the node hands `messages` to the network."""
 
     def on_persisted(self, node: Node) -> None:
-        """A write to its commit log has ended, and its host was told."""
+        """Called when a write to the commit log has completed and the host was notified."""
 
     def on_crash(self, node: Node) -> None:
-        """Its life ends here; what it wrote and did not sync may be lost."""
+        """Called when the node's process dies. Unsynced writes may be lost."""
 
     def on_done(self, key: bytes, value: bytes) -> None:
-        """A client hears that `value`, which nobody else writes, was put under `key`."""
+        """Called when a client learns that `value`, which is unique, was put under `key`."""
 
     def at_end(self, cluster: Cluster) -> None:
-        """Everything has come to rest: no faults, no requests, all written and sent."""
+        """Called when the cluster is at rest: no faults, no requests, everything written and
+        sent.
+        """
 
 
 class View(NamedTuple):
-    """A replica at one moment."""
+    """The Raft state of a replica at one moment."""
 
     role: Role
     term: Term
@@ -102,7 +106,7 @@ class View(NamedTuple):
 
     @property
     def is_leader(self) -> bool:
-        """Whether it takes itself for its term's leader."""
+        """Whether the replica considers itself the leader of its term."""
         return self.role is Role.LEADER
 
 
@@ -111,36 +115,36 @@ class Change:
     """The changes that a round made in one replica."""
 
     node: MemberId
-    """Which member of the group: a node that left it and came back is another one."""
+    """The member of the group. A node that left and came back is a different member."""
     group: GroupId
     replica: Replica
     before: View | None
-    """As it was seen last in this life; None when it has just begun."""
+    """The previous view since the node started; None if the replica has just started."""
     now: View
     kept: Index
-    """Its log up to here is as it was when it was seen last, in this life or the one before."""
+    """The log is unchanged up to this index since it was last seen, even across a restart."""
     entries: Sequence[Entry]
     """The entries after `kept`: new ones, and those that replaced others."""
     _status: Status | None = None
 
     @property
     def status(self) -> Status:
-        """The status of its core now; asked for once for all checkers."""
+        """The current status of the Raft core, fetched once for all checkers."""
         if self._status is None:
             self._status = self.replica.core.status()
         return self._status
 
     @property
     def place(self) -> str:
-        """Where it was, for people."""
+        """The group and replica, for error messages."""
         return f"group {self.group} on replica {self.node}"
 
 
 class ReplicaChecker(Checker):
-    """A checker that looks at replicas one at a time, when they change."""
+    """A checker that inspects one replica at a time, whenever that replica changes."""
 
     def on_change(self, change: Change) -> None:
-        """A round, or a start, changed something; called once for all that it changed."""
+        """Called once for all the changes that a round or a start made in one replica."""
 
 
 class _Known:
@@ -156,9 +160,9 @@ class _Known:
         self.terms = array("Q")
 
     def update(self, log: LogStore, last: Index) -> Index:
-        """Takes over the log's terms; returns up to where they are as they were."""
+        """Copies the log's terms, and returns the index up to which they are unchanged."""
         first = log.first_index()
-        if first > self.first + len(self.terms):  # a snapshot has taken the place of what there was
+        if first > self.first + len(self.terms):  # a snapshot has replaced the known entries
             self.first = first
             self.terms = array("Q")
         kept = min(self.first + len(self.terms) - 1, int(last))
@@ -173,23 +177,23 @@ class _Known:
 
 
 class ReplicaWatch(Checker):
-    """Looks through each round once, and tells `checkers` what it changed in which replica."""
+    """Scans the replicas once per round, and reports each one's changes to `checkers`."""
 
     def __init__(self, checkers: Sequence[ReplicaChecker]) -> None:
         self._checkers: Final = checkers
         self._known: dict[ReplicaId, dict[GroupId, _Known]] = {}
 
     def on_start(self, node: Node) -> None:
-        """See Checker."""
+        """Forgets the node's previous views, and reports all of its replicas as new."""
         for known in self._known.setdefault(node.replica_id, {}).values():
             known.view = None
         self.on_round(node)
 
     def on_round(self, node: Node) -> None:
-        """See Checker."""
+        """Reports each replica that changed since it was last seen."""
         of_node = self._known[node.replica_id]
         for group, replica in node.host.replicas.items():
-            # Mostly it is as it was: a View is only made of what is not.
+            # Most replicas are unchanged, so a View is built only for those that changed.
             seen = replica.core.glance() + replica.log.glance()
             known = of_node.get(group)
             if known is None or known.me != replica.me:
@@ -212,7 +216,7 @@ class ReplicaWatch(Checker):
 
 
 def electorate(replica: Replica) -> Electorate:
-    """Of the configuration that `replica` has."""
+    """Returns the sets of voters in the configuration of `replica`."""
     configuration = replica.core.configuration
     if configuration.outgoing:
         return (configuration.voters, configuration.outgoing)
@@ -220,16 +224,18 @@ def electorate(replica: Replica) -> Electorate:
 
 
 def is_alone(replica: Replica) -> bool:
-    """Whether it decides by itself. It may then forget a term that nobody else has seen, and live
-    through it again."""
+    """Returns whether `replica` is the only voter.
+
+    Such a replica may forget a term that no other replica has seen, and go through it again.
+    """
     return all(len(voters) <= 1 for voters in electorate(replica))
 
 
 class Observers:
-    """Calls the hooks that checkers have. What one raises ends the run.
+    """Calls the hooks of the checkers. An exception from a hook ends the run.
 
-    Hooks are called in the middle of the node's own work, which must not take their exceptions for
-    its own: so they go to the kernel.
+    Hooks run in the middle of the node's own work, and the node must not mistake their exceptions
+    for its own. So the exceptions go to the kernel.
     """
 
     __slots__ = ("_hooks", "_kernel")
@@ -243,10 +249,10 @@ class Observers:
         }
 
     def tell(self, hook: str, *arguments: Any, nodes: Iterable[SimulatedNode] = ()) -> None:
-        """Calls that hook of all checkers, which may look at `nodes`.
+        """Calls `hook` on all checkers, which may inspect `nodes`.
 
-        They read a node's log with the node's own means. That its disk is about to fail is no
-        business of theirs, nor what is rotten on it.
+        Checkers read a node's log through the node's own code. Injected disk failures and bit rot
+        are suspended meanwhile, so that they do not affect the checkers.
         """
         watched = tuple(nodes)
         for node in watched:
@@ -256,7 +262,7 @@ class Observers:
             node.files.is_watched = node.engine.is_watched = False
 
     def tell_of(self, node: SimulatedNode, hook: str, *arguments: Any) -> None:
-        """The same of something that one node does: so it is with nearly all."""
+        """Calls `hook` on all checkers for an event of one node, which is the common case."""
         files, engine = node.files, node.engine
         files.is_watched = engine.is_watched = True
         self._call(hook, (node, *arguments))
@@ -271,7 +277,7 @@ class Observers:
 
 
 def _has_own(checker: object, name: str) -> bool:
-    """Whether a checker has a hook that does something: most have no use for most."""
+    """Returns whether the checker overrides the hook `name`. Most checkers use few hooks."""
     own = getattr(type(checker), name, None)
     return own is not None and own is not getattr(Checker, name)
 
@@ -279,7 +285,7 @@ def _has_own(checker: object, name: str) -> bool:
 def rows_of(
     message: LeadershipRequest | LeadershipResponse,
 ) -> Iterator[tuple[GroupId, Term, MemberId]]:
-    """The group, term and sender of each row."""
+    """Yields the group, term and sender of each row."""
     for at in range(0, len(message.numbers), ROW):
         sender, _to = message.stays.get(at, (message.sender, message.to))
         yield GroupId(message.numbers[at]), Term(message.numbers[at + 1]), sender

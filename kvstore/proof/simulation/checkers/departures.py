@@ -1,5 +1,6 @@
-"""A node gives up its replica of a group only when the group has let it go: until then its data may
-be needed for a majority.
+"""Checks that a node deletes its replica only after the group has removed it.
+
+Until then, the replica's data may be needed for a majority.
 """
 
 from __future__ import annotations
@@ -10,14 +11,17 @@ from kvstore.proof.simulation.checkers.checker import Change, Node, ReplicaCheck
 
 
 class LetGoBeforeDeleted(ReplicaChecker):
-    """See the module. The members of a group are those that its newest leader has committed."""
+    """Checks that no node deletes the replica of a current member.
+
+    The members of a group are those that its newest leader has committed.
+    """
 
     def __init__(self) -> None:
         self._members: dict[GroupId, tuple[Term, frozenset[MemberId]]] = {}
         self._held: dict[ReplicaId, dict[GroupId, MemberId]] = {}
 
     def on_change(self, change: Change) -> None:
-        """See ReplicaChecker."""
+        """Records the members that a leader has committed."""
         if change.now.is_leader:
             term, _ = self._members.get(change.group, (Term(0), None))
             core = change.replica.core
@@ -25,11 +29,11 @@ class LetGoBeforeDeleted(ReplicaChecker):
                 self._members[change.group] = change.now.term, core.configuration.members
 
     def on_start(self, node: Node) -> None:
-        """See Checker."""
+        """Forgets which replicas the node had before it restarted."""
         self._held.pop(node.replica_id, None)
 
     def on_round(self, node: Node) -> None:
-        """See Checker."""
+        """Checks each replica that the node has dropped since its last round."""
         replicas = node.host.replicas
         held = self._held.get(node.replica_id)
         if held is not None and held.keys() == replicas.keys():

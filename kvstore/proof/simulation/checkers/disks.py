@@ -1,4 +1,4 @@
-"""Disks: what a replica says, applies and commits must be on disk before."""
+"""Checks that whatever a replica sends, applies or commits is on disk first."""
 
 from __future__ import annotations
 
@@ -34,19 +34,19 @@ from kvstore.replica.log.log_store import LogStore
 from kvstore.replica.replica import Replica
 from kvstore.system.environment import GroupMessage, PeerMessage
 
-# Asked with every message; it changes with a vote.
+# Cached: the hard state is needed for every message, but rarely changes.
 _decode: Final = lru_cache(1024)(decode_hard_state)
 
 
 _INVARIANT: Final = "persisted before sent"
 _UNCHECKED: Final = (
-    *(UnfitToLead, ReadIndexRequest, ReadIndexResponse),  # without a term
-    *(LeadershipRequest, LeadershipResponse),  # with many
+    *(UnfitToLead, ReadIndexRequest, ReadIndexResponse),  # have no term
+    *(LeadershipRequest, LeadershipResponse),  # have a term per group
 )
 
 
 def hard_state_on_disk(commit_log: CommitLog, group: GroupId) -> HardState:
-    """The last that `commit_log` has of `group`."""
+    """Returns the latest hard state of `group` in `commit_log`."""
     payload = commit_log.latest(group, RecordKind.HARD_STATE)
     return HardState() if payload is None else _decode(payload)
 
@@ -66,17 +66,17 @@ class DiskLog:
 
     @property
     def last_index(self) -> Index:
-        """The last that is there."""
+        """The index of the last entry on disk."""
         return Index(self._first + len(self._terms) - 1)
 
     def term(self, index: Index) -> Term | None:
-        """The term at `index`; None where nothing is."""
+        """Returns the term at `index`, or None if there is no such entry."""
         if not self._first <= index <= self.last_index:
             return None
         return Term(self._terms[index - self._first])
 
     def put(self, first: Index, terms: Sequence[int]) -> None:
-        """An entries record: it takes the place of all from `first` on."""
+        """Applies an entries record, which replaces all entries from `first` on."""
         if not self._first <= first <= self.last_index + 1:  # after a snapshot
             self._first = first
         del self._terms[first - self._first :]
@@ -84,14 +84,14 @@ class DiskLog:
 
 
 class _Witness:
-    """Stands between a node's pipeline and its commit log, and notes what was written."""
+    """Sits between a node's log pipeline and its commit log, and records what was written."""
 
     def __init__(self, log: AppendLog, written: list[tuple[GroupId, Index, Sequence[int]]]) -> None:
         self._log = log
         self._written = written
 
     def append(self, records: Sequence[Record]) -> list[Position]:
-        """See AppendLog."""
+        """Appends `records` to the real log, and records the terms of their entries."""
         positions = self._log.append(records)
         for record in records:
             if record.kind == RecordKind.ENTRIES:
@@ -101,31 +101,31 @@ class _Witness:
 
 
 class DiskRecord(Checker):
-    """Keeps the DiskLog of every replica, also while its node is down, for others to ask.
+    """Keeps the DiskLog of every replica for other checkers, even while its node is down.
 
-    The core believes what its host tells it of the disk, and the host what it finds by number. Here
-    the records themselves are read, as the commit log has written and synced them.
+    The core trusts what its host says about the disk, and the host trusts its own bookkeeping. This
+    checker reads the records themselves, as the commit log has written and synced them.
     """
 
     def __init__(self) -> None:
         self._logs: dict[ReplicaId, dict[GroupId, DiskLog]] = {}
         self._seen: dict[ReplicaId, dict[GroupId, Replica]] = {}
-        """The replicas as they were looked at last, in this life."""
+        """The replicas last seen on each node since it started."""
         self._written: dict[ReplicaId, list[tuple[GroupId, Index, Sequence[int]]]] = {}
 
     def on_start(self, node: Node) -> None:
-        """See Checker."""
+        """Begins to intercept the node's writes to its commit log."""
         me: Final = node.replica_id
         self._logs.setdefault(me, {})
         self._seen[me] = {}
         written = self._written[me] = []
         pipeline = node.host.pipeline
-        # The one place where nothing but the log itself is to be trusted.
+        # Intercept here, because only the log itself can be trusted.
         pipeline._log = _Witness(pipeline._log, written)
         self.on_round(node)
 
     def on_round(self, node: Node) -> None:
-        """See Checker. A replica that is new here has in its log what was found on disk."""
+        """Creates a DiskLog for each new replica, whose log holds what was found on disk."""
         seen, replicas = self._seen[node.replica_id], node.host.replicas
         if seen != replicas:
             self._seen[node.replica_id] = dict(replicas)
@@ -134,7 +134,7 @@ class DiskRecord(Checker):
                     self._logs[node.replica_id][group] = DiskLog(replica.me, replica.log)
 
     def log(self, member: MemberId, group: GroupId) -> DiskLog | None:
-        """The log that `member` has on its disk by now; None where it has none, or not any more."""
+        """Returns the log that `member` now has on disk, or None if it has none."""
         node = replica_of(member)
         logs = self._logs.get(node)
         if logs is None:
@@ -149,10 +149,10 @@ class DiskRecord(Checker):
 
 
 class CommittedOnDisks(ReplicaChecker):
-    """An entry is committed only once it is on the disks of a majority (dissertation 3.3, 10.2.1).
+    """Checks that committed entries are on a majority of disks (dissertation 3.3, 10.2.1).
 
-    Looked at when a commit index is seen for the first time, whoever is the first to know. With log
-    matching, the entry at that index stands for all before it.
+    A commit index is checked when it is first seen on any replica. By log matching, the entry at
+    that index stands for all earlier ones.
     """
 
     def __init__(self, disk: DiskRecord) -> None:
@@ -161,10 +161,10 @@ class CommittedOnDisks(ReplicaChecker):
         self._electorates: dict[tuple[MemberId, GroupId], Electorate] = {}
 
     def on_change(self, change: Change) -> None:
-        """See ReplicaChecker."""
+        """Checks the commit index if it is the highest seen in the group so far."""
         key = (change.node, change.group)
         now = electorate(change.replica)
-        # It may have begun a change of members right after the commit.
+        # The replica may have begun a membership change right after the commit.
         before = self._electorates.get(key, now)
         self._electorates[key] = now
         # The core may know of commits beyond what it has handed to its log.
@@ -197,18 +197,17 @@ class CommittedOnDisks(ReplicaChecker):
 
 
 class PersistedBeforeApplied(ReplicaChecker):
-    """A replica applies only what is on its own disk.
+    """Checks that a replica applies only entries that are on its own disk.
 
-    Else its state could be ahead of the log that it was made from, after a crash.
-
-    With log matching, the last entry that was applied stands for all.
+    Otherwise a crash could leave its state ahead of its log. By log matching, the last applied
+    entry stands for all earlier ones.
     """
 
     def __init__(self, disk: DiskRecord) -> None:
         self._disk = disk
 
     def on_change(self, change: Change) -> None:
-        """See ReplicaChecker."""
+        """Checks the last applied entry against the disk."""
         applied, log = change.now.applied, change.replica.log
         if change.before is None or applied == change.before.applied or applied < log.first_index():
             return
@@ -223,7 +222,7 @@ class PersistedBeforeApplied(ReplicaChecker):
 
 
 def _is_current_ack(message: AppendResponse, state: HardState) -> bool:
-    """Whether it acknowledges entries, in the term that the disk knows."""
+    """Returns whether `message` acknowledges entries in the term that is on disk."""
     return message.accepted and message.term == state.term
 
 
@@ -245,7 +244,7 @@ class PersistedBeforeSent(Checker):
         self._disk = disk
 
     def on_send(self, node: Node, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
-        """See Checker."""
+        """Checks the claims of each message against the sender's disk."""
         commit_log = node.commit_log
         states: dict[GroupId, HardState] = {}
         for group, message in messages:
@@ -308,8 +307,10 @@ class PersistedBeforeSent(Checker):
             )
 
     def _acknowledged_term(self, replica: Replica, message: AppendResponse, on_disk: Term) -> Term:
-        """The term of the entry at the message's index when it was made: still in the log, unless
-        the replica is in a later term by now and has lost it to others."""
+        """Returns the term that the acknowledged entry had when the message was created.
+
+        The entry is still in the log, unless a later term has overwritten it since.
+        """
         if replica.core.term > message.term:
             return on_disk
         return replica.log.term(message.index)

@@ -1,4 +1,4 @@
-"""Elections: who may lead, who votes for whom, and which majorities can decide."""
+"""Checks elections: who leads, who votes for whom, and which majorities can decide."""
 
 from __future__ import annotations
 
@@ -32,22 +32,22 @@ _ONLY_A_LEADER_SENDS: Final = (AppendRequest, HeartbeatRequest, SnapshotRequest,
 
 
 class ElectionSafety(ReplicaChecker):
-    """Election safety (dissertation 3.2): a term has one leader at most.
+    """Checks election safety (dissertation 3.2): a term has at most one leader.
 
-    A leader is one that takes itself for it, and one that speaks as one: it may have been elected
-    and deposed between two looks.
+    A replica counts as leader if it has that role, or if it sends a leader's messages: it may have
+    been elected and deposed between two observations.
     """
 
     def __init__(self) -> None:
         self._leaders: dict[tuple[GroupId, Term], MemberId] = {}
 
     def on_change(self, change: Change) -> None:
-        """See ReplicaChecker."""
+        """Records a replica that has the leader role."""
         if change.now.is_leader:
             self._claim(change.group, change.now.term, change.node)
 
     def on_send(self, node: Node, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
-        """See Checker."""
+        """Records the senders of messages that only a leader sends."""
         for group, message in messages:
             if isinstance(message, _ONLY_A_LEADER_SENDS):
                 self._claim(group, message.term, message.sender)
@@ -65,18 +65,16 @@ class ElectionSafety(ReplicaChecker):
 
 
 class OneVotePerTerm(Checker):
-    """A replica votes for one candidate in a term (dissertation 3.4): in what it sends, and on
-    disk.
+    """Checks that a replica votes for one candidate per term (dissertation 3.4).
 
-    What is on disk is looked at when a vote is sent and when a life ends: a vote that never came to
-    that binds nobody but by what follows it there.
+    Votes are checked in the messages that a node sends, and on its disk when it starts or crashes.
     """
 
     def __init__(self) -> None:
         self._votes: dict[tuple[MemberId, GroupId], dict[Term, MemberId]] = {}
 
     def on_send(self, node: Node, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
-        """See Checker."""
+        """Records the votes that the messages cast, ignoring pre-votes."""
         for group, message in messages:
             if isinstance(message, VoteRequest):
                 if not message.pre_vote:
@@ -85,11 +83,11 @@ class OneVotePerTerm(Checker):
                 self._cast(message.sender, group, message.term, message.to)
 
     def on_start(self, node: Node) -> None:
-        """See Checker."""
+        """Records the votes that the node finds on its disk."""
         self._look_at_disk(node)
 
     def on_crash(self, node: Node) -> None:
-        """See Checker."""
+        """Records the votes that the node leaves on its disk."""
         self._look_at_disk(node)
 
     def _look_at_disk(self, node: Node) -> None:
@@ -110,20 +108,18 @@ class OneVotePerTerm(Checker):
 
 
 class ConfigurationOverlap(ReplicaChecker):
-    """Each configuration overlaps the one before it (dissertation 4.1, 4.3): no majority of the old
-    one and majority of the new one can be disjoint.
+    """Checks that each configuration overlaps the previous one (dissertation 4.1, 4.3).
 
-    Followers may take over several changes at once; the leader that makes them goes one at a time.
-    So it is leaders that are watched.
-
-    A change of configuration is an entry, so it never goes unseen.
+    No majority of the old configuration may be disjoint from a majority of the new one. Only
+    leaders are checked: they make one change at a time, while followers may adopt several at once.
+    A change is a log entry, so none goes unseen.
     """
 
     def __init__(self) -> None:
         self._known: dict[tuple[MemberId, GroupId], tuple[Term, Electorate]] = {}
 
     def on_change(self, change: Change) -> None:
-        """See ReplicaChecker."""
+        """Compares a leader's configuration with its previous one in the same term."""
         term = change.now.term
         if not change.now.is_leader:
             return
@@ -140,17 +136,17 @@ class ConfigurationOverlap(ReplicaChecker):
 
 
 def do_overlap(one: Electorate, other: Electorate) -> bool:
-    """Whether every quorum of `one` meets every quorum of `other`.
+    """Returns whether every quorum of `one` intersects every quorum of `other`.
 
-    A quorum has a majority of each of its electorate's sets; so it is enough that there are two
-    sets, one of each, all of whose majorities meet.
+    A quorum contains a majority of each set in its electorate. So it suffices to find one set on
+    each side such that all their majorities intersect.
     """
     return any(_majorities_meet(first, second) for first in one for second in other)
 
 
 def _majorities_meet(first: frozenset[MemberId], second: frozenset[MemberId]) -> bool:
     common = len(first & second)
-    # The fewest of the common ones that a majority of each can do with.
+    # The fewest common members that a majority of each set must include.
     of_first = max(0, len(first) // 2 + 1 - (len(first) - common))
     of_second = max(0, len(second) // 2 + 1 - (len(second) - common))
     return of_first + of_second > common

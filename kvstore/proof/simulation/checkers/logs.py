@@ -1,4 +1,4 @@
-"""Logs: what leaders, and any two replicas, must have in common (dissertation 3.2)."""
+"""Checks Raft's safety properties for logs (dissertation 3.2)."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ _INVARIANT: Final = "leader completeness"
 
 
 class LeaderAppendOnly(ReplicaChecker):
-    """Leader append-only (dissertation 3.2): a leader keeps all of its entries as they are."""
+    """Checks leader append-only (dissertation 3.2): a leader never changes its entries."""
 
     def on_change(self, change: Change) -> None:
-        """See ReplicaChecker."""
+        """Checks that a leader has kept all entries since it was last seen in this term."""
         before, now = change.before, change.now
         if (
             before is not None
@@ -41,26 +41,25 @@ class LeaderAppendOnly(ReplicaChecker):
 
 
 class LogMatching(ReplicaChecker):
-    """Log matching (dissertation 3.2): two logs that have an entry of the same index and term are
-    the same up to it.
+    """Checks log matching (dissertation 3.2).
 
-    By induction it is enough that each entry, known by index and term, is always the same, and
-    always follows one of the same term. Entries are looked at as they come into a log, and as they
-    are sent.
+    Two logs that share an entry's index and term must be identical up to that entry. By induction,
+    it suffices that an index and term always identify the same entry, and that its predecessor
+    always has the same term. Entries are checked when they enter a log and when they are sent.
     """
 
     def __init__(self) -> None:
         self._known: dict[tuple[GroupId, Index, Term], tuple[Term, int, int]] = {}
-        """By identity: the term of the entry before, the entry's kind and the hash of its data."""
+        """By group, index and term: the previous entry's term, and this entry's kind and hash."""
 
     def on_change(self, change: Change) -> None:
-        """See ReplicaChecker."""
+        """Checks the entries that were added to the log."""
         if change.entries and not is_alone(change.replica):
             before = change.replica.log.term(Index(change.entries[0].index - 1))
             self._check(change.group, before, change.entries, change.place)
 
     def on_send(self, node: Node, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
-        """See Checker."""
+        """Checks the entries in append requests."""
         for group, message in messages:
             if isinstance(message, AppendRequest) and message.entries:
                 place = f"group {group}, sent by replica {node.replica_id}"
@@ -86,17 +85,17 @@ class _Committed:
     terms: array[int] = field(default_factory=lambda: array("Q"))
     """By index - 1: the term of the entry."""
     seen_in: list[Term] = field(default_factory=list)
-    """Rising: terms in which the commit index was seen to move…"""
+    """The terms in which the commit index was seen to advance, in ascending order."""
     up_to: list[Index] = field(default_factory=list)
-    """… and how far it had come by the end of each."""
+    """The commit index at the end of each term in `seen_in`."""
 
     def before(self, term: Term) -> Index:
-        """How far it had come in terms below `term`."""
+        """Returns the highest commit index seen in terms below `term`."""
         place = bisect_left(self.seen_in, term)
         return self.up_to[place - 1] if place else Index(0)
 
     def note(self, term: Term, index: Index) -> None:
-        """The commit index was seen at `index`, which it had not reached before, in `term`."""
+        """Records that the commit index first reached `index` in `term`."""
         place = bisect_left(self.seen_in, term)
         if place == len(self.seen_in) or self.seen_in[place] != term:
             self.seen_in.insert(place, term)
@@ -106,18 +105,18 @@ class _Committed:
 
 
 class LeaderCompleteness(ReplicaChecker):
-    """Leader completeness (dissertation 3.2): what was committed in a term, the leaders of all
-    later ones have in their logs. And what one replica takes for committed, all do.
+    """Checks leader completeness (dissertation 3.2), and that replicas agree on what is committed.
 
-    An entry is seen to be committed when a replica says so, in its term of that moment. With log
-    matching, which has a checker of its own, the last of them stands for all.
+    An entry committed in one term must be in the logs of the leaders of all later terms. An entry
+    counts as committed in the current term of the first replica that says so. By log matching,
+    which has its own checker, the last committed entry stands for all earlier ones.
     """
 
     def __init__(self) -> None:
         self._committed: dict[GroupId, _Committed] = {}
 
     def on_change(self, change: Change) -> None:
-        """See ReplicaChecker."""
+        """Checks newly committed entries, and the log of a new leader."""
         committed = self._committed.setdefault(change.group, _Committed())
         before, now, log = change.before, change.now, change.replica.log
         # The core may know of commits beyond what it has handed to its log.
@@ -135,7 +134,7 @@ class LeaderCompleteness(ReplicaChecker):
         known = len(committed.terms)
         low = max(checked + 1, log.first_index())
         if change.before is None:
-            low = max(low, min(known, commit))  # what it held before was checked in its life then
+            low = max(low, min(known, commit))  # older entries were checked before the restart
         for index in range(low, commit + 1):
             term = log.term(Index(index))
             if index <= known:

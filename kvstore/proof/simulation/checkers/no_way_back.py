@@ -1,8 +1,9 @@
-"""Term, commit, applied and match indexes only ever rise.
+"""Checks that terms and commit, applied and match indexes never decrease.
 
-Within a life all of them, and the vote of a term stays. Over a crash the term does not fall below
-what was on disk, nor does a vote that was there change. What was applied may fall back to what the
-engine had flushed, and the commit index to what the log last said: both are found again.
+While a node runs, this holds for all of them, and the vote of a term never changes. After a crash,
+the term must not fall below the one on disk, and a vote on disk must not change. The applied index
+may fall back to what the engine had flushed, and the commit index to what the log last recorded:
+both are recovered.
 """
 
 from __future__ import annotations
@@ -19,22 +20,24 @@ _INVARIANT: Final = "no way back"
 
 
 class NoWayBack(ReplicaChecker):
-    """See the module."""
+    """Checks that a replica's term, vote and indexes never go backwards."""
 
     def __init__(self) -> None:
         self._durable: dict[tuple[MemberId, GroupId], HardState] = {}
-        """The state on disk when a life ended."""
+        """The hard state that was on disk when the node crashed."""
         self._matches: dict[tuple[GroupId, MemberId], tuple[Term, dict[MemberId, Index]]] = {}
-        """By group and leader: its term, and the match index of each follower as it was seen last.
-        One that leaves the group and returns begins anew."""
+        """By group and leader: the term, and the last seen match index of each follower.
+
+        A follower that leaves the group and returns starts afresh.
+        """
 
     def on_crash(self, node: Node) -> None:
-        """See Checker."""
+        """Records the hard states on the node's disk."""
         for group, replica in node.host.replicas.items():
             self._durable[replica.me, group] = hard_state_on_disk(node.commit_log, group)
 
     def on_change(self, change: Change) -> None:
-        """See ReplicaChecker."""
+        """Compares the replica with its previous view or, after a crash, with its disk."""
         before, now = change.before, change.now
         if before is None:
             self._check_new_life(change)

@@ -1,4 +1,4 @@
-"""States: what replicas apply, and what clients hear of it."""
+"""Checks what replicas apply, and that clients are told only of applied writes."""
 
 from __future__ import annotations
 
@@ -19,17 +19,16 @@ from kvstore.storage.state.partition_state import PartitionState
 
 _ALL_BYTES: Final = 1 << 62
 _FINGERPRINTS_KEPT: Final = 64
-"""Of each group. Replicas that fall further behind are compared at the end."""
+"""Per group. Replicas that fall further behind are compared at the end."""
 ENTRIES_BETWEEN_FINGERPRINTS: Final = 50
 
 
 class StateMachineSafety(ReplicaChecker):
-    """State machine safety (dissertation 3.2): what one replica applies at an index, all do; and
-    the same entries make the same state.
+    """Checks state machine safety (dissertation 3.2), and that equal logs produce equal states.
 
-    Entries are compared as they are applied. States are compared by fingerprint, which reads all of
-    a state: now and then when a replica has nothing left to apply, and at the end. States that were
-    damaged on purpose are left to the scrub.
+    Entries are compared as they are applied. States are compared by fingerprint, which reads the
+    whole state: occasionally when a replica has nothing left to apply, and at the end. States that
+    were damaged on purpose are left to the scrub.
     """
 
     def __init__(self) -> None:
@@ -40,11 +39,11 @@ class StateMachineSafety(ReplicaChecker):
         self._nodes: dict[ReplicaId, Node] = {}
 
     def on_start(self, node: Node) -> None:
-        """See Checker."""
+        """Remembers the node, to ask later whether its state was damaged on purpose."""
         self._nodes[node.replica_id] = node
 
     def on_change(self, change: Change) -> None:
-        """See ReplicaChecker."""
+        """Compares newly applied entries, and occasionally the fingerprint of the state."""
         before, now = change.before, change.now
         if before is None:
             self._last_fingerprint.pop((change.node, change.group), None)
@@ -58,7 +57,7 @@ class StateMachineSafety(ReplicaChecker):
                 self._check_state(change.node, change.group, state)
 
     def at_end(self, cluster: Cluster) -> None:
-        """See Checker."""
+        """Compares the final states of all replicas."""
         for node in cluster.nodes:
             for group, replica in node.host.replicas.items():
                 if replica.state is not None:
@@ -68,7 +67,7 @@ class StateMachineSafety(ReplicaChecker):
         applied = self._applied.setdefault(change.group, {})
         log = change.replica.log
         low = max(low, log.first_index())
-        if low > high:  # a snapshot took their place
+        if low > high:  # a snapshot replaced these entries
             return
         for entry in log.entries(low, Index(high + 1), _ALL_BYTES):
             seen = (entry.term, int(entry.kind), xxh3_64_intdigest(entry.data))
@@ -98,22 +97,20 @@ class StateMachineSafety(ReplicaChecker):
 
 
 class AppliedBeforeAnswered(ReplicaChecker):
-    """A write is applied, or held by a decided transaction, before its client hears of it.
+    """Checks that a write is applied, or is an intent of a decided transaction, before its ack.
 
-    Leaders answer for what they have applied themselves, so the entry was seen before its answer
-    is. A history alone shows a write that was answered and lost only to who reads before the next
-    write.
-
-    No two writes may be the same: clients write each value once.
+    A leader responds only after it has applied the entry, so the entry is seen before the response.
+    The history alone reveals a lost acknowledged write only if someone reads the key before the
+    next write. Writes must be unique: clients write each value once.
     """
 
     def __init__(self) -> None:
         self._looked_at: Final[set[tuple[GroupId, Index]]] = set()
         self._applied: Final[set[tuple[bytes, bytes]]] = set()
-        """Keys and values, of every write that some replica has applied."""
+        """The key and value of every write that some replica has applied."""
 
     def on_change(self, change: Change) -> None:
-        """See ReplicaChecker."""
+        """Records the writes in newly applied entries."""
         before, applied = change.before, change.now.applied
         if change.group == META_GROUP or before is None or applied == before.applied:
             return
@@ -131,7 +128,7 @@ class AppliedBeforeAnswered(ReplicaChecker):
                     self._applied.update(_writes_of(kind, key, argument))
 
     def on_done(self, key: bytes, value: bytes) -> None:
-        """See Checker."""
+        """Checks that some replica has applied the acknowledged write."""
         if (key, value) not in self._applied:
             raise Violation(
                 "applied before answered",
@@ -141,7 +138,7 @@ class AppliedBeforeAnswered(ReplicaChecker):
 
 
 def _writes_of(kind: int, key: bytes, argument: bytes) -> Iterable[tuple[bytes, bytes]]:
-    """Keys and values of the writes in an operation: several, if it is part of a transaction."""
+    """Returns the keys and values that an operation writes; a transaction may write several."""
     transaction = transaction_in(kind, argument)
     if transaction is None:
         return ((key, argument),)

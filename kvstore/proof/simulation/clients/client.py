@@ -1,4 +1,4 @@
-"""A simulated client of the load: many reads and writes of few keys, by several workers at once."""
+"""The basic simulated load: concurrent reads and writes of a few keys."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ _WITNESSED: Final = 0.5
 """Share of writes that another client reads as soon as they are acknowledged."""
 _MOMENTS_MAX: Final = 4
 _UNDER_WAY_MAX: Final = 200
-"""Of the operations of one client: with more, it waits for the next one."""
+"""The most operations that one client has in flight; beyond that, a worker waits for its own."""
 _GIVE_UP: Final = 0.05
-"""Share of operations whose caller is cancelled in the middle."""
+"""Share of operations that the caller cancels midway."""
 _IMPATIENT: Final = 0.1
-"""Share of operations with little time: those that travel with them have more."""
+"""Share of operations with a short timeout, which are batched with others that have more time."""
 _LITTLE_TIME: Final = (0.01, 0.3)
-"""Of what the others have."""
+"""The range of short timeouts, as fractions of the normal timeout."""
 
 _PUT: Final = Method(kv_pb2.PutRequest, kv_pb2.PutResponse)
 _DELETE: Final = Method(kv_pb2.DeleteRequest, kv_pb2.DeleteResponse)
@@ -44,7 +44,7 @@ _GET: Final = Method(kv_pb2.GetRequest, kv_pb2.GetResponse)
 
 
 class SimulatedClient(Machine):
-    """See the module."""
+    """A client machine whose workers concurrently read and write a few keys."""
 
     def __init__(self, cluster: Cluster, number: int, journal: RunJournal) -> None:
         super().__init__(cluster.kernel, f"c{number}")
@@ -54,18 +54,18 @@ class SimulatedClient(Machine):
         self._load = cluster.shape.load
         self._random: Random = cluster.kernel.random(f"client {number}")
         self.keys: Final = [_PREFIX + b"%d" % key for key in range(self._load.keys)]
-        """Those that the load is on."""
+        """The keys that the load uses."""
         self._written = 0
         self._scans = 0
         self._under_way = 0
         self._session: Session | None = None
         self.is_stopping = False
-        """Its workers begin no more operations."""
+        """When set, the workers start no more operations."""
         self.witnesses: list[SimulatedClient] = []
         """Clients that read what this one has just written."""
 
     def start(self) -> None:
-        """Begins to work, in a new process."""
+        """Starts the workers in a new process."""
         loop = self.new_process()
         self._under_way = 0
         self._session = self._new_session()
@@ -73,26 +73,28 @@ class SimulatedClient(Machine):
             loop.spawn(self._work())
 
     def _new_session(self, *, knows_all: bool = False) -> Session:
-        """With the client library of the process that runs."""
+        """Returns a session with a new AsyncClient in the current process."""
         open_client = partial(self.open_client, self._cluster, self._random, knows_all=knows_all)
         return Session(self.number, open_client(), self._journal, open_client)
 
     def vanish(self) -> None:
-        """Its process ends in the middle of whatever it does."""
+        """Kills the client's process in the middle of its operations."""
         self.note("vanish")
         self.end_process()
         self._journal.abandon({self.number})
 
     @property
     def session(self) -> Session:
-        """Of the process that runs."""
+        """The session of the current process."""
         if self._session is None:
             raise ValueError(f"{self.name} was not started")
         return self._session
 
     def hurry(self, within_s: float) -> None:
-        """Begins some operations more within that time, beside what its workers do; several at the
-        same moment, so that they travel together."""
+        """Starts a burst of extra operations within `within_s`.
+
+        Several start at the same moment, so that they are batched.
+        """
         random = self._random
         moments_s = [random.uniform(0, within_s) for _ in range(random.randint(1, _MOMENTS_MAX))]
         if self.loop is not None:
@@ -103,7 +105,7 @@ class SimulatedClient(Machine):
         if self.loop is not None and not self.is_stopping:
             self.loop.spawn(self._limited(self._operate()))
 
-    # What its workers do
+    # The workers
 
     async def _work(self) -> None:
         random, load = self._random, self._load
@@ -120,7 +122,7 @@ class SimulatedClient(Machine):
                 await operation
 
     async def _limited(self, operation: Coroutine[Any, Any, object]) -> None:
-        """Runs an operation; some callers lose patience, and cancel it."""
+        """Runs an operation, and occasionally cancels it midway."""
         timeout_s = None
         if self._random.random() < _GIVE_UP:
             timeout_s = self._random.expovariate(1 / 0.005)
@@ -146,7 +148,7 @@ class SimulatedClient(Machine):
         await self.operate(op, key, timeout_s)
 
     async def operate(self, op: Kind, key: bytes, timeout_s: float | None = None) -> None:
-        """One operation by the client library; raises KVStoreError."""
+        """Runs one operation through the client library. Raises KVStoreError if it fails."""
         library, value = self.session.client, self._value_for(op)
         with self.session.asking(op, key, value) as answer:
             if value is not None:
@@ -159,18 +161,20 @@ class SimulatedClient(Machine):
             self._call_witness(key)
 
     def _call_witness(self, key: bytes) -> None:
-        """Lets another client read `key` at once. It may believe in another leader, and whoever
-        answers from what is old is found out in this moment or not at all."""
+        """Has another client read `key` at once.
+
+        That client may know a different leader, and a stale response is caught now or never.
+        """
         if self.witnesses and not self._load.only_writes and self._random.random() < _WITNESSED:
             self._random.choice(self.witnesses).witness(key)
 
     def witness(self, key: bytes) -> None:
-        """Reads `key` now, beside what its workers do."""
+        """Reads `key` now, in addition to the workers' operations."""
         if self.loop is not None and not self.is_stopping:
             self.loop.spawn(self._limited(self.operate(Kind.GET, key)))
 
     async def _operate_plainly(self, op: Kind, key: bytes, address: str) -> None:
-        """One operation by the plain service of some node, as a caller without the library has."""
+        """Runs one operation as a gateway call, as a caller without the client library would."""
         value, channel = self._value_for(op), self.open_channel(self._cluster, address)
         try:
             with self.session.asking(op, key, value) as answer:
@@ -197,8 +201,7 @@ class SimulatedClient(Machine):
             answer.output = found.record.value if found.HasField("record") else None
 
     async def _scan(self) -> None:
-        """All keys. Each second scan is in reverse, each third one of one moment in each
-        partition."""
+        """Scans all keys. Every second scan is reversed, and every third is a consistent scan."""
         self._scans += 1
         scan = self.session.client.scan(
             prefix=_PREFIX, reverse=self._scans % 2 == 0, consistent=self._scans % 3 == 0
@@ -208,7 +211,7 @@ class SimulatedClient(Machine):
                 answer.outputs = tuple([key + b"=" + value async for key, value in entries])
 
     def _value_for(self, op: Kind) -> bytes | None:
-        """Of a put: one that nobody else writes, and this client not again."""
+        """Returns a unique value for a put, or None for other operations."""
         if op is not Kind.PUT:
             return None
         self._written += 1

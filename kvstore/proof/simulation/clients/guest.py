@@ -1,6 +1,6 @@
-"""A simulated client that comes and goes, and runs the workloads of `kvstore chaos`.
+"""Simulated clients that come and go, and run the workloads of `kvstore chaos`.
 
-Each life has a client library and sessions of its own. Some lives end without warning.
+Each of a guest's processes has its own AsyncClient and sessions. Some are killed without warning.
 """
 
 from __future__ import annotations
@@ -28,39 +28,39 @@ if TYPE_CHECKING:
     from kvstore.proof.simulation.cluster import Cluster
 
 _FIRST_CLIENT: Final = 100
-"""Guests are clients of the history from here on."""
+"""The first client number that guests use in the history."""
 _WORKLOADS_MAX: Final = 4
-"""Of a seed, beside watches."""
+"""The most workloads per seed, not counting watches."""
 _WATCHED: Final = 0.5
-"""Share of seeds with watches. All have them whose nodes come and go."""
+"""Share of seeds with watches. Seeds in which nodes join and leave always have them."""
 _STEPS_MAX: Final = 10
-"""Of one session."""
+"""The most steps per session."""
 _GIVE_UP: Final = 0.05
-"""Share of steps whose caller is cancelled in the middle."""
+"""Share of steps that the caller cancels midway."""
 _NEAR_CACHE_BYTES: Final = 1 << 20
-"""Of each second life. Nothing is ever evicted: that would not follow from the seed."""
+"""Half of all processes have a near cache. It never evicts, as eviction is not deterministic."""
 _VANISHES: Final = 0.25
-"""Share of lives that end without warning."""
+"""Share of processes that are killed without warning."""
 
 
 @dataclass(frozen=True, slots=True)
 class Visits:
-    """Settings of all guests; times in seconds."""
+    """The settings that all guests share. Times are in seconds."""
 
     workloads: list[Workload]
     sessions: int
-    """Of each life: steps that it may have under way at once."""
+    """Sessions per process, which is the number of steps that it may run concurrently."""
     think_s_mean: float
     away_s_mean: float
-    """Between two lives."""
+    """The mean time between two processes of a guest."""
     numbers: count[int]
-    """Of clients in the history."""
+    """The source of client numbers for the history."""
     is_steady: bool = False
-    """Guests neither vanish nor cancel their steps."""
+    """When set, guests are never killed and never cancel their steps."""
 
 
 class Guest(Machine):
-    """See the module."""
+    """A client machine that runs workload steps in a series of short-lived processes."""
 
     def __init__(self, cluster: Cluster, number: int, journal: RunJournal, visits: Visits) -> None:
         super().__init__(cluster.kernel, f"g{number}")
@@ -69,12 +69,12 @@ class Guest(Machine):
         self._visits = visits
         self._random: Random = cluster.kernel.random(f"guest {number}")
         self.doing: Final[dict[int, str]] = {}
-        """The workloads of the steps that are under way, by client."""
+        """The workload of each step in progress, by client."""
         self.is_stopping = False
-        """It begins nothing new."""
+        """When set, the guest starts nothing new."""
 
     def start(self) -> None:
-        """Begins a life, in a new process."""
+        """Starts a new process, unless the guest is running or stopping."""
         if self.is_stopping or self.loop is not None:
             return
         loop = self.new_process()
@@ -95,7 +95,7 @@ class Guest(Machine):
         self._leave(loop)
 
     def _leave(self, loop: ProcessLoop) -> None:
-        """The process ends, in the middle of whatever it does; another one comes later."""
+        """Kills the process in the middle of its work, and schedules the next one."""
         if self.loop is not loop:
             return
         self.note("leave")
@@ -130,7 +130,7 @@ class Guest(Machine):
 def draw_guests(
     cluster: Cluster, journal: RunJournal, kind: Guests
 ) -> tuple[list[Guest], list[Workload]]:
-    """The guests of a seed, and their workloads."""
+    """Draws the guests of a seed and their workloads."""
     random = cluster.kernel.random("guests")
     if kind is Guests.MIXED:
         guests, sessions = random.choice(((2, 2), (3, 1), (4, 1)))
@@ -145,7 +145,10 @@ def draw_guests(
 
 
 def _draw_visits(cluster: Cluster, random: Random) -> tuple[int, Visits]:
-    """How many guests come, and what they do: some workloads often rather than all of them once."""
+    """Draws the number of guests and their settings.
+
+    A seed runs a few workloads often, rather than all of them once.
+    """
     guests, sessions = random.randint(1, 4), random.randint(1, 3)
     others = [name for name in WORKLOADS if name not in (Watches.name, Mixed.name)]
     names = random.sample(others, random.randint(1, _WORKLOADS_MAX))

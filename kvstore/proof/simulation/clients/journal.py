@@ -1,8 +1,8 @@
-"""The operations of all clients of a run, for the judge, and checks that need more than the judge.
+"""Records all operations of a run for the judge, and checks the receipts of reads.
 
-All replicas of a partition apply one log. So the index in a receipt says all that an answer can
-have seen: a session read lacks nothing that its session had seen, and a stale read nothing that was
-acknowledged before the age that it states.
+All replicas of a partition apply the same log, so the index in a receipt says exactly what a
+response can have seen. A session read must include everything that its session has seen. A stale
+read must include everything that was acknowledged before the age that it reports.
 """
 
 from __future__ import annotations
@@ -24,30 +24,33 @@ _ROUNDING_NS: Final = 2_000_000
 """The partition's clock counts milliseconds."""
 
 Ttl = tuple[Operation, float]
-"""A write with the seconds that it gives its key: a put, or a `cas` that leaves the value."""
+"""A write and its TTL in seconds. The write is a put, or a `cas` that keeps the value."""
 Jumps = Sequence[tuple[int, float]]
-"""When clocks went ahead, in the order of time, and by how many seconds."""
+"""The times at which clocks jumped ahead, in order, and by how many seconds."""
 
 
 class Levels:
-    """Checks receipts. `slowest` is the rate of the slowest clock: an age by it is longer."""
+    """Checks the receipts of reads against their consistency level.
+
+    `slowest` is the rate of the slowest clock, which understates the age of a read the most.
+    """
 
     def __init__(self, slowest: float) -> None:
         self._slowest = slowest
         self._acknowledged: dict[int, tuple[list[int], list[int]]] = {}
-        """By partition: when writes were acknowledged, and the greatest index up to then."""
+        """By partition: when writes were acknowledged, and the highest index up to each time."""
         self._seen: dict[tuple[int, int], int] = {}
-        """By client and partition: the greatest index."""
+        """By client and partition: the highest index seen."""
 
     def on_write(self, client: int, receipt: Receipt, now_ns: int) -> None:
-        """A client hears that its write was done; to be called in the order of time."""
+        """Records an acknowledged write. Must be called in chronological order."""
         times, indexes = self._acknowledged.setdefault(receipt.partition, ([], []))
         times.append(now_ns)
         indexes.append(max(receipt.index, indexes[-1] if indexes else 0))
         self._see(client, receipt)
 
     def on_read(self, client: int, receipt: Receipt, invoked_ns: int) -> None:
-        """A client is answered; raises Violation."""
+        """Checks the receipt of a read. Raises Violation if the read is too old."""
         least, why = self._seen.get((client, receipt.partition), 0), "its session had seen"
         if receipt.level is Consistency.STALE:
             times, indexes = self._acknowledged.get(receipt.partition, ([], []))
@@ -69,7 +72,7 @@ class Levels:
 
 
 class RunJournal(Journal):
-    """Keeps all operations of a run. Its times are virtual."""
+    """Records all operations of a run, in virtual time."""
 
     def __init__(self, kernel: Kernel, observers: Observers, levels: Levels) -> None:
         super().__init__(lambda: kernel.now_ns)
@@ -80,15 +83,15 @@ class RunJournal(Journal):
         self._under_way: dict[int, Operation] = {}
         self._expirer: list[Ttl] = []
         self._mortals: set[bytes] = set()
-        """Keys with a lifetime."""
+        """Keys with a TTL."""
 
     @property
     def under_way(self) -> Collection[Operation]:
-        """Those that have not ended."""
+        """The operations in flight."""
         return self._under_way.values()
 
     def begin(self, operation: Operation, ttl_s: float | None) -> None:
-        """See Journal."""
+        """Records the start of an operation, and its TTL if it has one."""
         self.operations.append(operation)
         self._under_way[id(operation)] = operation
         if ttl_s is not None:
@@ -97,7 +100,9 @@ class RunJournal(Journal):
         self._note("invoke", operation, operation.input)
 
     def end(self, operation: Operation, answer: Answer, error: str | None) -> None:
-        """See Journal."""
+        """Records the end of an operation, reports a put to the checkers, and checks the
+        receipt.
+        """
         del self._under_way[id(operation)]
         self._note("return", operation, answer.output, operation.outcome.value)
         if not operation.is_ok:
@@ -111,12 +116,12 @@ class RunJournal(Journal):
                 self._levels.on_write(operation.client, answer.receipt, operation.returned_ns or 0)
 
     def abandon(self, clients: Collection[int]) -> None:
-        """The process of these clients has ended: nobody hears how their operations end."""
+        """Ends the operations of clients whose process died, leaving their outcomes unknown."""
         for operation in [each for each in self.under_way if each.client in clients]:
             self.end(operation, Answer(), None)
 
     def history(self, fastest: float, jumps: Jumps) -> History:
-        """All of it for the judge. `fastest` is the rate of the fastest clock."""
+        """Returns the history for the judge. `fastest` is the rate of the fastest clock."""
         return History([*self.operations, *ends_of(self._expirer, fastest, jumps)])
 
     def _note(self, kind: str, operation: Operation, value: bytes | None, *more: str) -> None:
@@ -126,9 +131,10 @@ class RunJournal(Journal):
 
 
 def ends_of(ttls: Sequence[Ttl], fastest: float, jumps: Jumps) -> list[Operation]:
-    """The ends of all values with a lifetime, as deletes that may happen once from then on, or not.
+    """Models the expiry of each value with a TTL as a delete of unknown outcome.
 
-    The judge of registers then finds a key that ended too early, and one that came back.
+    The delete may take effect once, from the earliest expiry on, or never. The register judge then
+    detects keys that expired too early or came back.
     """
     writes: dict[tuple[bytes, bytes | None], list[Ttl]] = {}
     for operation, ttl_s in ttls:
@@ -149,8 +155,10 @@ def ends_of(ttls: Sequence[Ttl], fastest: float, jumps: Jumps) -> list[Operation
 
 
 def _may_be_last(ttls: Sequence[Ttl]) -> list[Ttl]:
-    """Those which may be the one that holds: none is known to have come after them. A new lifetime
-    for a value comes after its put."""
+    """Returns the writes whose TTL may be the effective one, as none is known to follow them.
+
+    A renewal always follows the put of its value.
+    """
     renewals = [each for each, _ttl_s in ttls if each.op is Kind.CAS and each.applied]
     return [
         (each, ttl_s)
@@ -164,8 +172,10 @@ def _may_be_last(ttls: Sequence[Ttl]) -> list[Ttl]:
 
 
 def earliest_expiry_ns(operation: Operation, ttl_s: float, fastest: float, jumps: Jumps) -> int:
-    """When the lifetime that `operation` gave can be over, if the fastest clock counts, and each
-    that went ahead counted then."""
+    """Returns the earliest time at which the TTL set by `operation` can expire.
+
+    Assumes that the fastest clock measures the TTL, and that every clock jump counts against it.
+    """
     at_ns, left_s = operation.invoked_ns, ttl_s
     for when_ns, ahead_s in jumps:
         if when_ns < at_ns:

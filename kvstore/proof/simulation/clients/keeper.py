@@ -1,4 +1,4 @@
-"""Who keeps the users of a simulated cluster, and visitors whose rights he changes meanwhile."""
+"""Manages the users of a simulated cluster, and changes the permissions of active visitors."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _VISITS_EVERY_S: Final = 0.2
 
 
 class Keeper(Machine):
-    """See the module. Does nothing where nodes do not ask who calls."""
+    """The machine that creates users and changes their permissions. Idle if auth is off."""
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster.kernel, "keeper")
@@ -39,23 +39,23 @@ class Keeper(Machine):
             Visitor(f"v{number}") for number in range(1, self._random.randint(1, 3) + 1)
         ]
         self._terms: dict[str, int] = {}
-        """That of the meta group when a visitor's change was acknowledged."""
+        """By visitor: the meta group's term when the last change was acknowledged."""
         self._late_s = LATE_S / min([1.0, *cluster.shape.clock_rates.values()])
         self.is_stopping = False
-        """Changes nothing more."""
+        """When set, the keeper makes no more changes."""
 
     def caller(self) -> Caller:
-        """See Machine. The certificates of nodes are with him."""
+        """Returns the identity of a member node: the keeper has the nodes' certificates."""
         node = min(self._cluster.soundness.member_names, default=None)
         return Caller(f"{self.name}:1", node=node)
 
     def start(self) -> None:
-        """Makes the users, and begins to change them."""
+        """Creates the users, and starts changing them."""
         if self._cluster.shape.is_guarded:
             self.new_process().spawn(self._keep())
 
     def left(self, healthy: list[str]) -> Iterator[str]:
-        """The things that must happen yet, when the faults are over."""
+        """Yields what must still happen after the faults have ended."""
         if not self._cluster.shape.is_guarded:
             return
         nodes = [node for node in self._cluster.nodes if node.name in healthy]
@@ -70,7 +70,7 @@ class Keeper(Machine):
     async def _keep(self) -> None:
         client = self.open_client(self._cluster, self._random, knows_all=True)
         users = Users(client, make_token=partial(_token, self.kernel.random("tokens")))
-        # All at once: changes of one must not undo those of another.
+        # Run concurrently: changes to one user must not undo changes to another.
         await asyncio.gather(
             *(_make(users, role) for role in _ROLES),
             *(self._receive(users, each) for each in self._visitors),
@@ -82,7 +82,7 @@ class Keeper(Machine):
         if self.loop is not None:
             self.loop.spawn(self._visit(visitor))
         while not self.is_stopping:
-            # Half of the time so long that all nodes have to know.
+            # Half of the pauses are long enough that all nodes must know of the change.
             await asyncio.sleep(self._random.uniform(0.0, 2 * self._late_s))
             await change(users, visitor, self._random)
             self._note(visitor)
@@ -102,7 +102,7 @@ class Keeper(Machine):
                     reaches = partial(self._reaches, self._terms[visitor.name])
                     await visit(client, visitor, self._random, reaches, self._late_s)
 
-    # What he knows of the cluster from outside
+    # What the keeper observes from outside the cluster
 
     def _meta_leader(self) -> SimulatedNode | None:
         led = [
@@ -113,8 +113,11 @@ class Keeper(Machine):
         return max(led, key=_term, default=None)
 
     def _reaches(self, term: int, name: str, since_s: float) -> bool:
-        """Whether a node must know of what was acknowledged at `since_s`, in that term: the leader
-        that knew it leads still, and nothing was between the two."""
+        """Returns whether a node must know of a change acknowledged at `since_s` in `term`.
+
+        It must if that term's leader still leads and nothing has disturbed the two nodes or their
+        links.
+        """
         leader, node = self._meta_leader(), self._cluster.machines[name]
         now_ns, loop = self.kernel.now_ns, asyncio.get_running_loop()
         since_ns = now_ns - int((loop.time() - since_s) * NS_PER_S)
@@ -131,14 +134,14 @@ class Keeper(Machine):
 
 
 async def _make(users: Users, role: Role) -> None:
-    """A user with a role of its own."""
+    """Creates a user with a role of the same name."""
     await insist(partial(users.set_role, role))
     await insist(partial(users.add, role.name))
     await insist(partial(users.grant, role.name, role.name))
 
 
 def _token(random: Random) -> str:
-    """One that follows from the seed."""
+    """Returns a token that is derived from the seed."""
     return f"{TOKEN_START}_{random.getrandbits(64):016x}_{random.getrandbits(172):043x}"
 
 

@@ -1,4 +1,4 @@
-"""The client that comes when the faults are over: it insists until everything is done."""
+"""The client that runs after the faults have ended, and retries until every step succeeds."""
 
 from __future__ import annotations
 
@@ -24,8 +24,7 @@ _MAP: Final = "the cluster's map"
 
 
 class Prober(SimulatedClient):
-    """Writes and reads in every partition that has a majority, and reads all that clients have
-    written there."""
+    """Writes and reads in every partition with a majority, and reads back the clients' data."""
 
     def __init__(
         self,
@@ -42,7 +41,7 @@ class Prober(SimulatedClient):
         """The names of steps that are not done yet."""
 
     def start(self) -> None:
-        """Begins to probe."""
+        """Starts probing in a new process."""
         loop = self.new_process()
         self._session = self._new_session(knows_all=True)
         loop.spawn(self._probe())
@@ -50,7 +49,7 @@ class Prober(SimulatedClient):
     async def _probe(self) -> None:
         cluster_map = await self._find_map()
         partitions = len(cluster_map.partitions)
-        # Clients are not told who is leaving.
+        # The map that clients receive omits leaving members.
         whole = self._cluster.newest_map() or cluster_map
         served = frozenset(self._cluster.soundness.served_partitions(whole, self._healthy))
 
@@ -70,7 +69,7 @@ class Prober(SimulatedClient):
         self.missing.update(dict.fromkeys(key.decode() for key in steps))
         del self.missing[_MAP]
         if self.loop is not None:
-            # All at once: what is slow somewhere does not hold up the rest.
+            # Run concurrently, so that a slow key does not delay the others.
             for key, of_key in steps.items():
                 self.loop.spawn(self._insist(key, of_key))
 
@@ -92,7 +91,7 @@ class Prober(SimulatedClient):
 
 
 def _key_in(partition: PartitionId, partitions: int) -> bytes:
-    """A key of that partition."""
+    """Returns a key that hashes to `partition`."""
     number = 0
     while partition_of_hash(key_hash(_PREFIX + b"%d" % number), partitions) != partition:
         number += 1

@@ -1,4 +1,7 @@
-"""The faults of a run, and the profiles that choose among them."""
+"""The faults of a run, and the profiles that choose among them.
+
+`scene.py` shows how a fault is declared, and `injector.py` starts and ends faults.
+"""
 
 from __future__ import annotations
 
@@ -72,11 +75,11 @@ PROFILES: Final = {
         ),
     )
 }
-"""By name."""
+"""All profiles, by name."""
 
 
 def profile_named(name: str) -> Profile:
-    """The profile of that name; raises ConfigurationError where there is none."""
+    """Returns the profile called `name`. Raises ConfigurationError if there is none."""
     profile = PROFILES.get(name)
     if profile is None:
         raise ConfigurationError(f"profile is {name!r}; it must be one of {', '.join(PROFILES)}")

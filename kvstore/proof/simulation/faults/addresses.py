@@ -1,5 +1,7 @@
-"""Nodes come back under other addresses, and the others have to find them. In the end they get back
-those with which they began: clients may know no others."""
+"""Faults that restart nodes at other addresses, where their peers must find them.
+
+Nodes eventually return to their original addresses, because clients may know no others.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,7 @@ _PORTS: Final = (8000, 9000)
 
 @fault("new address", "crashes", lasts=3.0)
 def new_address(scene: Scene) -> Undo | None:
-    """A node gets an address that nobody knows."""
+    """Moves a node to an address that nobody knows."""
     movable = _movable(scene)
     if not movable:
         return None
@@ -26,7 +28,7 @@ def new_address(scene: Scene) -> Undo | None:
 
 @fault("swapped addresses", "crashes", lasts=3.0, weight=0.5)
 def swapped_addresses(scene: Scene) -> Undo | None:
-    """Two nodes get the addresses of each other."""
+    """Swaps the addresses of two nodes."""
     movable = _movable(scene)
     if len(movable) < 2:
         return None
@@ -35,7 +37,9 @@ def swapped_addresses(scene: Scene) -> Undo | None:
 
 
 def _movable(scene: Scene) -> list[SimulatedNode]:
-    """Those that know that addresses may change; none while others are away from home."""
+    """Returns the nodes whose feature level allows address changes; none while any node is
+    moved.
+    """
     machines = scene.cluster.machines.values()
     if any(node.settings.advertised_address != node.home for node in machines):
         return []

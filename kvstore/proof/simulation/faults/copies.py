@@ -1,4 +1,4 @@
-"""Somebody starts a copy of a node's data while that node runs."""
+"""A fault that starts a copy of a node's data while that node is running."""
 
 from __future__ import annotations
 
@@ -10,14 +10,16 @@ from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.machine import State
 
 _CLONED: Final = 0.5
-"""Share of copies that have the settings of the original, too."""
+"""Share of copies that also have the original's settings."""
 _LOOK_S: Final = 0.05
 
 
 @fault("copied data", "crashes", lasts=2.0, weight=0.5)
 def copied_data(scene: Scene) -> Undo | None:
-    """A copy must end, or be refused, as long as all others hear the original. It is taken away
-    before it could take the place of one that is silent."""
+    """Starts a copy, which must exit or be refused as long as all peers hear the original.
+
+    The copy is killed before it could take the place of an original that has gone silent.
+    """
     originals = [
         node
         for node in scene.nodes(State.RUNNING)
@@ -43,7 +45,7 @@ def copied_data(scene: Scene) -> Undo | None:
 
 
 def _can_be_copied(node: SimulatedNode) -> bool:
-    """Damaged data would ask for a new place, and get it."""
+    """Excludes nodes with damaged data: the copy would ask to replace the node, and succeed."""
     return (
         node.is_up
         and not node.is_rotten
@@ -54,7 +56,10 @@ def _can_be_copied(node: SimulatedNode) -> bool:
 
 
 def _is_heard_by_all(scene: Scene, original: SimulatedNode) -> bool:
-    """Whether no other node is half an election timeout away from taking another process for it."""
+    """Returns whether every node has heard from `original` within half an election timeout.
+
+    After a longer silence, a peer may soon accept another process in its place.
+    """
     settings = original.settings
     silence_ticks_max = settings.election_timeout_ms_min / settings.tick_ms / 2
     return all(

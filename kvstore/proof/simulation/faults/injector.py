@@ -1,4 +1,4 @@
-"""Draws faults, one after another and several at a time, and ends them."""
+"""Injects random faults, which may overlap, and ends them."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from kvstore.proof.simulation.runtime.network import Conditions
 from kvstore.proof.simulation.shape import Guests, Profile
 
 _QUIET_S: Final = 1.0
-"""On average, before the first."""
+"""The mean time before the first fault."""
 _BUSY: Final = 0.5
 _BUSY_S: Final = 0.5
-"""How long clients are busy around each."""
+"""The duration of the burst of client operations around each fault."""
 
 
 class Injector:
-    """See the module."""
+    """Injects the faults of a profile at random times, and heals the cluster at the end."""
 
     def __init__(self, cluster: Cluster, clients: list[SimulatedClient], profile: Profile) -> None:
         random = cluster.kernel.random("faults")
@@ -33,7 +33,7 @@ class Injector:
         self._random = random
         self._names = list(profile.kinds)
         if len(self._names) > 1:
-            # A seed has some kinds often rather than all of them once.
+            # A seed injects a few kinds often, rather than all of them once.
             self._names = random.sample(self._names, random.randint(1, len(self._names)))
             self._names += [name for name in profile.always if name not in self._names]
         if cluster.shape.is_elastic:
@@ -41,7 +41,7 @@ class Injector:
         self._interval_s = random.choice((0.5, 1.0, 2.0, 4.0))
         self._start_s = 0.0
         if profile.guests is Guests.MIXED:
-            # The runs are short, and features meet only while calls get answers.
+            # These runs are short, and features interact only while calls get responses.
             self._start_s = 2 * cluster.shape.election_timeout_s * random.random()
             self._interval_s = max(self._interval_s, 1.0)
         self._going: dict[int, Undo] = {}
@@ -50,7 +50,7 @@ class Injector:
         self._next: Timer | None = None
 
     def start(self) -> None:
-        """Begins to draw."""
+        """Schedules the first fault."""
         if self._names:
             delay_s = self._start_s + self._random.expovariate(1 / _QUIET_S)
             self._next = self._cluster.kernel.after(delay_s, self._draw)
@@ -63,8 +63,10 @@ class Injector:
         kernel.after(random.uniform(0, _BUSY_S), lambda: self._inject(name))
 
     def _hurry(self) -> None:
-        """Faults show where something is under way: when one begins or ends, clients are busy. Not
-        all: those that were not do not know yet what has changed."""
+        """Has some clients start a burst, because faults expose bugs when requests are in flight.
+
+        The other clients stay idle, so that they do not yet know what has changed.
+        """
         for client in self._scene.clients:
             if self._random.random() < _BUSY:
                 client.hurry(_BUSY_S)
@@ -94,7 +96,10 @@ class Injector:
             undo()
 
     def end(self) -> list[str]:
-        """Ends all faults on a majority of the nodes, by names; the others stay without."""
+        """Ends all faults on at least a majority of the nodes, and returns their names.
+
+        The other nodes stay unavailable.
+        """
         self._has_ended = True
         if self._next is not None:
             self._next.cancel()
@@ -121,13 +126,13 @@ class Injector:
         unsound = soundness.unsound()
         machines = {name: node for name, node in cluster.machines.items() if node.is_member}
         majority = len(machines) // 2 + 1
-        # A scrub that is under way may still name a node whose damage was put right.
+        # A running scrub may still blame a node whose damage has been repaired.
         suspects = {name: None for name, node in machines.items() if node.damage is not None}
         doubtful = unsound | suspects
         if len(machines) - len(doubtful) >= majority and soundness.can_vote_without(doubtful):
             unsound = doubtful
         sound = [name for name in machines if name not in unsound]
-        # The map may count a node that has not heard of its place yet: then fewer are sound here.
+        # The map may count a node that does not yet know it has joined; then fewer are sound here.
         least = min(majority, len(sound))
         count = self._random.randint(least, len(sound)) if self._names else len(sound)
         if soundness.needs_everybody:
@@ -136,7 +141,7 @@ class Injector:
         for name in sound:
             if not soundness.can_vote_without(machines.keys() - chosen):
                 chosen.add(name)
-        # Whoever can be rebuilt has to be.
+        # Every node that can be rebuilt must be rebuilt.
         return [
             name
             for name, node in cluster.machines.items()
@@ -147,14 +152,19 @@ class Injector:
 
     @staticmethod
     def _find_rot(node: SimulatedNode) -> None:
-        """A start finds rot in a log; rot in an engine may stay hidden for long."""
+        """Kills a node with bit rot, so that its restart detects any rot in the log.
+
+        Rot in the engine could stay hidden for long, so it is repaired.
+        """
         if node.is_rotten:
             node.engine.mend()
             node.kill()
 
     def _leave_out(self, names: Iterable[str], healthy: list[str]) -> None:
-        """What is not healthy is down, hangs, or cannot be reached; but what is silently damaged
-        takes part, to be found."""
+        """Crashes, pauses or isolates the nodes in `names`.
+
+        Silently damaged nodes keep running, so that a scrub can find them.
+        """
         for name in names:
             node = self._cluster.machines[name]
             if node.damage is not None:

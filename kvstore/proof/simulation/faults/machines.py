@@ -13,16 +13,16 @@ _DISK_OPERATIONS: Final = ("write", "sync", "sync", "read", "create", "allocate"
 _IN_ENGINE: Final = 0.5
 _ROOM_BYTES_MAX: Final = (512, 4096, 16_384)
 _STALL_S: Final = (0.7, 1.25)
-"""Less than after which a disk counts as one that does not answer."""
+"""Shorter than the timeout after which a disk counts as stuck."""
 _VOTERS_MIN: Final = 3
-"""Of two that differ nobody can be named."""
+"""If only two replicas differ, a scrub cannot tell which is damaged."""
 _CLOCK_JUMP_S_MAX: Final = 30.0
 _WALL_JUMP_MS_MAX: Final = 86_400_000
 
 
 @fault("clock jump", "clocks")
 def clock_jump(scene: Scene) -> Undo | None:
-    """The clock of a node goes ahead at once."""
+    """Makes a node's monotonic clock jump ahead."""
     node = scene.a_node(State.RUNNING, State.PAUSED)
     if node is None or node.loop is None:
         return None
@@ -34,7 +34,7 @@ def clock_jump(scene: Scene) -> Undo | None:
 
 @fault("wall clock jump", "clocks", weight=0.5)
 def wall_clock_jump(scene: Scene) -> Undo | None:
-    """The wall clock of a node is set."""
+    """Sets a node's wall clock forward or back."""
     node = scene.random.choice(list(scene.cluster.machines.values()))
     node.wall_offset_ms += scene.random.randint(-_WALL_JUMP_MS_MAX, _WALL_JUMP_MS_MAX)
     return no_end
@@ -42,7 +42,7 @@ def wall_clock_jump(scene: Scene) -> Undo | None:
 
 @fault("slow disk", "disk")
 def slow_disk(scene: Scene) -> Undo | None:
-    """Writes of a node take long."""
+    """Slows down a node's disk writes."""
     slowness = scene.random.choice((10.0, 50.0, 1000.0))
     node = scene.random.choice(list(scene.cluster.machines.values()))
     node.speed.slowness *= slowness
@@ -55,7 +55,7 @@ def slow_disk(scene: Scene) -> Undo | None:
 
 @fault("stuck disk", "disk", lasts=3.0)
 def stuck_disk(scene: Scene) -> Undo | None:
-    """Writes of a node do not return for now."""
+    """Makes a node's disk writes hang."""
     node = scene.cluster.machines[scene.a_target()]
     node.speed.hangs += 1
 
@@ -67,7 +67,7 @@ def stuck_disk(scene: Scene) -> Undo | None:
 
 @fault("failing disk", "disk")
 def failing_disk(scene: Scene) -> Undo | None:
-    """One of the next operations on a disk fails."""
+    """Makes one of the next operations on a disk fail."""
     node = scene.a_node(State.RUNNING)
     if node is None:
         return None
@@ -79,16 +79,20 @@ def failing_disk(scene: Scene) -> Undo | None:
 
 @fault("full disk", "disk", lasts=6.0, weight=2.0)
 def full_disk(scene: Scene) -> Undo | None:
-    """A disk has room for little more, or for nothing: its node goes on without. Only one that is
-    no member yet needs room, to write down whose member it is."""
+    """Leaves a member's disk little or no free space; the node must keep running.
+
+    Nodes that have not yet joined are spared, as they need space to record their membership.
+    """
     members = [node for node in scene.nodes(State.RUNNING) if _is_member(node)]
     return _fill(scene, scene.random.choice(members)) if members else None
 
 
 @fault("bit rot", "disk", weight=0.2)
 def bit_rot(scene: Scene) -> Undo | None:
-    """In the engine, or in the log where it can be told from a torn write: in segments that others
-    follow."""
+    """Corrupts the engine or the log.
+
+    The last log segment is spared, because rot there cannot be told from a torn write.
+    """
     node = scene.a_node(State.RUNNING, State.PAUSED, State.DOWN)
     if node is None or not scene.cluster.soundness.may_lose_another(node.name):
         return None
@@ -114,7 +118,7 @@ def bit_rot(scene: Scene) -> Undo | None:
 
 @fault("silent damage", "disk", weight=2.0)
 def silent_damage(scene: Scene) -> Undo | None:
-    """A value of a follower changes in its engine, where scrubs look for it."""
+    """Changes a record in a follower's engine, for a scrub to find."""
     node = scene.a_node(State.RUNNING)
     if (
         node is None
@@ -141,7 +145,7 @@ def silent_damage(scene: Scene) -> Undo | None:
 
 @fault("crash", "disk", "crashes", weight=2.0)
 def crash(scene: Scene) -> Undo | None:
-    """The power of a node goes."""
+    """Cuts the power of a node."""
     node = scene.a_node(State.RUNNING, State.PAUSED)
     if node is None:
         return None
@@ -151,8 +155,10 @@ def crash(scene: Scene) -> Undo | None:
 
 @fault("stalled followers", "disk", weight=2.0)
 def stalled_followers(scene: Scene) -> Undo | None:
-    """Writes of all nodes but one that leads hang for a moment, as when they share a storage that
-    is busy. It is no reason to lead no more."""
+    """Briefly stalls the disks of all nodes but one leader, as busy shared storage would.
+
+    The leader must not step down because of this.
+    """
     followers = _followers(scene)
     if any(node.speed.hangs for node in followers):
         return None
@@ -169,7 +175,7 @@ def stalled_followers(scene: Scene) -> Undo | None:
 
 @fault("full followers", "disk", lasts=6.0)
 def full_followers(scene: Scene) -> Undo | None:
-    """The disks of all nodes but one that leads are full."""
+    """Fills the disks of all nodes but one leader."""
     undo = [_fill(scene, node) for node in _followers(scene) if _is_member(node)]
 
     def make_room() -> None:
@@ -181,7 +187,7 @@ def full_followers(scene: Scene) -> Undo | None:
 
 @fault("stalled engine", "disk", lasts=0.5, weight=2.0)
 def stalled_engine(scene: Scene) -> Undo | None:
-    """The engine of a node refuses what it is to apply, as it cannot keep up."""
+    """Makes a node's engine refuse writes, as in a RocksDB write stall."""
     engine = scene.cluster.machines[scene.a_target()].engine
     engine.stalls += 1
 
@@ -193,7 +199,7 @@ def stalled_engine(scene: Scene) -> Undo | None:
 
 @fault("crash after flush", "disk")
 def crash_after_flush(scene: Scene) -> Undo | None:
-    """The power of a node goes when its engine has been flushed, and the node does not know yet."""
+    """Cuts a node's power after its next engine flush, before the node learns of the flush."""
     node = scene.a_node(State.RUNNING)
     if node is not None:
         node.crashes_after_flush = True

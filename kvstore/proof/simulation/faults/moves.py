@@ -1,4 +1,4 @@
-"""Moves of partitions: no faults, but they have to go well while there are some."""
+"""Partition moves. They are not faults, but must succeed while faults occur."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from kvstore.proof.simulation.faults.scene import Scene, Undo, fault, no_end
 from kvstore.proof.simulation.runtime.machine import State
 
 _CANCELLED = 0.1
-"""Share of moves under way that are called back, when one of them is drawn."""
+"""The probability that a move in progress is cancelled when its partition is drawn."""
 _KEPT_MIN = 2
-"""Members that a group keeps, if it had as many."""
+"""Moves never shrink a group below this many members."""
 
 
 @fault("move", "moves", weight=12.0)
 def move(scene: Scene) -> Undo | None:
-    """A partition is given another member in place of one, or one more or less."""
+    """Replaces, adds or removes one member of a partition."""
     for node in scene.nodes(State.RUNNING):
         if not node.is_up or not node.host.replicas[META_GROUP].is_leader:
             continue
@@ -42,7 +42,7 @@ def _draw(scene: Scene, cluster_map: ClusterMap) -> MetaCommand | None:
         is_cancelled = info.coming and random.random() < _CANCELLED
         return CancelMove(info.partition, info.coming) if is_cancelled else None
     command = _a_move(random, cluster_map, info)
-    # Where data are lost, those that are left are needed.
+    # While some node has lost its data, all remaining replicas are needed.
     return None if command and not command.new and scene.cluster.soundness.unsound() else command
 
 

@@ -7,18 +7,18 @@ from kvstore.proof.simulation.faults.scene import Scene, Undo, both_ways, cut, f
 
 @fault("isolate", "network", "clocks", lasts=2.0, weight=2.0)
 def isolate(scene: Scene) -> Undo | None:
-    """A node is cut off from all others, with its clients or without them."""
+    """Cuts a node off from its peers, and sometimes from the clients too."""
     node = scene.a_target()
     others = [name for name in scene.machine_names() if name != node]
     if scene.random.random() < 0.5:
-        # Its clients still reach it: an old leader must not answer them from what it remembers.
+        # Clients still reach the node: a deposed leader must not serve them stale data.
         others = [name for name in scene.cluster.machines if name != node]
     return cut(scene, both_ways([node], others))
 
 
 @fault("split", "network", lasts=2.0, weight=2.0)
 def split(scene: Scene) -> Undo | None:
-    """All machines, clients too, fall into two sides."""
+    """Splits all machines, including clients, into two sides."""
     names = scene.machine_names()
     scene.random.shuffle(names)
     middle = scene.random.randint(1, max(1, len(names) - 1))
@@ -27,7 +27,7 @@ def split(scene: Scene) -> Undo | None:
 
 @fault("one way", "network", lasts=2.0, weight=2.0)
 def one_way(scene: Scene) -> Undo | None:
-    """A node hears others and is not heard by them, or the other way round."""
+    """Cuts some of a node's links in one direction only."""
     node = scene.a_target()
     others = [name for name in scene.cluster.machines if name != node]
     chosen = scene.random.sample(others, scene.random.randint(1, len(others))) if others else []
@@ -37,13 +37,13 @@ def one_way(scene: Scene) -> Undo | None:
 
 @fault("slow link", "network")
 def slow_link(scene: Scene) -> Undo | None:
-    """Some links of a node are slow."""
+    """Slows down some of a node's links."""
     return _worsen(scene, slowness=scene.random.choice((10.0, 100.0, 1000.0)), loss=0.0)
 
 
 @fault("lossy link", "network", lasts=2.0)
 def lossy_link(scene: Scene) -> Undo | None:
-    """Some links of a node lose much."""
+    """Makes some of a node's links lose many packets."""
     return _worsen(scene, slowness=1.0, loss=scene.random.choice((0.2, 0.5, 0.9)))
 
 
@@ -65,7 +65,7 @@ def _worsen(scene: Scene, *, slowness: float, loss: float) -> Undo | None:
 
 @fault("reset", "network")
 def reset(scene: Scene) -> Undo | None:
-    """A connection breaks."""
+    """Resets a connection."""
     machines = [*scene.clients, *scene.cluster.machines.values()]
     channels = [channel for machine in machines for channel in machine.channels]
     if not channels:
@@ -76,7 +76,7 @@ def reset(scene: Scene) -> Undo | None:
 
 @fault("client cut off", "network")
 def client_cut_off(scene: Scene) -> Undo | None:
-    """A client cannot reach some nodes."""
+    """Cuts a client off from some nodes."""
     client = scene.random.choice(scene.clients).name
     nodes = list(scene.cluster.machines)
     chosen = scene.random.sample(nodes, scene.random.randint(1, len(nodes)))
@@ -85,7 +85,7 @@ def client_cut_off(scene: Scene) -> Undo | None:
 
 @fault("client vanishes", "network")
 def client_vanishes(scene: Scene) -> Undo | None:
-    """A client's process ends in the middle of what it does."""
+    """Kills a client's process in the middle of its operations."""
     client = scene.random.choice(scene.clients)
     if client.loop is None:
         return None

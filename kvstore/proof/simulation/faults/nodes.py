@@ -1,4 +1,4 @@
-"""Faults of nodes: they end, hang, and are lost."""
+"""Faults of nodes: kills, stops, pauses and data loss."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _PLAIN: Final = 0.5
 
 @fault("kill", "crashes", lasts=0.3, weight=2.0)
 def kill(scene: Scene) -> Undo | None:
-    """A node's process is killed."""
+    """Kills a node's process."""
     node = scene.a_node(State.RUNNING, State.PAUSED)
     if node is None:
         return None
@@ -23,7 +23,7 @@ def kill(scene: Scene) -> Undo | None:
 
 @fault("crash all", "crashes", lasts=0.2, weight=0.5)
 def crash_all(scene: Scene) -> Undo | None:
-    """The power of all nodes goes at once."""
+    """Cuts the power of all nodes at once."""
     nodes = scene.nodes(State.RUNNING, State.PAUSED)
     for node in nodes:
         node.crash()
@@ -37,7 +37,7 @@ def crash_all(scene: Scene) -> Undo | None:
 
 @fault("kill leader", "crashes", lasts=0.3)
 def kill_leader(scene: Scene) -> Undo | None:
-    """The process of a leader is killed."""
+    """Kills a leader's process."""
     node = scene.a_leader()
     if node is None:
         return None
@@ -47,7 +47,7 @@ def kill_leader(scene: Scene) -> Undo | None:
 
 @fault("stop", "crashes")
 def stop(scene: Scene) -> Undo | None:
-    """A node is asked to stop, as for an upgrade."""
+    """Stops a node gracefully, as for an upgrade."""
     node = scene.a_node(State.RUNNING)
     if node is None:
         return None
@@ -57,8 +57,11 @@ def stop(scene: Scene) -> Undo | None:
 
 @fault("wipe", "crashes", weight=0.2)
 def wipe(scene: Scene) -> Undo | None:
-    """A node loses its data, and comes back: as if it were new, and has to be refused, or to be
-    given a new place. Some do not come back."""
+    """Erases a node's data.
+
+    The node restarts as if it were new and must be refused, or it rejoins as a new incarnation.
+    Some nodes never come back.
+    """
     node = scene.a_node(State.RUNNING, State.PAUSED, State.DOWN)
     cluster = scene.cluster
     if node is None or not cluster.soundness.may_lose_another(node.name):
@@ -77,7 +80,7 @@ def wipe(scene: Scene) -> Undo | None:
 @fault("long pause", "pauses", lasts=2.0)
 @fault("short pause", "pauses", lasts=0.2)
 def pause(scene: Scene) -> Undo | None:
-    """A node hangs."""
+    """Pauses a node."""
     node = scene.a_node(State.RUNNING)
     if node is None:
         return None
@@ -87,7 +90,7 @@ def pause(scene: Scene) -> Undo | None:
 
 @fault("pause leader", "pauses", lasts=1.5)
 def pause_leader(scene: Scene) -> Undo | None:
-    """A leader hangs."""
+    """Pauses a leader."""
     node = scene.a_leader()
     if node is None:
         return None
@@ -97,8 +100,10 @@ def pause_leader(scene: Scene) -> Undo | None:
 
 @fault("sleeping leader", "pauses", "clocks", lasts=2.0, weight=2.0)
 def sleeping_leader(scene: Scene) -> Undo | None:
-    """A leader sleeps and, when it wakes, hears nothing of its peers for a moment: it does not know
-    yet that others have gone on without it, and its clients still reach it."""
+    """Pauses a leader, and keeps it cut off from its peers for a moment after it resumes.
+
+    Clients still reach the old leader, which does not yet know that it was replaced.
+    """
     node = scene.a_leader()
     if node is None:
         return None
@@ -116,9 +121,11 @@ def sleeping_leader(scene: Scene) -> Undo | None:
 
 @fault("deposed leader", "network", weight=2.0)
 def deposed_leader(scene: Scene) -> Undo | None:
-    """A leader is cut off from its peers while its clients write to it, and comes back as soon as
-    others lead and have written: their entries take the place of its own, and whoever still waits
-    there must not be told that his was done."""
+    """Cuts a leader off from its peers while clients write to it.
+
+    The links heal about when a new leader has written entries that replace the old leader's.
+    Clients still waiting at the old leader must not be told that their writes succeeded.
+    """
     node = scene.a_leader()
     if node is None:
         return None

@@ -1,4 +1,4 @@
-"""Nodes come and go: no faults, but it has to go well while there are some."""
+"""Nodes join and leave. These changes are not faults, but must succeed while faults occur."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kvstore.proof.simulation.runtime.machine import State
 
 _NODES_MAX: Final = 8
 _FOR_GOOD: Final = 0.5
-"""Share of drains that nobody takes back."""
+"""Share of drains that are never undone."""
 _STRUCK: Final = 0.4
 _AT_LEADER: Final = 0.5
 _STRIKE_S: Final = (0.0, 5.0)
@@ -19,7 +19,7 @@ _DOWN_S: Final = (0.1, 2.0)
 
 @fault("join", "elastic", weight=3.0)
 def join(scene: Scene) -> Undo | None:
-    """A new node joins."""
+    """Adds a new node."""
     cluster = scene.cluster
     if (
         cluster.map is None
@@ -35,7 +35,7 @@ def join(scene: Scene) -> Undo | None:
 
 @fault("die", "elastic")
 def die(scene: Scene) -> Undo | None:
-    """A machine is gone for good: others take over what it held."""
+    """Destroys a machine for good, so that other nodes take over its replicas."""
     node = _a_member(scene, State.RUNNING, State.PAUSED, State.DOWN)
     if node is None or not scene.cluster.soundness.may_lose_another(node.name):
         return None
@@ -47,7 +47,7 @@ def die(scene: Scene) -> Undo | None:
 
 @fault("drain", "elastic", lasts=6.0, weight=2.0)
 def drain(scene: Scene) -> Undo | None:
-    """A node is drained; later it may hold partitions again."""
+    """Drains a node, and sometimes undrains it later."""
     node = _a_member(scene)
     if node is None or not scene.cluster.soundness.may_drain(node.name):
         return None
@@ -61,7 +61,7 @@ def drain(scene: Scene) -> Undo | None:
 
 @fault("remove", "elastic", weight=2.0)
 def remove(scene: Scene) -> Undo | None:
-    """A node is drained and removed. It is started again, and has to be refused."""
+    """Drains and removes a node, which must be refused when it restarts."""
     node = _a_member(scene)
     if node is None or not scene.cluster.soundness.may_drain(node.name):
         return None
@@ -72,7 +72,7 @@ def remove(scene: Scene) -> Undo | None:
 
 @fault("remove dead", "elastic", weight=2.0)
 def remove_dead(scene: Scene) -> Undo | None:
-    """A node that does not run is given up; it may come back all the same."""
+    """Removes a node that is not running. The node may still come back."""
     node = _a_member(scene, State.DOWN, State.PAUSED, State.LOST)
     if node is None:
         return None
@@ -82,14 +82,14 @@ def remove_dead(scene: Scene) -> Undo | None:
 
 @fault("pause balance", "elastic", lasts=4.0)
 def pause_balance(scene: Scene) -> Undo | None:
-    """Partitions are not moved for balance for a while."""
+    """Pauses rebalancing for a while."""
     operator = scene.cluster.operator
     operator.pause_balance()
     return operator.resume_balance
 
 
 def _strike_soon(scene: Scene, node: SimulatedNode) -> None:
-    """Now and then the power of `node`, or of one that leads something, goes in the middle."""
+    """Sometimes cuts the power of `node` or of a leader in the middle of the change."""
     random, kernel = scene.random, scene.cluster.kernel
     if random.random() > _STRUCK:
         return

@@ -1,4 +1,4 @@
-"""How a fault is declared, and the place where it happens."""
+"""The `fault` decorator, and the Scene on which faults act."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _AT_LEADERS: Final = 0.5
 
 Undo = Callable[[], None]
 Inject = Callable[["Scene"], Undo | None]
-"""Begins a fault and gives what ends it; None where there is nothing to do it to."""
+"""Starts a fault and returns the function that ends it, or None if there is no suitable target."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,21 +26,21 @@ class Kind:
 
     inject: Inject
     profiles: tuple[str, ...]
-    """Beside those that have all faults."""
+    """The profiles that include this fault, besides those that include all faults."""
     lasts: float
-    """Its mean length, in longest election timeouts."""
+    """The mean duration, in multiples of the maximum election timeout."""
     weight: float
-    """How often it comes, beside others."""
+    """The frequency relative to other kinds."""
 
 
 KINDS: Final[dict[str, Kind]] = {}
-"""By name, in the order in which they are declared."""
+"""All kinds of fault by name, in declaration order."""
 
 
 def fault(
     name: str, *profiles: str, lasts: float = 1.0, weight: float = 1.0
 ) -> Callable[[Inject], Inject]:
-    """Declares a kind of fault: the function below begins one."""
+    """Registers the decorated function as a kind of fault."""
 
     def declare(inject: Inject) -> Inject:
         KINDS[name] = Kind(inject, profiles, lasts, weight)
@@ -51,45 +51,45 @@ def fault(
 
 @dataclass(frozen=True, slots=True)
 class Scene:
-    """Where faults happen."""
+    """The cluster and clients on which faults act."""
 
     cluster: Cluster
     clients: list[SimulatedClient]
     random: Random
 
     def nodes(self, *states: State) -> list[SimulatedNode]:
-        """The nodes in one of `states`."""
+        """Returns the nodes in one of `states`."""
         return [node for node in self.cluster.machines.values() if node.state in states]
 
     def a_node(self, *states: State) -> SimulatedNode | None:
-        """One of them."""
+        """Returns a random node in one of `states`, or None."""
         found = self.nodes(*states)
         return self.random.choice(found) if found else None
 
     def a_leader(self) -> SimulatedNode | None:
-        """A running node that leads something."""
+        """Returns a random running node that leads a partition, or None."""
         leaders = [self.cluster.machines[name] for name in self.cluster.leader_names()]
         found = [node for node in leaders if node.state is State.RUNNING]
         return self.random.choice(found) if found else None
 
     def a_target(self) -> str:
-        """Any node, but more often than not one that leads: there faults have consequences."""
+        """Returns the name of a random node, preferring leaders, where faults matter most."""
         leader = self.a_leader()
         if leader is not None and self.random.random() < _AT_LEADERS:
             return leader.name
         return self.random.choice(list(self.cluster.machines))
 
     def machine_names(self) -> list[str]:
-        """Of all nodes and clients."""
+        """Returns the names of all nodes and clients."""
         return [*self.cluster.machines, *(client.name for client in self.clients)]
 
 
 def no_end() -> None:
-    """Some faults have no end."""
+    """Does nothing: the undo function of faults that need none."""
 
 
 def cut(scene: Scene, links: list[Link]) -> Undo:
-    """Lets nothing through on `links`."""
+    """Cuts `links`, and returns the function that heals them."""
     network = scene.cluster.network
     for source, target in links:
         network.cut(source, target)
@@ -102,5 +102,5 @@ def cut(scene: Scene, links: list[Link]) -> Undo:
 
 
 def both_ways(some: list[str], others: list[str]) -> list[Link]:
-    """The links between two sets of machines."""
+    """Returns the links between two sets of machines, in both directions."""
     return [link for a in some for b in others for link in ((a, b), (b, a))]

@@ -1,4 +1,4 @@
-"""The client's channel in simulation: connections that hang, break and come back, as gRPC's do."""
+"""The client's simulated channel: connections that hang, break and reconnect like gRPC's."""
 
 from __future__ import annotations
 
@@ -27,26 +27,26 @@ class _State(Enum):
     CONNECTING = auto()
     READY = auto()
     FAILED = auto()
-    """Until the backoff is over: then it connects again."""
+    """Lasts until the backoff is over and the channel reconnects."""
     CLOSED = auto()
 
 
 class Connection:
-    """One connection of a channel to one life of a server."""
+    """A connection from a channel to one server process."""
 
     __slots__ = ("calls", "is_broken", "server", "visits")
 
     def __init__(self, server: SimulatedServer) -> None:
         self.server = server
         self.calls: dict[int, asyncio.Future[Answered]] = {}
-        """Those under way, by number."""
+        """The calls in flight, by number."""
         self.visits: dict[Any, Any] = {}
-        """See ServedCall."""
+        """The server's per-connection state about the caller, as in `ServedCall`."""
         self.is_broken = False
 
 
 class SimulatedChannel:
-    """See Channel."""
+    """Implements `Channel` over the simulated network."""
 
     def __init__(
         self,
@@ -77,17 +77,17 @@ class SimulatedChannel:
     # Channel
 
     def is_ready(self) -> bool:
-        """See Channel."""
+        """Returns whether the channel is connected, and starts connecting if it is idle."""
         if self._state is _State.IDLE:
             self._connect()
         return self._state is _State.READY
 
     def is_down(self) -> bool:
-        """See Channel."""
+        """Returns whether the last connection attempt failed."""
         return self._state is _State.FAILED
 
     async def connected(self, timeout_s: float) -> bool:
-        """See Channel."""
+        """Waits up to `timeout_s` for a connection, and returns whether there is one."""
         try:
             async with asyncio.timeout(timeout_s):
                 while not self.is_ready():
@@ -99,11 +99,11 @@ class SimulatedChannel:
         return True
 
     async def close(self) -> None:
-        """See Channel."""
+        """Closes the channel and cancels its calls."""
         self.end()
 
     def end(self) -> None:
-        """The same at once."""
+        """Closes the channel and cancels its calls, synchronously."""
         self._move(_State.CLOSED)
         connection, self._connection = self._connection, None
         if connection is not None:
@@ -116,7 +116,7 @@ class SimulatedChannel:
     # Connecting
 
     def _connect(self) -> None:
-        """Knocks; the answer says that somebody listens, and who."""
+        """Sends a connection request. The reply says which server is listening, if any."""
         self._attempt += 1
         attempt = self._attempt
         self._target = self._directory.machine_at(self._address)
@@ -125,12 +125,12 @@ class SimulatedChannel:
         self._loop.call_later(CONNECT_TIMEOUT_S, self._fail, attempt)
 
     def _knock(self, attempt: int) -> None:
-        """At the other machine. A process that is paused still has its system accept for it."""
+        """Handles a connection request at the target. The OS accepts even for a paused process."""
         if not self._directory.is_on(self._target):
-            return  # Nobody answers at all.
+            return  # A machine without power does not reply.
         server = self._directory.server_on(self._target)
         answer: Callback = partial(self._fail, attempt)
-        # Two nodes may have swapped their addresses while the knock was under way.
+        # Two nodes may have swapped addresses while the request was in flight.
         if server is not None and self._directory.machine_at(self._address) == self._target:
             answer = partial(self._establish, attempt, server)
         self._send_back(answer)
@@ -154,7 +154,7 @@ class SimulatedChannel:
             self._connect()
 
     def _lose(self, connection: Connection, reason: str) -> None:
-        """The connection broke: all that was under way on it has an unknown end."""
+        """Marks the connection as broken. The calls in flight fail with an unknown outcome."""
         if connection.is_broken:
             return
         connection.is_broken = True
@@ -180,7 +180,7 @@ class SimulatedChannel:
     # Calls
 
     async def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
-        """See Channel."""
+        """Makes a unary call and returns its response. Raises CallFailed if it fails."""
         answer = await self.call_path(method.path, request.SerializeToString(), timeout_s)
         return method.response.FromString(answer)
 
@@ -214,14 +214,14 @@ class SimulatedChannel:
         return answered
 
     def _send(self, connection: Connection, deliver: Callback) -> None:
-        """To the server of the connection, on its loop."""
+        """Sends `deliver` to the connection's server, to run on the server's loop."""
         lose = partial(self._lose, connection, "connection timed out")
 
         def arrive() -> None:
             if self._directory.server_on(self._target) is connection.server:
                 connection.server.loop.deliver(deliver)
             elif self._directory.is_on(self._target):
-                # Another life of the node: its system does not know the connection.
+                # The node has restarted, and its OS does not know the connection.
                 self._send_back(partial(self._lose, connection, "connection reset"))
             else:
                 self._loop.call_later(STREAM_TIMEOUT_S, lose)
@@ -231,7 +231,7 @@ class SimulatedChannel:
         )
 
     def _send_back(self, deliver: Callback) -> None:
-        """From the other machine to this process."""
+        """Sends `deliver` from the target machine to this process."""
         self._network.send_on_stream(
             self._target, self._machine, lambda: self._loop.deliver(deliver)
         )
@@ -253,7 +253,7 @@ class SimulatedChannel:
             future.set_result(answered)
 
     def _cancel(self, connection: Connection, call: int) -> None:
-        """Nobody waits for the answer any more; the other side is told, if that gets through."""
+        """Sends the cancellation of a call to the server. The cancellation may be lost."""
 
         def arrive() -> None:
             if self._directory.server_on(self._target) is connection.server:
@@ -264,7 +264,7 @@ class SimulatedChannel:
         self._network.send_on_stream(self._machine, self._target, arrive)
 
     def reset(self, reason: str) -> None:
-        """Breaks the connection, if there is one: a fault, or the end of this process."""
+        """Breaks the connection, if any, because of a fault or because this process ended."""
         connection = self._connection
         if connection is not None:
             for call in connection.calls:

@@ -1,16 +1,16 @@
-"""A file system in memory that forgets, like a disk, what was not synced.
+"""An in-memory file system that, like a disk, loses what was not synced.
 
-What the running process sees and what would survive a power cut are kept apart: each file has its
-bytes as they are read and as they are on "stable storage", and between them the writes that wait
-for a sync; each folder has its names in the same two states.
+It keeps what the running process sees apart from what would survive a power cut. Each file has its
+visible bytes, its durable bytes, and the writes that are waiting for a sync. Each folder keeps its
+names in the same way.
 
-`crash(random)` cuts the power: a random part of what waited got through, down to single bytes of a
-write; without a random source nothing did. `restart()` only ends the process: the system still has
-everything in memory. Handles from before either fail.
+`crash(random)` cuts the power: a random part of the unsynced writes survives, down to single bytes.
+Without a random source, none of them survives. `restart()` ends only the process, and the OS keeps
+its cache. Both invalidate open handles.
 
-Failures are asked for in advance (`fail`), stay until a crash (`fail_all_after`) or come from a
-bound on space (`capacity_bytes`). As on Linux, a failed sync forgets which writes waited: the next
-sync succeeds and does not save them.
+Failures are scheduled for one call (`fail`), last until a crash (`fail_all_after`), or come from
+limited space (`capacity_bytes`). As on Linux, a failed sync discards the pending writes: the next
+sync succeeds without saving them.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from dataclasses import dataclass, field
 from random import Random
 
 _PIECE_BYTES = 64
-"""What of a write gets through or not as one; less than a disk's sector, so harder than a disk."""
+"""The unit in which writes are torn. It is smaller than a sector, so harsher than a real disk."""
 _UNBOUNDED_BYTES = 1 << 62
 
 
 @dataclass(slots=True)
 class _Change:
-    """One change to a file that waits for a sync: bytes at an offset, or a new size."""
+    """An unsynced change to a file: bytes at an offset, or a new size."""
 
     offset: int
     data: bytes
@@ -47,16 +47,16 @@ class _Change:
 
 @dataclass(slots=True)
 class _Node:
-    """A file, whatever its names."""
+    """A file, independent of its names (an inode)."""
 
     content: bytearray = field(default_factory=bytearray)
     durable: bytearray = field(default_factory=bytearray)
     waiting: list[_Change] = field(default_factory=list)
     rot: dict[int, int] = field(default_factory=dict)
-    """Bits that the disk turns when it is read, by offset, until they are written again."""
+    """By offset: the bits that reads return flipped, until that byte is written again."""
 
     def read_rotten(self, offset: int, length: int) -> bytes:
-        """The bytes as the disk returns them."""
+        """Returns the bytes with the bit rot applied."""
         data = self.content[offset : offset + length]
         for place, bits in self.rot.items():
             if offset <= place < offset + len(data):
@@ -66,7 +66,7 @@ class _Node:
 
 @dataclass(slots=True)
 class _NameChange:
-    """The change that one create, rename or remove makes to the names of a folder, at once."""
+    """The atomic change that one create, rename or remove makes to the names in a folder."""
 
     gone: str | None
     name: str | None
@@ -98,16 +98,18 @@ class _Fault:
 
 
 class MemoryFileSystem:
-    """See the module. Paths are absolute or not, as long as they are written alike."""
+    """Implements `FileSystem` in memory, with simulated power cuts and I/O errors.
+
+    Paths may be absolute or relative, but are not normalized.
+    """
 
     def __init__(self, capacity_bytes: int | None = None) -> None:
         self.capacity_bytes = capacity_bytes
         self.operations = 0
-        """Calls so far that change or sync something: where a fault can be placed."""
+        """The number of modifying or syncing calls so far; each is a place for a fault."""
         self.life = 0
         self.is_watched = False
-        """While it is, nothing fails, is counted or reads rotten: somebody looks on who is no part
-        of what goes on."""
+        """While set, nothing fails, is counted or shows bit rot, because a checker is reading."""
         self._folders: dict[str, _Folder] = {"/": _Folder(), "": _Folder()}
         self._locks: set[str] = set()
         self._faults: list[_Fault] = []
@@ -116,7 +118,7 @@ class MemoryFileSystem:
     # FileSystem
 
     def open(self, path: str, *, create: bool = False) -> MemoryFile:
-        """See FileSystem."""
+        """Opens a file or, with `create`, creates a file that must not exist yet."""
         folder, name = self._place(path)
         if path in self._folders:
             raise _error(errno.EISDIR, path)
@@ -132,7 +134,7 @@ class MemoryFileSystem:
         return MemoryFile(self, node, path)
 
     def list(self, folder: str) -> list[str]:
-        """See FileSystem."""
+        """Returns the sorted names of the files and folders in `folder`."""
         names = list(self._folder(folder).names)
         prefix = folder.rstrip("/") + "/"
         inner = [each for each in self._folders if each.startswith(prefix) and each != "/"]
@@ -141,7 +143,7 @@ class MemoryFileSystem:
         )
 
     def exists(self, path: str) -> bool:
-        """See FileSystem."""
+        """Returns whether there is a file or folder at `path`."""
         if path in self._folders:
             return True
         try:
@@ -151,7 +153,7 @@ class MemoryFileSystem:
         return name in folder.names
 
     def make_folder(self, path: str) -> None:
-        """See FileSystem."""
+        """Creates a folder and its parents, unless it exists."""
         if path in self._folders:
             return
         parent = posixpath.dirname(path)
@@ -162,7 +164,7 @@ class MemoryFileSystem:
         self._folders[path] = _Folder()
 
     def rename(self, source: str, target: str) -> None:
-        """See FileSystem. A folder moves with all in it, and at once for good."""
+        """Renames a file or a folder. Renaming a folder is durable at once."""
         if source in self._folders:
             self._rename_folder(source, target)
             return
@@ -187,18 +189,18 @@ class MemoryFileSystem:
             self._folders[target + path[len(source) :]] = self._folders.pop(path)
 
     def remove_folder(self, path: str) -> None:
-        """See FileSystem. At once for good."""
+        """Removes a folder with its contents. The removal is durable at once."""
         self._folder(path)
         self.check("remove", path)
         for each in self._below(path):
             del self._folders[each]
 
     def _below(self, path: str) -> Sequence[str]:
-        """The folder at `path` and those in it."""
+        """Returns the folder at `path` and all folders below it."""
         return [each for each in self._folders if each == path or each.startswith(path + "/")]
 
     def remove(self, path: str) -> None:
-        """See FileSystem."""
+        """Removes a file. The removal is durable once the folder is synced."""
         folder, name = self._place(path)
         if name not in folder.names:
             raise _error(errno.ENOENT, path)
@@ -206,7 +208,7 @@ class MemoryFileSystem:
         folder.change(_NameChange(name, None, None))
 
     def sync_folder(self, path: str) -> None:
-        """See FileSystem."""
+        """Makes the names in a folder durable."""
         folder = self._folder(path)
         self.check("sync_folder", path)
         for change in folder.waiting:
@@ -214,14 +216,14 @@ class MemoryFileSystem:
         folder.waiting.clear()
 
     def free_bytes(self, path: str) -> int:
-        """See FileSystem."""
+        """Returns the space that is left under `capacity_bytes`."""
         self._folder(path)
         if self.capacity_bytes is None:
             return _UNBOUNDED_BYTES
         return max(0, self.capacity_bytes - self.used_bytes)
 
     def lock(self, path: str, holder: bytes) -> MemoryLock:
-        """See FileSystem."""
+        """Locks a file and writes `holder` into it. Raises OSError if it is already locked."""
         if not self.exists(path):
             self.open(path, create=True).close()
         if path in self._locks:
@@ -237,23 +239,24 @@ class MemoryFileSystem:
         self._locks.add(path)
         return MemoryLock(self, path)
 
-    # What tests do to it
+    # Fault injection and helpers for tests
 
     def fail(self, operation: str, error: int = errno.EIO, *, after: int = 0) -> None:
-        """Lets one call fail: of the next ones of that name, the first after `after` others.
+        """Makes one future call of `operation` fail, after `after` successful ones.
 
-        Names: create, write, sync, allocate, truncate, read, rename, remove, make_folder,
-        sync_folder. A write that fails has written its first half.
+        The operations are create, write, sync, allocate, truncate, read, rename, remove,
+        make_folder and sync_folder. A failing write still writes its first half.
         """
         self._faults.append(_Fault(operation, after, error))
 
     def fail_all_after(self, operations: int) -> None:
-        """After so many more operations that change or sync something, everything fails: the
-        power is going. Ends with `crash`."""
+        """Lets `operations` more modifying or syncing calls succeed, then fails all until
+        `crash`.
+        """
         self._fail_all_after = self.operations + operations
 
     def crash(self, random: Random | None = None) -> None:
-        """Cuts the power and starts again; see the module."""
+        """Cuts the power and restarts. With `random`, part of the unsynced changes survives."""
         nodes: dict[int, _Node] = {}
         for folder in self._folders.values():
             kept = 0 if random is None else random.randint(0, len(folder.waiting))
@@ -271,48 +274,48 @@ class MemoryFileSystem:
         self.restart()
 
     def restart(self) -> None:
-        """Ends the process and starts another; nothing is lost but handles, locks and faults."""
+        """Simulates a process restart, which drops only handles, locks and scheduled faults."""
         self.life += 1
         self._locks.clear()
         self._faults.clear()
         self._fail_all_after = None
 
     def contents(self, path: str) -> bytes:
-        """The present content of a file."""
+        """Returns the current content of a file."""
         return bytes(self._node(path).content)
 
     def replace(self, path: str, content: bytes) -> None:
-        """Puts other bytes into a file, on stable storage too: damage, or another's work."""
+        """Durably replaces a file's content, to simulate damage or another program's writes."""
         node = self._node(path)
         node.content = bytearray(content)
         node.durable = bytearray(content)
         node.waiting.clear()
 
     def rot(self, path: str, offset: int, bits: int) -> None:
-        """Lets the byte at `offset` be read with those bits turned, from now on."""
+        """Makes reads of the byte at `offset` return `bits` flipped."""
         self._node(path).rot[offset] = bits
 
     def put(self, path: str, content: bytes) -> None:
-        """Makes a file, on stable storage."""
+        """Creates a durable file with `content`."""
         folder, name = self._place(path)
         folder.names[name] = folder.durable[name] = _Node()
         self.replace(path, content)
 
     def mend(self) -> None:
-        """Calls off all failures that were asked for, and gives room."""
+        """Cancels all scheduled failures and removes the capacity limit."""
         self._faults.clear()
         self._fail_all_after = None
         self.capacity_bytes = None
 
     @property
     def used_bytes(self) -> int:
-        """The size of all files."""
+        """The total size of all files."""
         return sum(
             len(each.content) for folder in self._folders.values() for each in folder.names.values()
         )
 
     def copy(self) -> MemoryFileSystem:
-        """A second one with the same files, all on stable storage."""
+        """Returns a file system with the same files, all of them durable."""
         twin = MemoryFileSystem(self.capacity_bytes)
         for path, folder in self._folders.items():
             twin._folders[path] = _Folder()
@@ -323,10 +326,10 @@ class MemoryFileSystem:
                 twin._folders[path].durable[name] = copied
         return twin
 
-    # What its files ask
+    # Used by open files and locks
 
     def check(self, operation: str, path: str) -> None:
-        """Counts an operation and raises the failure that was asked for."""
+        """Counts an operation, and raises the failure that is scheduled for it, if any."""
         if self.is_watched:
             return
         if operation != "read":
@@ -348,7 +351,7 @@ class MemoryFileSystem:
             raise _error(errno.ENOSPC, path)
 
     def unlock(self, path: str) -> None:
-        """Lets go of a lock."""
+        """Releases the lock on `path`."""
         self._locks.discard(path)
 
     def _folder(self, path: str) -> _Folder:
@@ -366,7 +369,7 @@ class MemoryFileSystem:
 
 
 class MemoryFile:
-    """See File."""
+    """Implements `File` for a MemoryFileSystem."""
 
     def __init__(self, files: MemoryFileSystem, node: _Node, path: str) -> None:
         self._files = files
@@ -376,7 +379,7 @@ class MemoryFile:
         self._closed = False
 
     def pread(self, length: int, offset: int) -> bytes:
-        """See File."""
+        """Reads up to `length` bytes at `offset`, with any bit rot."""
         self._check("read")
         node = self._node
         if node.rot and not self._files.is_watched:
@@ -384,7 +387,7 @@ class MemoryFile:
         return bytes(node.content[offset : offset + length])
 
     def pwritev(self, parts: Sequence[bytes], offset: int) -> None:
-        """See File."""
+        """Writes `parts` at `offset`. An injected failure leaves the first half written."""
         data = b"".join(parts)
         if not data:
             return
@@ -398,7 +401,7 @@ class MemoryFile:
         self._change(_Change(offset, data))
 
     def sync(self) -> None:
-        """See File."""
+        """Makes pending writes durable. As on Linux, a failed sync discards them."""
         try:
             self._check("sync")
         except OSError:
@@ -410,24 +413,24 @@ class MemoryFile:
         self._node.waiting.clear()
 
     def allocate(self, length: int) -> None:
-        """See File."""
+        """Extends the file to at least `length` bytes."""
         self._check("allocate")
         if length > len(self._node.content):
             self._files.check_space(self._node, length, self._path)
             self._change(_Change(0, b"", length))
 
     def truncate(self, length: int) -> None:
-        """See File."""
+        """Sets the size of the file."""
         self._check("truncate")
         self._files.check_space(self._node, length, self._path)
         self._change(_Change(0, b"", length))
 
     def size(self) -> int:
-        """See File."""
+        """Returns the size of the file."""
         return len(self._node.content)
 
     def close(self) -> None:
-        """See File."""
+        """Closes the file without syncing it."""
         self._closed = True
 
     @property
@@ -449,7 +452,7 @@ class MemoryFile:
 
 
 class MemoryLock:
-    """See Lock."""
+    """Implements `Lock` for a MemoryFileSystem."""
 
     def __init__(self, files: MemoryFileSystem, path: str) -> None:
         self._files = files
@@ -457,7 +460,7 @@ class MemoryLock:
         self._life = files.life
 
     def release(self) -> None:
-        """See Lock."""
+        """Releases the lock, unless a restart has already done so."""
         if self._life == self._files.life:
             self._files.unlock(self._path)
         self._life = -1
@@ -475,8 +478,9 @@ def _resize(content: bytearray, size: int) -> None:
 
 
 def _apply_torn(change: _Change, content: bytearray, random: Random) -> None:
-    """A change that waited when the power went: all of it, nothing, or some of its pieces,
-    each of which may itself end early.
+    """Applies a change that a power cut interrupted.
+
+    All of it survives, or nothing, or some of its pieces, each of which may be cut short.
     """
     txn_status = random.random()
     if txn_status < 0.3:

@@ -1,4 +1,4 @@
-"""The engine of a simulated node: the one in memory, which can refuse writes and be damaged."""
+"""The engine of a simulated node, which can stall writes and be silently damaged."""
 
 from __future__ import annotations
 
@@ -16,30 +16,33 @@ from kvstore.storage.engine.keys import Section, section_end, section_prefix
 from kvstore.storage.state.position import load_generation
 
 SPARED: Final = b"{bank}"
-"""Keys that begin so are left alone. Transactions read them, and the replica keeps what was read
-for their clients: the damage would live on there."""
+"""Keys with this prefix are never damaged.
+
+Transactions read them, and the replica stores the results for its clients, so the damage would
+persist there.
+"""
 _EXPIRY: Final = 4
-"""Its place in the header."""
+"""The position of the expiry time in a record's header."""
 _NEVER_MS: Final = 1 << 62
-"""No clock gets so far. With an end in the past, the damaged key would be gone for clients."""
+"""An expiry time that no clock reaches. A time in the past would hide the key from clients."""
 
 
 class SimulatedEngine(MemoryEngine):
-    """The engine in memory, which can also refuse writes for a while."""
+    """An in-memory engine that can also refuse writes for a while."""
 
     def __init__(self) -> None:
         super().__init__()
         self.stalls = 0
-        """How many reasons there are to refuse writes, as RocksDB does while it cannot keep up."""
+        """The number of active faults that make the engine refuse writes, as in a write stall."""
 
         self.on_caught_up: Callable[[], object] = lambda: None
-        """Called with the first write after refused ones."""
+        """Called on the first successful write after a stall."""
         self.refusals = 0
-        """Writes that were refused."""
+        """The number of refused writes."""
         self._is_behind = False
 
     def write(self, batch: WriteBatch) -> None:
-        """See Engine."""
+        """Writes `batch`. Raises ResourceExhausted during a stall."""
         if self.stalls:
             self.refusals += 1
             self._is_behind = True
@@ -50,18 +53,17 @@ class SimulatedEngine(MemoryEngine):
             self.on_caught_up()
 
     def alter(self, batch: WriteBatch) -> None:
-        """Writes what is no write of the node, stall or not."""
+        """Writes `batch` on behalf of the simulation, even during a stall."""
         super().write(batch)
 
 
 class SilentDamage:
-    """A value in one replica's state that is not what was written, and nothing tells.
+    """A record in one replica's state that was changed without any error being reported.
 
-    What changes is when a key without a lifetime is said to end, which only its record says:
-    clients go on seeing what they wrote, so that whatever else they see is still a fault. Keys that
-    get a lifetime later are left alone.
-
-    The history of changes may have copies, as the record that a write replaced.
+    The damage gives a key without a TTL an expiry time, which is stored only in its record. Clients
+    still see what they wrote, so any other anomaly they see is still a bug. Keys that get a TTL
+    later are spared. The change history may hold copies of the damaged record, as the previous
+    value of a write.
     """
 
     __slots__ = ("_generation", "_key", "group")
@@ -75,7 +77,7 @@ class SilentDamage:
     def inflict(
         cls, engine: SimulatedEngine, group: GroupId, random: Random
     ) -> SilentDamage | None:
-        """Changes a record of `group`; None where there is none that it may change."""
+        """Damages a record of `group`. Returns None if no record is eligible."""
         generation = load_generation(engine, group).number
         start, end = _bounds(group, generation, Section.DATA)
         page = engine.scan(start, end, limit=1000, bytes_max=1 << 20)
@@ -91,12 +93,12 @@ class SilentDamage:
         return damage
 
     def is_in(self, engine: SimulatedEngine) -> bool:
-        """Whether it is there: a write, a crash or a snapshot may have put it right."""
+        """Returns whether the damage remains. A write, crash or snapshot may have repaired it."""
         (record,) = engine.get_many([self._key])
         return (record is not None and _is_mortal(record)) or bool(self._copies(engine))
 
     def mend(self, engine: SimulatedEngine) -> None:
-        """Puts it right."""
+        """Repairs the damage, including its copies in the change history."""
         if not self.is_in(engine):
             return
         batch = engine.new_batch()
@@ -108,7 +110,7 @@ class SilentDamage:
         self._write(engine, 0)
 
     def _copies(self, engine: SimulatedEngine) -> dict[bytes, Events]:
-        """The changes that replaced a damaged record, by their keys in the engine."""
+        """Returns the events that replaced the damaged record, by engine key."""
         start, end = _bounds(self.group, self._generation, Section.EVENTS)
         page = engine.scan(start + b"\0", end, limit=1 << 20, bytes_max=1 << 30)
         entries = zip(page.keys, map(decode_events, page.values), strict=True)
@@ -132,7 +134,7 @@ def _bounds(group: GroupId, generation: int, section: Section) -> tuple[bytes, b
 
 
 def _is_mortal(record: bytes) -> bool:
-    """Whether it has a lifetime."""
+    """Returns whether the record has a TTL."""
     expiry_ms: int = HEADER.unpack_from(record)[_EXPIRY]
     return expiry_ms != 0
 

@@ -1,8 +1,8 @@
-"""Virtual time: one queue of everything that is going to happen, for all processes of a run.
+"""Virtual time: a single queue of future events for all processes of a run.
 
-Nothing waits and nothing runs beside anything else. Time stands still while a callback runs and
-then jumps to the next one. What is due at the same time runs in the order in which it was asked
-for, so a run follows from its seed alone.
+Nothing blocks and nothing runs concurrently. Time stands still while a callback runs, and then
+jumps to the next event. Events that are due at the same time run in the order in which they were
+scheduled, so the seed alone determines a run.
 """
 
 from __future__ import annotations
@@ -19,35 +19,35 @@ from kvstore.proof.simulation.runtime.trace import Field, Trace
 
 NS_PER_S: Final = 1_000_000_000
 _CALLBACKS_PER_INSTANT_MAX: Final = 100_000
-"""Of virtual time. More is a livelock: something asks to run again and again."""
+"""More callbacks than this in one instant of virtual time count as a livelock."""
 
 Callback = Callable[[], object]
 
 
 class Process(Protocol):
-    """Whose clock may jump, and what is ended with the run."""
+    """A simulated process, whose clock may jump and which is ended with the run."""
 
     def bury(self) -> None:
-        """Ends the process, and what it left behind."""
+        """Ends the process and cleans up what it left behind."""
         ...
 
 
 class Due:
-    """An event that is due."""
+    """A scheduled event."""
 
     __slots__ = ()
 
     def is_of(self, process: Process) -> bool:
-        """Whether it is something that `process` does, and not the world."""
+        """Returns whether the event belongs to `process`."""
         return False
 
     def run(self) -> None:
-        """Its time has come: it happens, or not any more, or its process keeps it for later."""
+        """Runs the event, unless it was cancelled or its process is paused or dead."""
         raise NotImplementedError
 
 
 class Timer(Due):
-    """An event that belongs to no process; may be called off."""
+    """A cancellable event that belongs to no process."""
 
     __slots__ = ("callback",)
 
@@ -55,57 +55,57 @@ class Timer(Due):
         self.callback: Callback | None = callback
 
     def run(self) -> None:
-        """See Due."""
+        """Calls the callback outside any event loop, unless it was cancelled."""
         if self.callback is not None:
             asyncio._set_running_loop(None)
             self.callback()
 
     def cancel(self) -> None:
-        """Lets it not happen."""
+        """Cancels the event."""
         self.callback = None
 
 
 class Kernel:
-    """See the module."""
+    """The scheduler of a run: it owns virtual time, the event queue and all randomness."""
 
     def __init__(self, seed: int, trace: Trace) -> None:
         self.now_ns = 0
         self.violation: Exception | None = None
-        """The first one; the run ends with it."""
+        """The first violation, which ends the run."""
         self.trace: Final = trace
         self.processes: Final[list[Process]] = []
-        """All that ever were, for `end`."""
+        """All processes that were ever started, for `end`."""
         self._seed = seed
         self._order = 0
         self._ready: deque[Due] = deque()
-        # When, and in which order it was asked for.
+        # A heap ordered by due time, then by scheduling order.
         self._timers: list[tuple[int, int, Due]] = []
         self.soon: Final[Callable[[Due], None]] = self._ready.append
-        """Lets something happen now, after all that was asked for before."""
+        """Schedules an event for the current instant, after those that are already scheduled."""
 
     def random(self, purpose: str) -> Random:
-        """A source of its own for each purpose: one more draw for one changes no other."""
+        """Returns a separate random source per purpose, so that extra draws affect no other."""
         return Random(f"{self._seed}/{purpose}")
 
     def note(self, kind: str, *fields: Field) -> None:
-        """An event, now."""
+        """Records an event in the trace at the current time."""
         self.trace.note(self.now_ns, kind, fields)
 
     def fail(self, violation: Exception) -> None:
-        """Ends the run, unless another violation has already."""
+        """Ends the run with `violation`, unless an earlier one has already ended it."""
         if self.violation is None:
             self.violation = violation
 
-    # Asking for something to happen
+    # Scheduling
 
     def at(self, when_ns: int, due: Due) -> None:
-        """Lets something happen at that time."""
+        """Schedules `due` for `when_ns`, or for now if that time has passed."""
         self._order += 1
         when_ns = max(when_ns, self.now_ns)
         heappush(self._timers, (when_ns, self._order, due))
 
     def after(self, delay_s: float, callback: Callback) -> Timer:
-        """The world does something after `delay_s`."""
+        """Schedules `callback` to run after `delay_s`, outside any process."""
         self._order += 1
         timer = Timer(callback)
         when_ns = self.now_ns + (int(delay_s * NS_PER_S) if delay_s > 0 else 0)
@@ -113,7 +113,7 @@ class Kernel:
         return timer
 
     def hasten(self, process: Process, by_ns: int) -> None:
-        """The clock of `process` jumped ahead: its timers are due so much earlier."""
+        """Brings the timers of `process` forward, because its clock jumped ahead."""
         self._timers = [
             (max(self.now_ns, when_ns - by_ns), order, due)
             if due.is_of(process)
@@ -125,7 +125,7 @@ class Kernel:
     # Running
 
     def run_until(self, end_ns: int, condition: Callable[[], bool] | None = None) -> bool:
-        """Runs everything up to `end_ns`, or until `condition` holds; whether it did.
+        """Runs events until `end_ns` or until `condition` holds, and returns whether it holds.
 
         Raises the first violation.
         """
@@ -135,8 +135,7 @@ class Kernel:
             asyncio._set_running_loop(None)
 
     def end(self) -> None:
-        """Ends all processes; nothing runs after that. Errors that nobody had looked at are a
-        violation then, too."""
+        """Ends all processes. A task exception that was never retrieved becomes a violation."""
         for process in self.processes:
             process.bury()
         self._ready.clear()

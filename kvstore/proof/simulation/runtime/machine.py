@@ -20,65 +20,68 @@ if TYPE_CHECKING:
     from kvstore.proof.simulation.cluster import Cluster
 
 LOAD_USER: Final = "load"
-"""Where nodes ask who calls: a user who may read and write all keys."""
+"""With auth on, the user who may read and write all keys."""
 _WALL_MS: Final = 1_700_000_000_000
 _START_S: Final = 1_000.0
 
 
 @unique
 class State(Enum):
-    """Of a node's process."""
+    """The state of a node's process."""
 
     RUNNING = auto()
     PAUSED = auto()
     DOWN = auto()
-    """It can be started."""
+    """The node can be started."""
     LOST = auto()
-    """It will never be started again: what it had may have been the last copy."""
+    """The node will never start again. Its data may have been the last copy."""
 
 
 class Machine:
-    """See the module. It is the `Clock` of its process."""
+    """A machine that runs one process at a time, and implements `Clock` for that process."""
 
     def __init__(self, kernel: Kernel, name: str) -> None:
         self.kernel: Final = kernel
         self.name: Final = name
         self.rate = 1.0
-        """Of its clock: local seconds in a second; holds from the next process on."""
+        """The clock rate, in local seconds per virtual second. Takes effect on the next process."""
         self._boot_rate = 1.0
         self.wall_offset_ms = 0
-        """The error of its wall clock."""
+        """The error of the wall clock."""
         self.loop: ProcessLoop | None = None
-        """Of the process; None where none runs."""
+        """The event loop of the process, or None if no process is running."""
         self.channels: list[SimulatedChannel] = []
-        """That its process has opened."""
+        """The channels that the process has opened."""
 
     def note(self, kind: str, *fields: Field) -> None:
-        """An event of this machine."""
+        """Records an event of this machine in the trace."""
         self.kernel.trace.note(self.kernel.now_ns, kind, (self.name, *fields))
 
     def say(self, kind: str, *fields: Field) -> None:
-        """Something good to read; see Trace."""
+        """Adds a message for human readers to the trace, without affecting its hash."""
         self.kernel.trace.say(self.kernel.now_ns, kind, self.name, *fields)
 
     # Clock
 
     def monotonic_s(self) -> float:
-        """See Clock."""
+        """Returns the time of the process's event loop."""
         return _START_S if self.loop is None else self.loop.time()
 
     def boot_us(self) -> int:
-        """See Clock. Leases rest on how fast clocks go, so this one never jumps."""
+        """Returns the boot time.
+
+        Leases depend on its rate, so this clock drifts but never jumps.
+        """
         return int(self.kernel.now_ns * self._boot_rate) // 1000
 
     def wall_ms(self) -> int:
-        """See Clock."""
+        """Returns the wall clock time, including its injected error."""
         return _WALL_MS + self.kernel.now_ns // 1_000_000 + self.wall_offset_ms
 
-    # Its process
+    # The process
 
     def new_process(self) -> ProcessLoop:
-        """The loop of a new one."""
+        """Starts a new process and returns its event loop."""
         self._boot_rate = self.rate
         self.loop = ProcessLoop(self.kernel, self.name, self.rate, _START_S)
         self.channels = []
@@ -86,7 +89,7 @@ class Machine:
         return self.loop
 
     def end_process(self, *, power_is_on: bool = True) -> None:
-        """Ends it without warning. Its system, if it has power, tells those it was connected to."""
+        """Kills the process. If the machine has power, its OS resets the connections."""
         if power_is_on:
             for channel in self.channels:
                 channel.reset("the process ended")
@@ -103,7 +106,7 @@ class Machine:
         near_cache_bytes: int = 0,
         token: str | None = None,
     ) -> AsyncClient:
-        """The client library, in the process that runs; it knows some of the nodes, or all."""
+        """Returns an AsyncClient for the running process, with some or all nodes as endpoints."""
         loop = self.loop
         if loop is None:
             raise ValueError(f"no process runs on {self.name}")
@@ -120,13 +123,13 @@ class Machine:
         )
 
     def caller(self) -> Caller:
-        """Whom the certificate names that its processes show."""
+        """Returns the identity in the certificate that this machine's processes present."""
         return Caller(f"{self.name}:1", user=LOAD_USER)
 
     def open_channel(
         self, cluster: Cluster, address: str, login: Login = NO_LOGIN
     ) -> SimulatedChannel:
-        """A way to a node, for the process that runs."""
+        """Opens a channel from the running process to `address`."""
         if self.loop is None:
             raise ValueError(f"no process runs on {self.name}")
         channel = SimulatedChannel(
@@ -142,7 +145,7 @@ class Machine:
         return channel
 
     def close_channel(self, channel: SimulatedChannel) -> None:
-        """Ends a channel that `open_channel` gave, perhaps to an earlier process."""
+        """Closes a channel from `open_channel`, which may belong to an earlier process."""
         if channel in self.channels:
             self.channels.remove(channel)
         channel.end()

@@ -1,4 +1,4 @@
-"""The engine in memory: for tests and simulation, and the reference for the one on disk."""
+"""The in-memory engine: for tests and simulation, and the reference for the RocksDB engine."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _ENTRY_BYTES = 24
 
 
 class MemoryBatch:
-    """See WriteBatch: changes as (key, value), (key, None) or (start, end, None)."""
+    """Implements `WriteBatch` as a list of (key, value), (key, None) and (start, end, None)."""
 
     __slots__ = ("changes", "written")
 
@@ -23,15 +23,15 @@ class MemoryBatch:
         self.written = False
 
     def put(self, key: bytes, value: bytes, /) -> None:
-        """See WriteBatch."""
+        """Adds a put to the batch."""
         self.changes.append((key, value))
 
     def delete(self, key: bytes, /) -> None:
-        """See WriteBatch."""
+        """Adds a delete to the batch."""
         self.changes.append((key, None))
 
     def delete_range(self, start: bytes, end: bytes, /) -> None:
-        """See WriteBatch."""
+        """Adds the deletion of the keys from `start` up to, but excluding, `end`."""
         if start > end:
             raise ValueError(f"range {start!r} to {end!r} ends before it starts")
         self.changes.append((start, end, None))
@@ -40,12 +40,12 @@ class MemoryBatch:
         return len(self.changes)
 
     def size_in_bytes(self) -> int:
-        """See WriteBatch."""
+        """Returns the approximate size of the batch."""
         return sum(_ENTRY_BYTES + len(change[0]) + len(change[1] or b"") for change in self.changes)
 
 
 class MemoryView:
-    """See EngineView: a copy."""
+    """Implements `EngineView` by copying the key range."""
 
     def __init__(self, engine: MemoryEngine, start: bytes, end: bytes) -> None:
         self._engine = engine
@@ -66,7 +66,7 @@ class MemoryView:
         keys_only: bool = False,
         reverse: bool = False,
     ) -> EnginePage:
-        """See EngineView."""
+        """Returns a page of the keys as they were when the view was created."""
         self._engine.check_open()
         if self._twin is None:
             raise InvariantViolation("a view was used after it was closed")
@@ -75,29 +75,31 @@ class MemoryView:
         )
 
     def close(self) -> None:
-        """See EngineView."""
+        """Releases the copy."""
         self._twin = None
 
 
 class MemoryEngine:
-    """A dict with its keys sorted beside it.
+    """Implements `Engine` with a dict and a sorted list of its keys.
 
-    It forgets what a disk would: `after_crash` gives the engine that a restart would find.
+    Unflushed writes are not durable: `after_crash` returns the engine that a restart would find.
     """
 
     def __init__(self) -> None:
         self._values: dict[bytes, bytes] = {}
         self._keys: list[bytes] = []
         self._durable: dict[bytes, bytes] = {}
-        self._lock = Lock()  # flush, in its own thread, must not see half a batch
+        self._lock = Lock()  # flush runs in its own thread and must not see half a batch
         self._closed = False
         self._rotten: dict[bytes, None] = {}
         self.is_watched = False
-        """While it is, nothing reads rotten: somebody looks on who is no part of what goes on."""
+        """While set, reads ignore bit rot, because a checker is reading."""
 
     def rot(self, place: int) -> bool:
-        """Damages what is stored of one key, which `place` chooses, until it is written anew. False
-        where nothing is stored."""
+        """Corrupts one flushed key, chosen by `place`, until that key is written again.
+
+        Returns False if there is no such key.
+        """
         keys = sorted(self._durable.keys() & self._values.keys())
         if keys:
             self._rotten[keys[place % len(keys)]] = None
@@ -105,11 +107,11 @@ class MemoryEngine:
 
     @property
     def is_rotten(self) -> bool:
-        """Whether something is damaged that was not written anew."""
+        """Whether any corrupt key has not been written again."""
         return bool(self._rotten)
 
     def mend(self) -> None:
-        """Nothing is damaged any more."""
+        """Repairs all bit rot."""
         self._rotten.clear()
 
     def _check_sound(self, keys: Iterable[bytes]) -> None:
@@ -119,7 +121,7 @@ class MemoryEngine:
                     raise CorruptionError(f"the engine is damaged: block checksum of key {key!r}")
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        """See Engine."""
+        """Returns the value of each key, or None where it is missing."""
         self.check_open()
         if self._rotten:
             self._check_sound(keys)
@@ -135,7 +137,7 @@ class MemoryEngine:
         keys_only: bool = False,
         reverse: bool = False,
     ) -> EnginePage:
-        """See Engine."""
+        """Returns a page of the keys from `start` up to `end`, within `limit` and `bytes_max`."""
         self.check_open()
         low = bisect_left(self._keys, start)
         high = len(self._keys) if end is None else bisect_left(self._keys, end)
@@ -157,16 +159,16 @@ class MemoryEngine:
         return EnginePage(keys, values, more=False)
 
     def view(self, start: bytes, end: bytes) -> MemoryView:
-        """See Engine."""
+        """Returns a point-in-time view of the keys from `start` up to `end`."""
         self.check_open()
         return MemoryView(self, start, end)
 
     def new_batch(self) -> MemoryBatch:
-        """See Engine."""
+        """Returns an empty batch."""
         return MemoryBatch()
 
     def write(self, batch: WriteBatch) -> None:
-        """See Engine."""
+        """Applies `batch` atomically. It is not durable until the next `flush`."""
         self.check_open()
         if not isinstance(batch, MemoryBatch):
             raise TypeError("a batch is written by the engine that made it")
@@ -186,26 +188,26 @@ class MemoryEngine:
                     self._rotten.pop(change[0], None)
 
     def flush(self) -> None:
-        """See Engine."""
+        """Makes all writes so far survive `after_crash`."""
         self.check_open()
         with self._lock:
             self._durable = self._values.copy()
 
     def approximate_bytes(self) -> int:
-        """See Engine."""
+        """Returns the approximate size of the data."""
         self.check_open()
         return sum(_ENTRY_BYTES + len(key) + len(value) for key, value in self._values.items())
 
     def number(self, _name: str, /) -> int:
-        """See Engine."""
+        """Returns 0: this engine has none of RocksDB's statistics."""
         return 0
 
     def close(self) -> None:
-        """See Engine."""
+        """Closes the engine without flushing it."""
         self._closed = True
 
     def after_crash(self) -> Self:
-        """Another engine that holds what this one held when `flush` last returned."""
+        """Returns a new engine with the contents as of the last `flush`."""
         engine = type(self)()
         engine._values = self._durable.copy()
         engine._durable = self._durable.copy()

@@ -1,9 +1,9 @@
 """The network between simulated machines: what arrives, when, and how often.
 
-Two kinds of traffic, as between real machines. *Rounds* of peers may be lost, repeated, delayed and
-overtaken: the transport seam promises nothing. *Streams* carry calls of clients: what is sent on
-one arrives once or not at all, late where packets were lost, and not before a cut has healed; a
-stream on which something has not arrived for long breaks.
+There are two kinds of traffic. *Rounds* between peers may be lost, duplicated, delayed and
+reordered, because the transport interface promises nothing. *Streams* carry the calls of clients.
+Their data arrives at most once, is delayed by packet loss, and waits for a cut to heal. A stream
+breaks if its data stays undelivered for too long.
 """
 
 from __future__ import annotations
@@ -17,34 +17,34 @@ from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Callback, Kernel
 
 Deliver = Callback
 Link = tuple[str, str]
-"""From one machine to another; the way back is another link."""
+"""A source and a target machine. The opposite direction is a separate link."""
 
 STREAM_TIMEOUT_S: Final = 5.0
-"""A stream breaks when something sent on it has not arrived for so long (TCP_USER_TIMEOUT)."""
+"""A stream breaks when its data stays undelivered for this long (TCP_USER_TIMEOUT)."""
 _RESEND_S_MIN: Final = 0.2
 _RESEND_S_MAX: Final = 1.0
-"""How much later a packet of a stream arrives that was lost on its first way."""
+"""The extra delay of a stream packet that must be retransmitted."""
 DELAY_S_MAX: Final = 3.0
-"""Of one packet, however slow its link is."""
+"""The maximum delay of one packet, however slow its link is."""
 _LONG_FALLBACK_ROUTES: Final = 0.2
 _LOOPBACK_S: Final = 0.00002
 _NO_LOSS: Final = 1e-6
-"""Losses are added and taken away again, and leave less than that."""
+"""Adding and then subtracting loss rates leaves a rounding error below this."""
 
 
 @dataclass(slots=True)
 class Conditions:
-    """The usual state of all links; times in seconds."""
+    """The baseline conditions of all links. Times are in seconds."""
 
     delay_s_min: float = 0.0002
     delay_s_mean: float = 0.0005
-    """Of the part above the minimum, which is exponential."""
+    """The mean of the exponentially distributed delay above the minimum."""
     loss: float = 0.0
     """Share of rounds that are lost, and of packets of streams that are sent again."""
     repeat: float = 0.0
     """Share of rounds that arrive twice."""
     overtake: float = 0.0
-    """Share of rounds that are held back so long that others overtake them."""
+    """Share of rounds that are delayed so that later rounds overtake them."""
 
 
 @dataclass(slots=True)
@@ -54,32 +54,32 @@ class LinkState:
     distance_s: float = 0.0
     """Added to each delay. This is no fault: routes differ, also between the two directions."""
     cuts: int = 0
-    """How many faults cut it; 0: none."""
+    """The number of faults that currently cut the link."""
     slowness: float = 1.0
-    """By how much its delays are multiplied."""
+    """The factor by which delays are multiplied."""
     loss: float = 0.0
-    """Beside that of all links."""
+    """Added to the baseline loss rate."""
     changed_ns: int = 0
-    """When it became better or worse."""
+    """When a fault last changed the link."""
     last_arrival_s: float = 0.0
     waiting: list[_Waiting] = field(default_factory=list)
 
     @property
     def is_sound(self) -> bool:
-        """Whether nothing is wrong with it."""
+        """Whether the link is free of faults."""
         return not self.cuts and self.slowness == 1.0 and self.loss < _NO_LOSS
 
 
 @dataclass(slots=True)
 class _Waiting:
-    """Something on a stream that waits until the link is whole again."""
+    """A stream packet that waits for its link to heal."""
 
     deliver: Deliver
     is_given_up: bool = False
 
 
 class Network:
-    """See the module."""
+    """Delivers rounds and stream packets over links that faults can cut, slow or make lossy."""
 
     def __init__(self, kernel: Kernel, conditions: Conditions) -> None:
         self._kernel = kernel
@@ -88,7 +88,7 @@ class Network:
         self._links: dict[Link, LinkState] = {}
 
     def link(self, source: str, target: str) -> LinkState:
-        """The state of a link, to be looked at or changed; cuts go by `cut` and `heal`."""
+        """Returns the mutable state of a link. Use `cut` and `heal` to change its cuts."""
         state = self._links.get((source, target))
         if state is None:
             state = self._links[source, target] = LinkState()
@@ -97,13 +97,13 @@ class Network:
     # Faults
 
     def cut(self, source: str, target: str) -> None:
-        """Lets nothing through, in this direction, until `heal` was called as often."""
+        """Blocks this direction until `heal` has been called as often as `cut`."""
         state = self.link(source, target)
         state.cuts += 1
         state.changed_ns = self._kernel.now_ns
 
     def heal(self, source: str, target: str) -> None:
-        """Takes one cut back; what waits on streams is sent again, at its own pace."""
+        """Undoes one cut. After the last, waiting stream packets are resent with random delays."""
         state = self.link(source, target)
         state.cuts -= 1
         state.changed_ns = self._kernel.now_ns
@@ -115,14 +115,14 @@ class Network:
             self._kernel.after(delay_s, lambda each=each: self._arrive(state, each))  # type: ignore[misc]
 
     def worsen(self, link: Link, slowness: float, loss: float) -> None:
-        """Makes a link slower and lossier, until `mend` with the same."""
+        """Makes a link slower and lossier, until `mend` is called with the same arguments."""
         state = self.link(*link)
         state.slowness *= slowness
         state.loss += loss
         state.changed_ns = self._kernel.now_ns
 
     def mend(self, link: Link, slowness: float, loss: float) -> None:
-        """Takes that back."""
+        """Undoes a call of `worsen`."""
         state = self.link(*link)
         state.slowness /= slowness
         state.loss -= loss
@@ -132,7 +132,7 @@ class Network:
     # Traffic
 
     def send_round(self, source: str, target: str, deliver: Deliver) -> str:
-        """Carries a round, perhaps; says what becomes of it, for the trace."""
+        """Sends a round, which may be lost. Returns what happened to it, for the trace."""
         state = self.link(source, target)
         if state.cuts:
             return "cut"
@@ -147,7 +147,7 @@ class Network:
             arrival_s += self._extra_delay_s(state)
             txn_status = "held back"
         else:
-            # In the order of sending, as on the connection that there is between real nodes.
+            # Preserve the sending order, as the connection between real nodes does.
             arrival_s = max(arrival_s, state.last_arrival_s)
             state.last_arrival_s = arrival_s
         self._kernel.after(arrival_s - now_s, deliver)
@@ -159,8 +159,10 @@ class Network:
     def send_on_stream(
         self, source: str, target: str, deliver: Deliver, give_up: Deliver | None = None
     ) -> None:
-        """Carries a packet of a stream, sooner or later. `give_up` is called in place of `deliver`
-        when that takes too long; without it the packet is dropped then."""
+        """Sends a stream packet.
+
+        If delivery takes too long, the packet is dropped and `give_up` is called, if given.
+        """
         if source == target:
             self._kernel.after(_LOOPBACK_S, deliver)
             return
@@ -199,14 +201,14 @@ class Network:
             waiting.deliver()
 
     def _extra_delay_s(self, state: LinkState) -> float:
-        """How much later than usual: a little, or so much that others have gone on since."""
+        """Returns an extra delay: a short one, or one so long that the peers have moved on."""
         if self._random.random() < _LONG_FALLBACK_ROUTES:
             return self._random.uniform(0, DELAY_S_MAX)
         return self._delay_s(state) * 10
 
     def _delay_s(self, state: LinkState) -> float:
         conditions = self.conditions
-        # As expovariate(1.0) draws it.
+        # Equivalent to expovariate(1.0).
         extra_s = -log(1.0 - self._random.random()) * conditions.delay_s_mean
         delay_s = (conditions.delay_s_min + extra_s) * state.slowness + state.distance_s
         return delay_s if delay_s < DELAY_S_MAX else DELAY_S_MAX

@@ -1,4 +1,4 @@
-"""The links between simulated nodes: rounds as bytes, on streams that break and are made anew."""
+"""The links between simulated nodes: encoded rounds, on streams that break and reconnect."""
 
 from __future__ import annotations
 
@@ -26,20 +26,20 @@ class Directory(Protocol):
     """Finds machines and servers by address."""
 
     def machine_at(self, address: str) -> str:
-        """The machine with that address."""
+        """Returns the name of the machine at `address`."""
         ...
 
     def is_on(self, machine: str) -> bool:
-        """Whether the machine has power: if so, its system answers for processes that ended."""
+        """Returns whether the machine has power. If so, its OS replies for dead processes."""
         ...
 
     def server_on(self, machine: str) -> SimulatedServer | None:
-        """The server of the process that runs there now; None: there is none."""
+        """Returns the server of the process on `machine`, or None if there is none."""
         ...
 
 
 class SimulatedLinks:
-    """The PeerLinks of a simulated node in one life."""
+    """Implements `PeerLinks` for one process of a simulated node."""
 
     def __init__(
         self,
@@ -67,16 +67,16 @@ class SimulatedLinks:
         self._random = random
         self._ways: dict[ReplicaId, Sequence[str]] = {}
         self._tries: dict[ReplicaId, int] = {}
-        """How many of its addresses did not lead to a peer."""
+        """By peer: the number of failed attempts, which selects the next address to try."""
         self._streams: dict[ReplicaId, int] = {}
         self._broken_until_s: dict[ReplicaId, float] = {}
         self._cut_since_s: dict[ReplicaId, float] = {}
-        """Since when nothing gets through to an address."""
+        """By peer: since when its current address has been unreachable."""
         self._greetings: dict[ReplicaId, tuple[Introduction, bytes, int]] = {}
         self.is_closed = False
 
     def follow(self, ways: Mapping[ReplicaId, Sequence[str]]) -> None:
-        """See PeerLinks."""
+        """Updates the peers' addresses, and opens a new stream where the first one changed."""
         before, self._ways = self._ways, dict(ways)
         streams, self._streams = self._streams, {}
         for to, known_at in ways.items():
@@ -88,7 +88,7 @@ class SimulatedLinks:
                 self._cut_since_s.pop(to, None)
 
     def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
-        """See Transport."""
+        """Sends one round to a peer. The round is dropped while the stream is backing off."""
         if self.is_closed or to not in self._streams:
             return
         if messages:
@@ -111,7 +111,7 @@ class SimulatedLinks:
             self._broke(to, stream)
 
     def _encode(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> tuple[bytes, int]:
-        """A round, and the hash of its bytes. Most say only "I am here", and are all the same."""
+        """Returns an encoded round and its hash. Empty rounds are common, so they are cached."""
         introduction = self._introduce(to)
         if not messages:
             greeting = self._greetings.get(to)
@@ -126,11 +126,11 @@ class SimulatedLinks:
         return data, digest
 
     async def close(self) -> None:
-        """See PeerLinks."""
+        """Stops sending."""
         self.is_closed = True
 
     def _arrive(self, to: ReplicaId, stream: int, target: str, data: bytes) -> None:
-        """At the other machine; its process takes it when it runs."""
+        """Handles a round at the target machine, whose process receives it when it next runs."""
         server = self._directory.server_on(target)
         if server is None:
             if len(self._ways.get(to, ())) > 1:
@@ -148,8 +148,7 @@ class SimulatedLinks:
         server.loop.deliver(take)
 
     def _broke(self, to: ReplicaId, stream: int, refusal: CallFailed | None = None) -> None:
-        """The other end has refused the stream, or there is none: the next address is tried a
-        little later."""
+        """Handles a refused or failed stream: the next address is tried after a backoff."""
         if self._streams.get(to) == stream and not self._loop.is_dead and not self.is_closed:
             self._tries[to] += 1
             self._cut_since_s.pop(to, None)

@@ -1,9 +1,8 @@
-"""The event loop of one simulated process: asyncio's, on the kernel's time and its own clock.
+"""The asyncio event loop of one simulated process, on virtual time and with its own clock.
 
-One loop for each process, not one for all: so a process can be paused (what becomes due is kept),
-killed (it is dropped) and have a clock that runs at another rate, and the code in it sees no more
-of that than a real process would. Ready-made loops in virtual time (looptime, aiotools) have one
-clock for all and no processes.
+Each process has its own loop, so that it can be paused (due callbacks are kept), killed (they are
+dropped) or given a clock with a different rate. Its code notices no more of this than in a real
+process. Existing virtual-time loops (looptime, aiotools) have a single clock and no processes.
 """
 
 from __future__ import annotations
@@ -23,25 +22,26 @@ from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Due, Kernel, Proce
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-# The library wants an AbstractEventLoop, and can do with less.
+# asyncio's types require an AbstractEventLoop, but it uses only part of that interface.
 _enter: Final[Any] = asyncio._set_running_loop
 _new_future: Final[Callable[..., asyncio.Future[Any]]] = asyncio.Future
 _new_task: Final[Callable[..., asyncio.Task[Any]]] = asyncio.Task
 
 _EXECUTOR_S: Final = 0.001
-"""The time that work in a thread takes."""
+"""The simulated duration of work in a thread."""
 _TASKS_PRUNED_AT: Final = 512
 _CLOSES_MAX: Final = 100
 
 
 class ProcessLoop:
-    """See the module. `rate`: local seconds in a second.
+    """The event loop of one process. `rate` is its clock's local seconds per virtual second.
 
-    It has what is used of an AbstractEventLoop, and is none: so it can be compiled.
+    Implements the parts of AbstractEventLoop that are used, but does not inherit from it, so that
+    it can be compiled.
     """
 
     get_debug: ClassVar = bool
-    """Says no, and is asked by each future: so it is no function of Python."""
+    """Returns False. Every future calls this, so it is a builtin rather than a Python function."""
 
     def __init__(self, kernel: Kernel, name: str, rate: float = 1.0, start_s: float = 0.0) -> None:
         self.kernel: Final = kernel
@@ -59,32 +59,33 @@ class ProcessLoop:
     def __repr__(self) -> str:
         return f"<ProcessLoop of {self.name}>"
 
-    # What is done to the process
+    # Process control
 
     def pause(self) -> None:
-        """Runs nothing for now, like SIGSTOP."""
+        """Suspends the process, like SIGSTOP."""
         self.is_paused = True
 
     def resume(self) -> None:
-        """Runs what has become due meanwhile, and goes on."""
+        """Resumes the process, starting with the callbacks that became due during the pause."""
         self.is_paused = False
         held, self._held = self._held, []
         for handle in held:
             self._soon(handle)
 
     def kill(self) -> None:
-        """Runs nothing any more."""
+        """Ends the process: none of its callbacks runs again."""
         self.is_dead = True
         self._held.clear()
 
     def jump(self, ahead_s: float) -> None:
-        """The clock goes ahead by so much at once."""
+        """Makes the clock jump ahead by `ahead_s`."""
         self._start_s += ahead_s
         self.kernel.hasten(self, int(ahead_s / self.rate * NS_PER_S))
 
     def bury(self) -> None:
-        """Ends the coroutines that a process left behind, so that nothing of them runs or complains
-        when their memory is given back."""
+        """Closes the leftover coroutines, so that none runs or warns when it is garbage
+        collected.
+        """
         self._prune()
         self.kill()
         _enter(self)
@@ -99,8 +100,10 @@ class ProcessLoop:
             _enter(None)
 
     def deliver(self, callback: Callable[[], object]) -> None:
-        """Runs what the world brings the process: at once, as nothing else is due when the world
-        does something."""
+        """Runs a callback for an external event at once, or keeps it if the process is paused.
+
+        Nothing else is due while an external event happens, so the callback need not be queued.
+        """
         if self.is_dead:
             return
         if self.is_paused:
@@ -113,13 +116,13 @@ class ProcessLoop:
             self.call_exception_handler({"message": f"{callback!r} raised", "exception": problem})
 
     def hold(self, handle: _Handle) -> None:
-        """Keeps what has become due in a pause."""
+        """Keeps a callback that became due during a pause."""
         self._held.append(handle)
 
     # The event loop
 
     def time(self) -> float:
-        """Local seconds."""
+        """Returns the time on this process's clock, in seconds."""
         return self._start_s + (self.kernel.now_ns - self._origin_ns) * self.rate / NS_PER_S
 
     def call_soon(
@@ -128,14 +131,14 @@ class ProcessLoop:
         *args: *Ts,
         context: Context | None = None,
     ) -> _Handle:
-        """See AbstractEventLoop."""
+        """Schedules `callback` for the current instant. `context` is ignored."""
         handle = _Handle(self, callback, args)
         if not self.is_dead:
             self._soon(handle)
         return handle
 
     def call_soon_threadsafe(self, callback: Callable[[*Ts], object], *args: *Ts) -> _Handle:
-        """See AbstractEventLoop."""
+        """Does the same as `call_soon`, since the simulation has only one thread."""
         return self.call_soon(callback, *args)
 
     def call_later(
@@ -145,7 +148,7 @@ class ProcessLoop:
         *args: *Ts,
         context: Context | None = None,
     ) -> _Handle:
-        """See AbstractEventLoop."""
+        """Schedules `callback` to run after `delay` local seconds."""
         return self._call_in(delay, callback, args)
 
     def call_at(
@@ -155,14 +158,14 @@ class ProcessLoop:
         *args: *Ts,
         context: Context | None = None,
     ) -> _Handle:
-        """See AbstractEventLoop."""
+        """Schedules `callback` for the local time `when`."""
         return self._call_in(when - self.time(), callback, args)
 
     def _call_in(
         self, delay_s: float, callback: Callable[..., object], args: tuple[Any, ...]
     ) -> _Handle:
         handle = _Handle(self, callback, args)
-        # Rounded up: a timer never finds that it is not yet time.
+        # Round up, so that a timer never fires early.
         handle.due_ns = self.kernel.now_ns + ceil(delay_s / self.rate * NS_PER_S)
         if not self.is_dead:
             self.kernel.at(handle.due_ns, handle)
@@ -174,7 +177,7 @@ class ProcessLoop:
         func: Callable[[*Ts], T],
         *args: *Ts,
     ) -> asyncio.Future[T]:
-        """Does the work a little later, in the same thread as everything."""
+        """Runs `func` after a short delay, in the simulation's only thread."""
         future: asyncio.Future[T] = self.create_future()
 
         def work() -> None:
@@ -189,7 +192,7 @@ class ProcessLoop:
         return future
 
     def create_future(self) -> asyncio.Future[Any]:
-        """See AbstractEventLoop."""
+        """Returns a future that is bound to this loop."""
         return _new_future(loop=self)
 
     def create_task(
@@ -199,7 +202,7 @@ class ProcessLoop:
         name: str | None = None,
         context: Context | None = None,
     ) -> asyncio.Task[T]:
-        """See AbstractEventLoop. Tasks are held on to, for `bury`."""
+        """Starts a task, and keeps a reference to it for `bury`."""
         task: asyncio.Task[T] = _new_task(coro, loop=self, name=name, context=context)
         self._tasks.append(task)
         if len(self._tasks) >= self._prune_at:
@@ -207,13 +210,13 @@ class ProcessLoop:
         return task
 
     def spawn(self, coro: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Runs `coro` for itself: that it raises is a bug."""
+        """Runs `coro` in the background. An exception from it counts as a bug."""
         task = self.create_task(coro)
         task.add_done_callback(self._check)
         return task
 
     def _prune(self) -> None:
-        """Lets go of tasks that are done. An error that nobody can look at any more is a bug."""
+        """Drops finished tasks. An exception that can no longer be retrieved counts as a bug."""
         left: list[asyncio.Task[Any]] = []
         unseen: list[asyncio.Task[Any]] = []
         for task in self._tasks:
@@ -224,8 +227,8 @@ class ProcessLoop:
         self._tasks = left
         while unseen:
             task = unseen.pop()
-            # A gather looks at its tasks when all are done: until then it holds them. Counting
-            # references would be quicker, but compiled code has others than interpreted code.
+            # A gather keeps its tasks and retrieves their results once all are done. Reference
+            # counts would be faster, but they differ between compiled and interpreted code.
             if gc.get_referrers(task):
                 left.append(task)
             else:
@@ -238,7 +241,7 @@ class ProcessLoop:
             self.call_exception_handler({"message": f"{task!r} raised", "exception": problem})
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """An error that nobody caught is a bug: the run ends with it."""
+        """Ends the run, because an unhandled exception is a bug."""
         if self.is_dead:
             return
         problem = context.get("exception")
@@ -251,17 +254,19 @@ class ProcessLoop:
         self.kernel.fail(violation)
 
     def is_running(self) -> bool:
-        """See AbstractEventLoop."""
+        """Returns True until the process is killed."""
         return not self.is_dead
 
     def is_closed(self) -> bool:
-        """See AbstractEventLoop."""
+        """Returns whether the process was killed."""
         return self.is_dead
 
 
 class _Handle(Due):
-    """Something that a process does, at once or later; to asyncio a TimerHandle. There are so many
-    that it takes time to run each in a context: nothing here keeps anything in one."""
+    """A scheduled callback of a process, which serves asyncio as a TimerHandle.
+
+    Handles do not run in a contextvars context: that is slow, and nothing here uses one.
+    """
 
     __slots__ = ("_args", "_callback", "_loop", "due_ns")
 
@@ -272,22 +277,22 @@ class _Handle(Due):
         self._callback: Callable[..., object] | None = callback
         self._args = args
         self.due_ns = 0
-        """Of one that runs later: when."""
+        """The virtual time at which a delayed callback is due."""
 
     def __repr__(self) -> str:
         return f"<{self._callback!r} of {self._loop.name}>"
 
     def when(self) -> float:
-        """See TimerHandle."""
+        """Returns the local time at which the callback is due."""
         loop = self._loop
         return loop.time() + (self.due_ns - loop.kernel.now_ns) * loop.rate / NS_PER_S
 
     def is_of(self, process: Process) -> bool:
-        """See Due."""
+        """Returns whether the callback belongs to `process`."""
         return self._loop is process
 
     def run(self) -> None:
-        """See Due."""
+        """Runs the callback, keeps it if the process is paused, or drops it if that is dead."""
         loop, callback = self._loop, self._callback
         if callback is None or loop.is_dead:
             return
@@ -303,14 +308,14 @@ class _Handle(Due):
             loop.call_exception_handler({"message": f"{self!r} raised", "exception": problem})
 
     def cancel(self) -> None:
-        """See Handle. It is dropped when its time comes."""
+        """Cancels the callback. The handle stays queued until it is due."""
         self._callback = None
         self._args = ()
 
 
 @contextlib.contextmanager
 def endings_unheard() -> Iterator[None]:
-    """Generators that end in the middle complain, and it does not matter any more."""
+    """Silences the errors of generators that are closed midway, which no longer matter."""
     hook = sys.unraisablehook
     sys.unraisablehook = lambda _problem: None
     try:
@@ -320,7 +325,7 @@ def endings_unheard() -> Iterator[None]:
 
 
 def _close(task: asyncio.Task[Any]) -> None:
-    """Closes the task's coroutine; one that waits for something on its way out is closed again."""
+    """Closes the task's coroutine, repeatedly if it awaits something while unwinding."""
     coroutine: Any = task.get_coro()
     for _ in range(_CLOSES_MAX):
         with contextlib.suppress(RuntimeError):

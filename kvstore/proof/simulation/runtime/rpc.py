@@ -1,8 +1,8 @@
 """Calls between simulated processes: the real handlers, without gRPC's transport.
 
-Requests and responses travel as bytes. What gRPC promises holds: a call ends with a response or
-fails; a deadline ends it on both sides; a handler whose caller gave up is cancelled, if word of
-that arrives; a lost connection ends all calls on it, whatever became of them.
+Requests and responses travel as bytes, and gRPC's guarantees hold. A call either returns a response
+or fails. A deadline ends it on both sides. A handler is cancelled if the caller's cancellation
+arrives. A lost connection fails all of its calls, whether or not they took effect.
 """
 
 from __future__ import annotations
@@ -21,22 +21,22 @@ from kvstore.security.caller import Caller
 from kvstore.security.login import NO_LOGIN, Login
 
 Answered = bytes | CallFailed
-"""How a handler ended its call: with a response, or without one."""
+"""The result of a handler: an encoded response or a failure."""
 StreamKey = tuple[str, int]
-"""Which machine opened a stream of rounds, and its number there."""
+"""The machine that opened a stream of rounds, and the stream's number on that machine."""
 
 CallKey = tuple[str, object, int]
-"""Which machine made a call, on which channel, and its number there."""
+"""The machine that made a call, its channel, and the call's number on that channel."""
 
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """What a caller shows of itself."""
+    """The credentials that a caller presents."""
 
     caller: Caller
-    """By its certificate."""
+    """The identity in the caller's certificate."""
     login: Login = NO_LOGIN
-    """With each call."""
+    """The login that is sent with each call."""
 
 
 class Context:
@@ -57,45 +57,46 @@ class Context:
         self._shown = shown
         self._deadline_s = None if timeout_s is None else loop.time() + timeout_s
         self.visits = visits
-        """See ServedCall."""
+        """State about the caller that is shared by all calls on the connection."""
         self.end: Callable[[CallFailed], None] = _go_on
-        """See ServedCall."""
+        """Cancels the handler and fails the call with the given error."""
         self.written: list[Any] = []
         """The responses of a stream. They travel together when the handler ends."""
 
     async def write(self, response: Any) -> None:
-        """See ServedCall."""
+        """Adds a response to the stream."""
         self.written.append(response)
 
     def peer(self) -> str:
-        """Whose connection it is."""
+        """Returns the name of the calling machine."""
         return self._peer
 
     @property
     def caller(self) -> Caller:
-        """Who has opened the connection."""
+        """The identity that opened the connection."""
         return self._shown.caller
 
     @property
     def headers(self) -> Mapping[str, str]:
-        """See ServedCall."""
+        """The request headers, which carry the caller's login."""
         return dict(self._shown.login.headers)
 
     def add_done_callback(self, callback: Callable[[Context], None]) -> None:
-        """Tells `callback` that the call's answer has left: here, that takes no time."""
+        """Calls `callback` once the response is sent, which is immediate in the simulation."""
         callback(self)
 
     def time_remaining(self) -> float | None:
-        """In seconds; None without a deadline."""
+        """Returns the seconds until the deadline, or None if there is no deadline."""
         if self._deadline_s is None:
             return None
         return max(0.0, self._deadline_s - self._loop.time())
 
 
 class RoundsContext(Context):
-    """The context of a stream of rounds. The handler takes each one as it comes in.
+    """The context of a stream of rounds, which passes each round to the handler as it arrives.
 
-    Nothing is as frequent as rounds. So their handler has no task: it only goes on when they end.
+    Rounds are the most frequent event, so their handler has no task. Its coroutine is resumed only
+    when the stream ends.
     """
 
     __slots__ = ("_data", "_decode", "_handler", "_message", "_problem", "_take")
@@ -110,13 +111,13 @@ class RoundsContext(Context):
         self._message: Any = None
 
     def run(self, handler: Coroutine[Any, Any, None]) -> None:
-        """Lets `handler` take what is put from here on."""
+        """Starts `handler`, which receives all rounds from now on."""
         self._handler = handler
         self._go_on()
 
     def put(self, data: bytes) -> None:
-        """A round has come in."""
-        if data is not self._data:  # most say only "I am here", in the same bytes
+        """Passes an incoming round to the handler."""
+        if data is not self._data:  # most rounds are empty, and are the same bytes object
             self._data, self._message = data, self._decode(data)
         if self._take is not None:
             try:
@@ -126,7 +127,7 @@ class RoundsContext(Context):
                 self.end_rounds()
 
     def end_rounds(self) -> None:
-        """There are no more."""
+        """Ends the stream and lets the handler finish."""
         self._take = None
         self._go_on()
 
@@ -138,7 +139,7 @@ class RoundsContext(Context):
                 self._handler = None
 
     async def take_all(self, take: Callable[[Any], None]) -> None:
-        """See ServedCall."""
+        """Calls `take` with each round until the stream ends. Raises what `take` raised."""
         self._take = take
         await _until_the_end()
         if self._problem is not None:
@@ -146,7 +147,7 @@ class RoundsContext(Context):
 
 
 def _go_on(_problem: CallFailed) -> None:
-    """Streams of rounds are not looked at again."""
+    """Does nothing: streams of rounds are never ended through `Context.end`."""
 
 
 @coroutine
@@ -155,7 +156,7 @@ def _until_the_end() -> Generator[None, None, None]:
 
 
 class SimulatedServer:
-    """The Server of a simulated node: one life of its port."""
+    """Implements `Server` for one process of a simulated node."""
 
     def __init__(self, loop: ProcessLoop, machine: str) -> None:
         self.loop: Final = loop
@@ -163,7 +164,7 @@ class SimulatedServer:
         self._methods: dict[str, Handler] = {}
         self._calls: dict[CallKey, asyncio.Task[None]] = {}
         self._streams: dict[StreamKey, RoundsContext | CallFailed] = {}
-        """Those that are taken, and how the others were refused."""
+        """The context of each accepted stream, or the error with which it was refused."""
         self._connections: list[Callable[[], None]] = []
         self.is_open = False
         self.is_serving = False
@@ -172,20 +173,20 @@ class SimulatedServer:
 
     @property
     def connections(self) -> int:
-        """See Server."""
+        """The number of connections that were made to this server."""
         return len(self._connections)
 
     async def start(self, handlers: Sequence[Mapping[str, Handler]]) -> None:
-        """See Server."""
+        """Registers `handlers` and starts accepting calls."""
         self._methods = {path: each for some in handlers for path, each in some.items()}
         self.is_open = True
 
     async def set_serving(self, *, serving: bool) -> None:
-        """See Server."""
+        """Sets the health status."""
         self.is_serving = serving
 
     async def stop(self, grace_s: float | None) -> None:
-        """See Server."""
+        """Refuses new calls, waits up to `grace_s` for running ones, and cancels the rest."""
         self.is_open = False
         if grace_s is not None and self._calls:
             await asyncio.wait(list(self._calls.values()), timeout=grace_s)
@@ -196,16 +197,16 @@ class SimulatedServer:
                 context.end_rounds()
 
     def attach(self, on_end: Callable[[], None]) -> None:
-        """A connection was made; `on_end` is called when the process ends."""
+        """Registers a new connection. `on_end` is called when the process ends."""
         self._connections.append(on_end)
 
     def end_connections(self) -> None:
-        """The process ended, and its system tells those that were connected."""
+        """Resets all connections, as the OS does when the process ends."""
         connections, self._connections = self._connections, []
         for on_end in connections:
             on_end()
 
-    # What arrives
+    # Incoming traffic
 
     def call(
         self,
@@ -217,8 +218,11 @@ class SimulatedServer:
         shown: Shown,
         visits: dict[Any, Any],
     ) -> None:
-        """A unary call, known as `call` from here on; `answer` gets its end, unless it is
-        cancelled. To be called on this server's loop. `visits` is kept with the connection."""
+        """Starts a unary call, and passes its result to `answer` unless the call is cancelled.
+
+        Must be called on this server's loop. `call` identifies the call for `cancel`, and `visits`
+        belongs to the connection.
+        """
         if not self.is_open:
             answer(CallFailed(Code.UNAVAILABLE, "the server is stopping"))
             return
@@ -240,7 +244,7 @@ class SimulatedServer:
         task.add_done_callback(ended)
 
     def cancel(self, call: CallKey) -> None:
-        """The caller gave up."""
+        """Cancels the handler of a call whose caller gave up."""
         task = self._calls.get(call)
         if task is not None:
             task.cancel()
@@ -260,8 +264,10 @@ class SimulatedServer:
                 answer(handler.encode(response))
 
     def receive_round(self, key: StreamKey, method: str, data: bytes) -> CallFailed | None:
-        """A round on a stream, which is new here or not; how the stream was refused, if it was. To
-        be called on this server's loop."""
+        """Delivers a round on a new or existing stream, and returns the refusal, if any.
+
+        Must be called on this server's loop.
+        """
         if not self.is_open:
             return CallFailed(Code.UNAVAILABLE, "the server is stopping")
         known = self._streams.get(key)

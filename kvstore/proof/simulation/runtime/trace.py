@@ -1,6 +1,6 @@
-"""What happened, in order: a hash of all of it, the last of it in memory, and a file if wanted.
+"""The trace of a run: a hash of all events, the latest events, and optionally a file.
 
-Two runs of one seed are the same run when their hashes are equal.
+Two runs of one seed are identical if their hashes are equal.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from kvstore.proof.judge.finding import Violation
 Field = str | int | float | None
 
 RING_EVENTS: Final = 2_000
-"""Kept for the report of a failure."""
+"""The number of recent events that are kept for a failure report."""
 _DIGESTED_AT_ONCE: Final = 256
-"""Events: to hash one by one takes twice as long."""
+"""Events are hashed in batches of this size; hashing them one by one takes twice as long."""
 
 
 _FREQUENT: Final = frozenset({"round", "send", "receive", "persisted", "call", "flush"})
 
 
 class Event(NamedTuple):
-    """One thing that happened, `fields` being what tells it from others of its kind."""
+    """One event. `fields` distinguishes it from other events of its kind."""
 
     now_ns: int
     kind: str
@@ -46,7 +46,7 @@ class Trace:
 
     def __init__(self, file: TextIO | None = None) -> None:
         self._digest = xxh3_64()
-        # Plain tuples: nearly all of them are never looked at.
+        # Plain tuples, because most events are never read.
         self._recent: deque[tuple[int, str, tuple[Field, ...]]] = deque(maxlen=RING_EVENTS)
         self._undigested: list[tuple[int, str, tuple[Field, ...]]] = []
         self._file = file
@@ -54,7 +54,7 @@ class Trace:
         self._digested = 0
 
     def note(self, now_ns: int, kind: str, fields: tuple[Field, ...]) -> None:
-        """Takes an event; everything in it has to follow from the seed."""
+        """Records an event. All of its fields must be determined by the seed."""
         undigested = self._undigested
         undigested.append((now_ns, kind, fields))
         if len(undigested) >= self._digested_at_once:
@@ -71,7 +71,7 @@ class Trace:
         events.clear()
 
     def say(self, now_ns: int, kind: str, *fields: Field) -> None:
-        """Takes what is good to read and no part of the hash, such as a node's log."""
+        """Records a message for human readers, such as a log line, without hashing it."""
         self._digest_all()
         event = Event(now_ns, kind, fields)
         self._recent.append(event)
@@ -85,36 +85,36 @@ class Trace:
 
     @property
     def events(self) -> int:
-        """How many there were."""
+        """The number of hashed events so far."""
         return self._digested + len(self._undigested)
 
     @property
     def hash(self) -> str:
-        """Of all events so far, in hexadecimal."""
+        """The hash of all events so far, in hexadecimal."""
         self._digest_all()
         return self._digest.hexdigest()
 
     @property
     def recent(self) -> list[Event]:
-        """The last RING_EVENTS."""
+        """The last RING_EVENTS events."""
         self._digest_all()
         return [Event(*event) for event in self._recent]
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A promise that was broken in a run."""
+    """An invariant that was violated in a run."""
 
     invariant: str
     detail: str
     cause: str
-    """Where an error that nobody handled came from: its traceback; empty where there was none."""
+    """The traceback of the unhandled error behind the failure, or empty if there was none."""
     recent: tuple[Event, ...]
-    """The last events before."""
+    """The last events before the failure."""
 
     @classmethod
     def of(cls, problem: Exception, recent: Iterable[Event]) -> Failure:
-        """Describes `problem`, a Violation as a rule, which has ended the run."""
+        """Describes the exception that ended the run, which is usually a Violation."""
         cause: BaseException | None = problem
         invariant, detail = "the simulation runs", repr(problem)
         if isinstance(problem, Violation):
@@ -123,7 +123,7 @@ class Failure:
         return cls(invariant, detail, "".join(lines), tuple(recent))
 
     def readable(self, count: int) -> list[Event]:
-        """The last events that people want to see first: rounds and messages are left out."""
+        """Returns the last `count` events, omitting frequent ones such as rounds and messages."""
         return [event for event in self.recent if event.kind not in _FREQUENT][-count:]
 
 
@@ -135,13 +135,13 @@ class Report:
     profile: str
     shape: str
     hash: str
-    """Of its trace: the same for the same seed, always."""
+    """The hash of the trace, which is always the same for the same seed."""
     events: int
     virtual_s: float
     operations: dict[str, int]
-    """Judged, by how they ended."""
+    """The number of judged operations, by outcome."""
     faults: dict[str, int]
-    """Injected, by kind."""
+    """The number of injected faults, by kind."""
     undecided: int
     """Keys that the judge could not decide within its bounds."""
     failure: Failure | None = None

@@ -16,24 +16,24 @@ from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 T = TypeVar("T")
 
 _OPERATIONS_PER_WRITE: Final = 8
-"""More than a write with a new segment has."""
+"""More file operations than a write needs, even one that starts a new segment."""
 LATENCY_S_MAX: Final = 3.0
-"""Of one write, however slow its disk is, unless it hangs."""
+"""The maximum duration of one write, however slow the disk is, unless it hangs."""
 TIMEOUT_S: Final = 1.5
-"""A disk that takes longer for a write does not answer."""
+"""A disk that takes longer for a write counts as unresponsive."""
 _HANGS_S: Final = 0.1
-"""How often a write on a disk that hangs looks whether it still does."""
+"""The interval at which a hanging write checks whether the disk still hangs."""
 _FLUSH_S_MEAN: Final = 0.05
 
 
 @dataclass(slots=True)
 class DiskSpeed:
-    """How long a write with its sync takes; in seconds."""
+    """How long a write and its sync take, in seconds."""
 
     latency_s_mean: float = 0.0005
     slowness: float = 1.0
     hangs: int = 0
-    """How many reasons there are for it to hang: no write ends."""
+    """The number of active faults that keep all writes from completing."""
 
 
 @dataclass(slots=True)
@@ -45,12 +45,10 @@ class _Job:
 
 
 class LogWorker:
-    """The thread that writes the commit log, in simulation: each write takes a while.
+    """Simulates the commit log's thread: a `Worker` for one process, whose writes take time.
 
-    In that while the power may go or the process be killed: then some of what the write would have
-    done is done, and nobody hears of it.
-
-    a Worker for one life of a process.
+    If the power is cut or the process is killed during a write, part of the write takes effect and
+    its completion is never reported.
     """
 
     def __init__(
@@ -68,31 +66,31 @@ class LogWorker:
         self._on_done = on_done
         self._jobs: deque[_Job] = deque()
         self._begun_s = 0.0
-        """When the write under way was begun."""
+        """When the current write began."""
         self._late_s = -inf
-        """When one last took longer than it may."""
+        """When a write last exceeded TIMEOUT_S."""
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
-        """See Worker."""
+        """Queues `job`. `done` later receives its result or exception."""
         self._jobs.append(_Job(job, done))
         if len(self._jobs) == 1:
             self._begin()
 
     def close(self) -> None:
-        """See Worker."""
+        """Runs the queued jobs at once, without reporting their results."""
         for job in self._jobs:
             self._run(job, is_last=True)
         self._jobs.clear()
 
     def break_off(self) -> None:
-        """The process ends here, or the power: the write under way gets as far as it gets."""
+        """Interrupts the current write at a random point, for a kill or a power cut."""
         if self._jobs and not self._jobs[0].has_run:
             self._files.fail_all_after(self._random.randrange(_OPERATIONS_PER_WRITE))
             self._run(self._jobs[0], is_last=True)
         self._jobs.clear()
 
     def has_kept_waiting(self, since_s: float) -> bool:
-        """Whether a write took longer than a disk that answers needs, at that time or later."""
+        """Returns whether a write has exceeded TIMEOUT_S at or after `since_s`."""
         if self._jobs and self._loop.time() - self._begun_s > TIMEOUT_S:
             return True
         return self._late_s >= since_s
@@ -121,7 +119,7 @@ class LogWorker:
 
     def _end(self, job: _Job) -> None:
         if not self._jobs or self._jobs[0] is not job:
-            return  # The worker was closed under it.
+            return  # The worker was closed meanwhile.
         if not job.has_run or self._speed.hangs:
             self._loop.call_later(_HANGS_S, self._end, job)
             return
@@ -129,19 +127,17 @@ class LogWorker:
             self._late_s = self._loop.time()
         job.done(job.outcome)
         self._on_done()
-        # Only now: what `done` has handed in comes after it.
+        # Pop only now, so that jobs that `done` submitted are started below.
         self._jobs.popleft()
         if self._jobs:
             self._begin()
 
 
 class FlushWorker:
-    """The thread that flushes the engine, in simulation: each flush takes a while, or never ends.
+    """Simulates the engine's flush thread: a `Worker` that ends with its process.
 
-    It is done some time before the node hears of it: a crash in between leaves on disk what the
-    node does not know to be there.
-
-    a Worker for one life of a process, with which it ends.
+    A flush takes time and may never finish. It completes some time before the node is notified, so
+    a crash in between leaves data on disk that the node does not know about.
     """
 
     def __init__(self, loop: ProcessLoop, random: Random, on_flushed: Callable[[], None]) -> None:
@@ -152,7 +148,7 @@ class FlushWorker:
         self._is_closed = False
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
-        """See Worker."""
+        """Queues `job`. `done` receives its result some time after it has run."""
         begins_s = max(self._free_at_s, self._loop.time())
         takes_s = self._random.expovariate(1 / _FLUSH_S_MEAN)
         self._free_at_s = begins_s + takes_s
@@ -160,7 +156,7 @@ class FlushWorker:
         self._loop.call_at(flushed_at_s, partial(self._run, job, done, self._free_at_s))
 
     def close(self) -> None:
-        """See Worker. What it has not begun is not done: a node that ends flushes by itself."""
+        """Drops the jobs that have not begun. A node that stops does its own final flush."""
         self._is_closed = True
 
     def _run(
