@@ -1,4 +1,5 @@
-"""The judge: whether what clients saw of a cluster keeps the promises that were made to them.
+"""The judge: checks whether what clients observed keeps kvstore's consistency promises.
 
-Knows nothing of clusters, only histories: what clients asked, what they were answered, and when.
+It knows nothing about clusters, only about histories: the requests of clients, their responses, and
+the times of both. Begin with `operation.py` for the input, and `judge.py` for the entry point.
 """

@@ -1,9 +1,9 @@
-"""Banks: transfers move money between accounts, and make and lose none.
+"""Judges banks: transfers between accounts must neither create nor destroy money.
 
-Every read of a bank adds up to what there was at first. Where the transfers say what they moved,
-each account is held against them, too. What an account held at first is not known, but each read
-says what it can have been: what was found, less what had been moved there by then. No two reads may
-contradict each other in that.
+Every read of a bank must add up to the initial total. If the transfers record what they moved, each
+account is also checked against them. An account's initial balance is unknown, but each read bounds
+it: the balance read, minus what had been transferred by then. The bounds from any two reads must be
+compatible.
 """
 
 from __future__ import annotations
@@ -18,19 +18,18 @@ from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.operation import Ending, Kind, Operation
 
 _MOVE: Final = re.compile(rb"(\d+) from (\d+) to (\d+)")
-"""An amount, and the places of two accounts in what is read."""
+"""An amount, and the positions of two accounts in a read of the bank."""
 _BETWEEN_MAX: Final = 30
-"""More transfers than this between two reads show nobody anything."""
+"""A finding lists at most this many transfers between two reads; more would not help."""
 
 Moves = dict[int, list[Valued]]
-"""By account: transfers, with what they added to it."""
+"""By account: each transfer, with the amount that it added to the account."""
 Read = tuple[Operation, list[int]]
-"""Of all accounts."""
+"""A read of a bank, with the balance of each account."""
 
 
 def judge_bank(operations: Sequence[Operation], total: int) -> list[Finding]:
-    """The reads of one bank that do not add up to `total`, and those in which an account holds what
-    no order of the transfers gives it."""
+    """Returns findings for reads that miss `total`, or that no order of transfers explains."""
     findings = []
     reads: list[Read] = []
     for read in _reads(operations):
@@ -48,8 +47,10 @@ def judge_bank(operations: Sequence[Operation], total: int) -> list[Finding]:
 
 
 def usual_total(operations: Iterable[Operation]) -> tuple[int, int, int] | None:
-    """What most reads of a bank add up to, of those seen as often the first; how many of them do;
-    and how many there are. None: there is no read to tell."""
+    """Returns the most common total, the number of reads with it, and the number of all reads.
+
+    Ties go to the total seen first. Returns None if no read gives a total.
+    """
     every = [_numbers(read.outputs or ()) for read in _reads(operations)]
     sums = Counter([sum(numbers) for numbers in every if numbers is not None])
     if not sums:
@@ -59,7 +60,7 @@ def usual_total(operations: Iterable[Operation]) -> tuple[int, int, int] | None:
 
 
 def _reads(operations: Iterable[Operation]) -> list[Operation]:
-    """Those that were answered, in the order in which they began."""
+    """Returns the successful linearizable reads, in order of invocation."""
     reads = [
         each
         for each in operations
@@ -69,13 +70,13 @@ def _reads(operations: Iterable[Operation]) -> list[Operation]:
 
 
 def _numbers(balances: Sequence[bytes]) -> list[int] | None:
-    """None: one of them is no number."""
+    """Parses the balances. Returns None if one is not a number."""
     numbers = [number_of(balance) for balance in balances]
     return None if None in numbers else [number for number in numbers if number is not None]
 
 
 def _moves(operations: Iterable[Operation]) -> Moves:
-    """Nothing where a transfer does not say what it moved."""
+    """Groups the transfers by account. Returns nothing if any does not record what it moved."""
     moves: Moves = {}
     for each in operations:
         if each.op is not Kind.TRANSFER:
@@ -92,11 +93,14 @@ def _moves(operations: Iterable[Operation]) -> Moves:
 
 
 def _judge_account(account: int, moves: list[Valued], reads: Iterable[Read]) -> list[Finding]:
-    """The reads that contradict an earlier one; what comes after such a read is held against it."""
+    """Returns findings for reads that contradict an earlier one.
+
+    After a contradiction, later reads are compared with the contradicting read.
+    """
     findings = []
     bounds = Bounds(moves)
     least: tuple[int, Operation] | None = None
-    """The least that the account can have held at first, and which read says so."""
+    """The lower bound on the initial balance, and the read that gives it."""
     most: tuple[int, Operation] | None = None
     for read, numbers in reads:
         if account >= len(numbers):
@@ -124,7 +128,7 @@ def _amount(bound: tuple[int, Operation]) -> int:
 
 
 def _shown(earlier: Operation, moves: Iterable[Valued], read: Operation) -> tuple[Operation, ...]:
-    """Both reads, and the transfers that can have come between them if they are few."""
+    """Returns both reads, and the transfers that may lie between them if there are few."""
     end_ns = read.returned_ns or read.invoked_ns
     between = [
         each

@@ -1,4 +1,4 @@
-"""Calls of the mixed workload as they stand in histories: what each did with each of its keys."""
+"""The calls of the mixed workload in a history: what each did with each of its keys."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kvstore.proof.judge.stream import Stream, position_of, stream_from_record, 
 
 @unique
 class Feature(StrEnum):
-    """The features that calls use; the values stand in history files."""
+    """The features that calls use. The values appear in history files."""
 
     PUT = "put"
     DELETE = "delete"
@@ -44,7 +44,7 @@ class Feature(StrEnum):
 
 @unique
 class Action(StrEnum):
-    """What a call does with one key; the values stand in history files."""
+    """What a call does with one key. The values appear in history files."""
 
     GET = "get"
     PUT = "put"
@@ -72,7 +72,7 @@ class Scope(StrEnum):
 
 @unique
 class Refusal(StrEnum):
-    """An answer that changes nothing and says something about the data."""
+    """A response that changes nothing, but reveals something about the data."""
 
     CONDITION = "condition"
     NOT_A_NUMBER = "not-a-number"
@@ -100,13 +100,13 @@ class Access:
 
 @dataclass(slots=True)
 class Call:
-    """One call of the client. The workload fills it in while the call is under way."""
+    """One client call. The workload fills it in while the call is in flight."""
 
     features: tuple[Feature, ...] = ()
     accesses: list[Access] = field(default_factory=list)
     scope: Scope = Scope.CALL
     is_spread: bool = False
-    """Whether it is a transaction over several partitions."""
+    """Whether the call is a cross-partition transaction."""
     is_session_read: bool = False
     staleness_s: float | None = None
     """The bound of a stale read."""
@@ -122,8 +122,11 @@ class Call:
     stream: Stream | None = None
     """What a watch delivered."""
     is_reference: bool = False
-    """The stream is a part of the reference: it has all keys, and with the earlier parts every
-    write that took effect before this call began."""
+    """Whether the stream is part of the reference.
+
+    It then covers all keys and, with the earlier parts, every write that took effect before this
+    call began.
+    """
     limit_s: float | None = None
     """The call must succeed within this time, because the cluster is healthy."""
 
@@ -138,7 +141,7 @@ class Call:
         return not self.is_session_read and self.staleness_s is None
 
     def by_key(self) -> dict[bytes, list[Access]]:
-        """The accesses of each key, in order."""
+        """Returns the accesses of each key, in order."""
         keys: dict[bytes, list[Access]] = {}
         for each in self.accesses:
             keys.setdefault(each.key, []).append(each)
@@ -146,12 +149,12 @@ class Call:
 
 
 def call_to_record(call: Call) -> dict[str, object]:
-    """The object that stands for `call` in a file. Fields with their default are left out."""
+    """Returns the JSON object for `call`, omitting fields that have their default."""
     return _to_record(call, _CALL_READERS, Call())
 
 
 def call_from_record(record: Record, name: str) -> Call:
-    """The call in the field `name`. Raises ValueError that names the field and its value."""
+    """Parses the call in field `name`. Raises ValueError, naming the bad field and its value."""
     return Call(**_from_record(record[name], _CALL_READERS, "call"))
 
 

@@ -1,12 +1,12 @@
-"""Counters: increments that are lost, or that count twice.
+"""Judges counters: finds increments that were lost or applied twice.
 
-A counter that is only incremented holds, when it is read, at least what was acknowledged before the
-read began, and at most that and all that was under way or unknown by its end; amounts that lower it
-widen these bounds the other way. And where nothing lowers it, no read finds less than one that had
-ended before it began.
+A read of a counter must return at least the sum of the increments acknowledged before it began, and
+at most the sum of those that had begun by its end. Negative amounts widen these bounds in the other
+direction. Without negative amounts, a read must not return less than any read that ended before it
+began.
 
-An increment may say to what the counter came. That is a read, too. And no two increments come to
-sums that leave no room for both.
+An increment that reports the new total also counts as a read. The totals of any two increments must
+be far enough apart for both to have been applied.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.operation import Ending, Kind, Operation
 
 Valued = tuple[Operation, int]
-"""A read with what it found, or an increment with its amount."""
+"""A read with its result, or an increment with its amount."""
 
 _BETWEEN_MAX: Final = 30
 
 
 _EXPLAINED_MAX: Final = 10
-"""Of one counter."""
+"""The most wrong reads per counter that get a detailed explanation."""
 
 
 def explain_read(
     read: Valued, reads: Sequence[Valued], increments: Sequence[Valued]
 ) -> Finding | None:
-    """What shows that `read` is wrong, by the last of `reads` that had ended before it began; None
-    where that shows nothing. The amounts are above 0.
+    """Explains a wrong `read` by the last of `reads` that ended before it, or returns None.
 
-    Bounds are drawn from all increments that there are, which shows nobody anything. Most wrong
-    reads are wrong by what was read shortly before, too: then a handful of operations tells.
+    All amounts must be positive. The general bounds depend on all increments, which makes a poor
+    explanation. Most wrong reads also contradict a recent read, and then a handful of operations
+    shows the error.
     """
     operation, found = read
     earlier = max(
@@ -82,10 +82,9 @@ def _precedes(first: Operation, second: Operation) -> bool:
 
 
 def judge_counter(operations: Sequence[Operation]) -> list[Finding]:
-    """The reads of one counter that are too low or too high, or lower than one before, in the order
-    of `operations`.
+    """Returns findings for reads that are too low, too high, or lower than an earlier read.
 
-    Raises ConfigurationError where an amount is no decimal number.
+    Raises ConfigurationError if an amount is not a decimal number.
     """
     increments = [
         (each, _amount(each))
@@ -118,7 +117,7 @@ def judge_counter(operations: Sequence[Operation]) -> list[Finding]:
 
 
 def _judge_sums(sums: Sequence[tuple[Operation, int, int]], bounds: Bounds) -> list[Finding]:
-    """Increments, by amount and by what they came to, that cannot all have been done once."""
+    """Checks the totals that increments reported. `sums` holds (increment, amount, total)."""
     findings = []
     for each, by, came_to in sums:
         low, high = bounds.of(each)
@@ -148,7 +147,7 @@ def _has_failed(operation: Operation) -> bool:
 
 
 def _fallen(reads: Sequence[Valued]) -> list[Finding]:
-    """Reads that found less than one that had ended before they began."""
+    """Returns findings for reads that returned less than a read that ended before they began."""
     findings = []
     by_end = sorted(reads, key=lambda read: read[0].returned_ns or 0)
     ended = 0
@@ -165,7 +164,7 @@ def _fallen(reads: Sequence[Valued]) -> list[Finding]:
 
 
 class _Steps:
-    """Amounts by moment, and their sums up to any moment."""
+    """Prefix sums over timestamped amounts."""
 
     def __init__(self, amounts: list[tuple[int, int]]) -> None:
         amounts.sort()
@@ -173,16 +172,16 @@ class _Steps:
         self._sums = [0, *accumulate(amount for _moment, amount in amounts)]
 
     def before(self, moment: int) -> int:
-        """The sum before `moment`."""
+        """Returns the sum of the amounts before `moment`."""
         return self._sums[bisect_left(self._moments, moment)]
 
     def until(self, moment: int) -> int:
-        """The sum up to `moment`, that included."""
+        """Returns the sum of the amounts up to and including `moment`."""
         return self._sums[bisect_right(self._moments, moment)]
 
 
 class Bounds:
-    """The values that a counter which began at 0 can hold, by when it is read."""
+    """The range of values that a counter starting at 0 can have during a read."""
 
     def __init__(self, rises: Sequence[Valued]) -> None:
         self.may_fall = any(n < 0 for _each, n in rises)
@@ -193,7 +192,7 @@ class Bounds:
         self._begun_down = _Steps([(each.invoked_ns, n) for each, n in rises if n < 0])
 
     def of(self, read: Operation) -> tuple[int, int]:
-        """The least and the most that `read`, which has returned, can have found."""
+        """Returns the lowest and highest possible result of the completed `read`."""
         begin_ns, end_ns = read.invoked_ns, read.returned_ns or read.invoked_ns
         low = self._sure_up.before(begin_ns) + self._begun_down.until(end_ns)
         high = self._begun_up.until(end_ns) + self._sure_down.before(begin_ns)
@@ -210,7 +209,7 @@ def _amount(increment: Operation) -> int:
 
 
 def number_of(value: bytes) -> int | None:
-    """The decimal number that `value` is; None: it is none."""
+    """Parses `value` as a decimal number. Returns None if it is not one."""
     try:
         return int(value)
     except ValueError:

@@ -1,4 +1,4 @@
-"""Fields of JSON objects, each refused by name where it is not what it should be."""
+"""Typed readers for the fields of JSON objects. Each raises ValueError naming a bad field."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _SHOWN_MAX: Final = 60
 
 
 def integer(record: Record, name: str) -> int:
-    """A whole number of 0 or more."""
+    """Returns the field as a non-negative integer."""
     value = record.get(name)
     if not isinstance(value, int) or isinstance(value, bool) or value < 0:
         raise wrong(record, name, "a whole number of 0 or more")
@@ -27,7 +27,7 @@ def optional(read: Callable[[Record, str], T], record: Record, name: str) -> T |
 
 
 def number(record: Record, name: str) -> float:
-    """A finite number of 0 or more."""
+    """Returns the field as a finite, non-negative number."""
     value = record.get(name)
     if not isinstance(value, int | float) or isinstance(value, bool) or not 0 <= value < 1e18:
         raise wrong(record, name, "a number of 0 or more")
@@ -35,7 +35,7 @@ def number(record: Record, name: str) -> float:
 
 
 def text(record: Record, name: str) -> str:
-    """A string."""
+    """Returns the field as a string."""
     value = record.get(name)
     if not isinstance(value, str):
         raise wrong(record, name, "a string")
@@ -43,7 +43,7 @@ def text(record: Record, name: str) -> str:
 
 
 def texts(record: Record, name: str) -> tuple[str, ...]:
-    """A list of strings."""
+    """Returns the field, a list of strings, as a tuple."""
     value = record.get(name)
     if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
         raise wrong(record, name, "a list of strings")
@@ -51,7 +51,7 @@ def texts(record: Record, name: str) -> tuple[str, ...]:
 
 
 def boolean(record: Record, name: str) -> bool:
-    """True or false."""
+    """Returns the field as a boolean."""
     value = record.get(name)
     if not isinstance(value, bool):
         raise wrong(record, name, "true or false")
@@ -59,7 +59,7 @@ def boolean(record: Record, name: str) -> bool:
 
 
 def one_of(record: Record, name: str, known: Sequence[str]) -> str:
-    """One of the strings in `known`."""
+    """Returns the field, which must be one of the strings in `known`."""
     value = record.get(name)
     if not isinstance(value, str) or value not in known:
         raise wrong(record, name, f"one of {', '.join(known)}")
@@ -67,7 +67,7 @@ def one_of(record: Record, name: str, known: Sequence[str]) -> str:
 
 
 def member(record: Record, name: str, kind: type[E]) -> E:
-    """A member of an enumeration, by its value."""
+    """Returns the member of the enum `kind` whose value is in the field."""
     try:
         return kind(record.get(name))
     except ValueError:
@@ -76,7 +76,7 @@ def member(record: Record, name: str, kind: type[E]) -> E:
 
 
 def counts(record: Record, name: str) -> dict[str, int]:
-    """An object of whole numbers."""
+    """Returns the field as an object of non-negative integers."""
     value = record.get(name)
     if not isinstance(value, dict):
         raise wrong(record, name, "an object of whole numbers")
@@ -84,11 +84,11 @@ def counts(record: Record, name: str) -> dict[str, int]:
 
 
 class NotJson(ValueError):
-    """A line, or a part of one."""
+    """A line is not valid JSON, perhaps because it is truncated."""
 
 
 def parsed(line: str | bytes) -> dict[str, object]:
-    """The object that `line` is; raises ValueError."""
+    """Parses `line` as a JSON object. Raises ValueError if it is not one."""
     try:
         record = json.loads(line)
     except RecursionError as problem:
@@ -103,13 +103,13 @@ def parsed(line: str | bytes) -> dict[str, object]:
 
 
 def wrong(record: Record, name: str, kind: str) -> ValueError:
-    """The error for a field that is missing, or is not `kind`."""
+    """Returns the error for a field that is missing or is not `kind`."""
     if name not in record:
         return ValueError(f"field {name} is missing; it has to be {kind}")
     return ValueError(f"{name} is {shown(record[name])}, not {kind}")
 
 
 def shown(value: object) -> str:
-    """A value as JSON, or its beginning."""
+    """Returns `value` as JSON, truncated if it is long."""
     text = json.dumps(value, ensure_ascii=False)
     return text if len(text) <= _SHOWN_MAX else text[: _SHOWN_MAX - 1] + "…"

@@ -1,4 +1,4 @@
-"""Findings: broken promises, with the operations that show them as text."""
+"""Findings: broken promises, and the operations that prove them, formatted as text."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _VALUES_MAX: Final = 20
 
 
 def operations_table(operations: Sequence[Operation]) -> str:
-    """One line an operation, in the order given; times in milliseconds since the first."""
+    """Formats one line per operation, with times in milliseconds since the earliest."""
     rows = [HEADER, *operation_rows(operations)]
     widths = [max(len(row[column]) for row in rows) for column in range(len(HEADER))]
     return "\n".join(
@@ -27,14 +27,16 @@ def operations_table(operations: Sequence[Operation]) -> str:
 
 
 def operation_rows(operations: Sequence[Operation]) -> list[tuple[str, ...]]:
-    """The table's rows under HEADER."""
+    """Returns the rows that go under HEADER."""
     start_ns = min([operation.invoked_ns for operation in operations], default=0)
     return [_row(operation, start_ns) for operation in operations]
 
 
 def question(operation: Operation) -> str:
-    """What was asked for, such as `cas "k": "1" → "2"`; of reads of less than linearizability, the
-    level too: `session get "k"`."""
+    """Formats the request, such as `cas "k": "1" → "2"`.
+
+    A read that is not linearizable also shows its level: `session get "k"`.
+    """
     if operation.call is not None:
         return _call(operation.call)
     if operation.steps is not None:
@@ -46,7 +48,7 @@ def question(operation: Operation) -> str:
 
 
 def short_question(operation: Operation) -> str:
-    """The same without the key, such as `cas "1" → "2"`."""
+    """Formats the request without its key, such as `cas "1" → "2"`."""
     if operation.call is not None:
         return _call(operation.call)
     return f"{operation.op.value} {_arguments(operation)}".rstrip()
@@ -61,13 +63,13 @@ def _arguments(operation: Operation) -> str:
 
 
 def _step(step: Step) -> str:
-    """Such as `get "k" = "1"` or `append "k" "2"`."""
+    """Formats a step, such as `get "k" = "1"` or `append "k" "2"`."""
     equals = "= " if step.op is Kind.GET else ""
     return f"{step.op.value} {_shown(step.key)} {equals}{_shown(step.value)}"
 
 
 def _call(call: Call) -> str:
-    """Such as `transaction put, token 7: get "k" = "1", put "j" "2" ttl 0.1`."""
+    """Formats a call, such as `transaction put, token 7: get "k" = "1", put "j" "2" ttl 0.1`."""
     token = "" if call.fence is None else f", token {call.fence.token}"
     accesses = ", ".join([_access(each) for each in call.accesses])
     return f"{' '.join(call.features) or 'reference'}{token}: {accesses}".removesuffix(": ")
@@ -90,7 +92,7 @@ def _access(access: Access) -> str:
 
 
 def answer(operation: Operation) -> str:
-    """The answer, as far as the client knows it."""
+    """Formats the response, as far as the client knows it."""
     if operation.outcome is not Ending.OK:
         return str(operation.outcome.value)
     told = "ok"
@@ -119,7 +121,7 @@ def _many(values: Sequence[bytes]) -> str:
 
 
 def _stream(stream: Stream) -> str:
-    """Such as `1: 17 put "k" "v", 19 delete "k"`; changes of one partition stand together."""
+    """Formats changes by partition, such as `1: 17 put "k" "v", 19 delete "k"`."""
     by_partition: dict[int, list[str]] = {}
     for each in stream.changes[:_VALUES_MAX]:
         value = "" if each.value is None else f" {_shown(each.value)}"
@@ -156,32 +158,32 @@ def _shown(value: bytes | None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A promise that a history shows broken."""
+    """A broken promise, and the evidence for it in a history."""
 
     promise: str
     detail: str
     operations: tuple[Operation, ...]
-    """Those that show it, as few as tell; none where that was not looked for."""
+    """The few operations that prove the finding; empty if no counterexample was searched for."""
     key: bytes | None = None
-    """Of the object; None where it is not of one object alone."""
+    """The key of the object, or None if the finding is not about a single object."""
     until_ns: int | None = None
-    """The answers up to then cannot all be right. Later ones count as unknown here."""
+    """The responses up to this time already conflict. Later responses count as unknown."""
     reasons: tuple[str, ...] = ()
-    """Sentences that say how the operations, by their order here, contradict each other."""
+    """Sentences that explain the contradiction, referring to operations by their position."""
 
     def headline(self) -> str:
-        """In one line."""
+        """Returns a one-line summary."""
         of_key = "" if self.key is None else f' "{to_cell(self.key)}"'
         return f"{self.promise}{of_key}: {self.detail}"
 
     def text(self) -> str:
-        """For people."""
+        """Returns the headline, the table of operations and the reasons."""
         table = [operations_table(self.operations)] if self.operations else []
         return "\n".join([self.headline(), *table, *self.reasons])
 
 
 class Violation(Exception):
-    """A promise was seen broken while a cluster ran. No operating error: it ends the run."""
+    """A broken invariant, detected while a cluster runs. It is a bug, and ends the run."""
 
     def __init__(self, invariant: str, detail: str) -> None:
         super().__init__(f"{invariant}: {detail}")

@@ -1,4 +1,4 @@
-"""Histories: many operations, in memory and in files of JSON lines (docs/format-history.md).
+"""Histories of operations, in memory and as JSON Lines files (docs/format-history.md).
 
 A history says nothing of how operations were carried out, so that one of any store, real or
 simulated, can be judged.
@@ -42,18 +42,18 @@ _STEP_FIELDS: Final = frozenset({"op", "key", "value"})
 
 @dataclass(slots=True)
 class History:
-    """Operations in any order; what counts are their times."""
+    """A collection of operations. Only their times matter, not their order in the list."""
 
     operations: list[Operation] = field(default_factory=list)
     missing_end: str | None = None
-    """Why there were more operations that are not known, in a clause; None: these are all."""
+    """A clause that says why further operations are missing; None if the history is complete."""
 
     def add(self, operation: Operation) -> None:
-        """Takes one more."""
+        """Adds an operation."""
         self.operations.append(operation)
 
     def by_key(self) -> dict[bytes, list[Operation]]:
-        """The operations of each key, keys in the order of their first operation here."""
+        """Returns the operations of each key, with keys in order of first appearance."""
         keys: dict[bytes, list[Operation]] = {}
         for operation in self.operations:
             keys.setdefault(operation.key, []).append(operation)
@@ -63,11 +63,11 @@ class History:
     def parse(
         cls, lines: Iterable[str | bytes], name: str, *, may_be_torn: bool = False
     ) -> History:
-        """Reads lines of JSON; blank ones are passed over.
+        """Parses JSON lines, ignoring blank ones.
 
-        Raises ConfigurationError, with `name`, the line's number, the field and its value, for the
-        first line that is no operation. With `may_be_torn` a last line that has no end, and is no
-        JSON, is left out, and said in `missing_end`.
+        Raises ConfigurationError for the first invalid line, giving `name`, the line number, the
+        field and its value. With `may_be_torn`, an unterminated last line that is not JSON is
+        skipped and reported in `missing_end`.
         """
         history = cls()
         for number, line in enumerate(lines, 1):
@@ -85,25 +85,24 @@ class History:
 
     @classmethod
     def read(cls, path: Path) -> History:
-        """Reads a file, whose last line may be torn; raises ConfigurationError as `parse` does, and
-        OSError."""
+        """Reads a file whose last line may be torn. Raises ConfigurationError or OSError."""
         with path.open("rb") as file:
             return cls.parse(file, str(path), may_be_torn=True)
 
     def lines(self) -> Iterator[str]:
-        """The history as lines of JSON, without line ends."""
+        """Yields the history as JSON lines, without line endings."""
         for operation in self.operations:
             yield json.dumps(to_record(operation), ensure_ascii=False, separators=(",", ":"))
 
     def write(self, path: Path) -> None:
-        """Writes a file; one that is there is replaced."""
+        """Writes the history to `path`, replacing any existing file."""
         with path.open("w", encoding="utf-8", newline="\n") as file:
             for line in self.lines():
                 file.write(line + "\n")
 
 
 def to_record(operation: Operation) -> dict[str, object]:
-    """The object that stands for `operation` in a file."""
+    """Returns the JSON object for `operation`."""
     many = operation.outputs
     output = _optional_json(operation.output) if many is None else [to_json(one) for one in many]
     record: dict[str, object] = {
@@ -143,7 +142,7 @@ def _optional_json(data: bytes | None) -> object:
 
 
 def _decode(line: str | bytes) -> Operation:
-    """The operation on `line`; raises ValueError, whose text names field and value."""
+    """Parses one line. Raises ValueError, naming the bad field and its value."""
     record = fields.parsed(line)
     for name in _REQUIRED:
         if name not in record:
@@ -224,30 +223,31 @@ def _step(value: object) -> Step:
 
 
 def horizon_ns(operations: Iterable[Operation], clients: int) -> int:
-    """The moment before which nothing is missing. 0: there is none that is known, as not all of
-    `clients` are among them, or those of one overlap or are out of order.
+    """Returns the *horizon* of a truncated history: the time before which nothing is missing.
 
-    What records a history writes a line when an operation ends. If it is ended itself, the lines of
-    operations that were under way are lost, and perhaps some more; their effects are not, and
-    others may have read them. So an answer that looks wrong may be right.
+    Returns 0 if there is no known horizon, because fewer than `clients` clients appear, or one
+    client's operations overlap or are out of order.
 
-    Where the operations of each client come one after another, and its lines in that order, those
-    that are lost began after what is known last of their client. Before the earliest of these
-    moments, the *horizon*, nothing is missing: of what had begun by then all that had ended is
-    known, and what had not may have taken effect or not. No order of all operations, the lost ones
-    included, can be valid where there is none of these.
+    A recorder writes a line when an operation ends. If the recorder is killed, the lines of
+    operations in flight are lost, and perhaps a few more. Their effects remain and others may have
+    read them, so a response that looks wrong may be right.
+
+    If each client's operations are sequential and recorded in order, its lost operations began
+    after its last recorded one. The horizon is the earliest of these times. Every operation that
+    began before it is known, either with its result or as one that may or may not have taken
+    effect. If these have no valid order, then neither has the complete history.
     """
     ends: dict[int, int] = {}
     for each in operations:
         if each.invoked_ns < ends.get(each.client, 0):
             return 0
-        # Without an answer it has ended at some time after its beginning.
+        # Without a response, all that is known is that it ended after it began.
         ends[each.client] = each.invoked_ns if each.returned_ns is None else each.returned_ns
     return min(ends.values(), default=0) if len(ends) >= clients else 0
 
 
 def before(horizon_ns: int, operations: Sequence[Operation]) -> list[Operation]:
-    """`operations` as they were known at the horizon."""
+    """Returns `operations` as they were known at the horizon."""
     return [known for each in operations if (known := _before(horizon_ns, each)) is not None]
 
 
@@ -257,7 +257,7 @@ def _before(horizon_ns: int, each: Operation) -> Operation | None:
     if each.returned_ns is not None and each.returned_ns < horizon_ns:
         return each
     if each.op is Kind.TXN and each.outcome is not Ending.FAIL:
-        # It may have read after the horizon.
+        # Its reads may have happened after the horizon.
         writes = [step for step in each.steps or () if step.op is not Kind.GET]
         return replace(each, outcome=Ending.UNKNOWN, returned_ns=None, steps=writes)
     if each.returned_ns is None:

@@ -1,8 +1,8 @@
-"""The whole judge: of each object what is promised of its kind, and of sessions.
+"""The judge's entry point: checks each object against the promise for its kind, and sessions.
 
-The operations on a key say what kind of object it is. Registers are decided by proof or search,
-which may take longer than there is time; of the bad ones, the smallest are explained. All other
-judges are quick. Scans are spread over the keys that they read first.
+The operations on a key determine what kind of object it is. Registers are decided by proof or by a
+search, which may run out of time, and the smallest bad registers are explained. All other checks
+are fast. Scans are first split into reads of single keys.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ __all__ = ["Limits", "judge"]
 _NO_LIMITS: Final = Limits()
 _FINDINGS_MAX: Final = 100
 _FINDINGS_OF_ONE_MAX: Final = 20
-"""Of one object."""
+"""The most findings kept per object."""
 _FINDINGS_KEPT_MAX: Final = 10_000
-"""From which the most telling are chosen."""
+"""The size of the pool from which the most informative findings are chosen."""
 _UNDECIDED_MAX: Final = 100
 _EXPLAINED_MAX: Final = 3
 _PERHAPS_MISSING: Final = (
@@ -49,7 +49,7 @@ _PERHAPS_MISSING: Final = (
 _NO_TIME: Final = "there was no time left to look at it"
 
 Progress = Callable[[int, int], None]
-"""Told how many operations, and how many keys, are judged."""
+"""Called with the numbers of operations and keys judged so far."""
 
 _BY_KINDS: Final = (
     (Promise.REGISTERS, REGISTER_KINDS),
@@ -71,14 +71,15 @@ def judge(
     progress: Progress | None = None,
     earliest_expiry: EarliestExpiry = at_any_time,
 ) -> Judgement:
-    """Judges all of `history`, with `limits` for each key.
+    """Judges all of `history`, applying `limits` to each key.
 
-    `bank_total` is what the accounts of each bank held at the start; None: what most reads of that
-    bank say. Where the end of the history is missing, what could be explained by what is missing
-    is undecided; `clients` is how many there were then, if that is known. `earliest_expiry` is for
-    the mixed workload, where the clocks of the nodes are known. Raises ConfigurationError for
-    histories that cannot be judged by anybody: elements of a list that are not unique, increments
-    by what is no number.
+    `bank_total` is the initial total of each bank; None uses the total that most of its reads show.
+    If the end of the history is missing, anything that the missing operations could explain is
+    undecided; `clients` is then the number of clients, if known. `earliest_expiry` serves the mixed
+    workload when the nodes' clocks are known.
+
+    Raises ConfigurationError for histories that cannot be judged: list elements that are not
+    unique, or increments whose amount is not a number.
     """
     horizon = None if history.missing_end is None else horizon_ns(history.operations, clients)
     judge_all = _Judge(limits, bank_total, horizon, progress)
@@ -88,7 +89,7 @@ def judge(
 
 
 class _Judge:
-    """One judgement in the making."""
+    """Accumulates the judgement of one history."""
 
     def __init__(
         self,
@@ -97,7 +98,7 @@ class _Judge:
         horizon_ns: int | None,
         progress: Progress | None,
     ) -> None:
-        """`horizon_ns`: before which nothing is missing; None: nothing is."""
+        """`horizon_ns` is the time before which nothing is missing; None for a complete history."""
         self._limits = limits
         self._bank_total = bank_total
         self._horizon_ns = horizon_ns
@@ -152,7 +153,7 @@ class _Judge:
                 self._cannot_say(Promise.MIXED, prefix, why)
 
     def _judge_scans(self, scans: list[Operation], objects: dict[bytes, list[Operation]]) -> None:
-        """Adds what they read to the objects that they read."""
+        """Judges the scans, and adds their results to `objects` as reads of single keys."""
         if not scans:
             return
         readable = {
@@ -171,7 +172,9 @@ class _Judge:
     def _judge_transactions(
         self, transactions: list[Operation], objects: dict[bytes, list[Operation]]
     ) -> None:
-        """Takes the operations on their keys out of `objects`."""
+        """Judges the transactions with all other operations on their keys, which leave
+        `objects`.
+        """
         if not transactions:
             return
         promise = Promise.TRANSACTIONS
@@ -191,7 +194,7 @@ class _Judge:
         if promise is None:
             self._cannot_say(None, key, _no_such_object({each.op for each in of_key}))
             return
-        # What asked for less is held to the promises of sessions only.
+        # Weaker reads are checked only against the session guarantees.
         judged = [each for each in of_key if each.is_linearizable]
         self._take(promise, 1, len(judged))
         if self._limits.should_stop():
@@ -290,7 +293,7 @@ class _Judge:
             self._cannot_say(Promise.STREAMS, None, f"streams: {_PERHAPS_MISSING}")
 
     def _explain_registers(self) -> None:
-        """Of the bad ones, the smallest are the quickest to explain, and to understand."""
+        """Finds counterexamples for the smallest bad registers, which are easiest to understand."""
         explained: list[Finding] = []
         self._bad_registers.sort(key=lambda register: len(register[1]))
         for key, operations in self._bad_registers:
@@ -304,7 +307,7 @@ class _Judge:
         self._of[Promise.REGISTERS].violations += len(explained)
         self._findings[:0] = explained
 
-    # Sums
+    # Totals
 
     def _take(self, promise: Promise, objects: int, operations: int) -> None:
         self._of[promise].objects += objects
@@ -324,7 +327,7 @@ class _Judge:
             self._undecided.append(Undecided(key, why))
 
     def judgement(self, operations: int) -> Judgement:
-        """The result."""
+        """Returns the accumulated judgement."""
         promises = [each for each in self._of.values() if each.objects]
         return Judgement(
             operations=operations,
@@ -338,8 +341,10 @@ class _Judge:
 
 
 def _each_key_first(findings: Iterable[Finding]) -> list[Finding]:
-    """One of each key and kind, those that are shown by more than one operation before the others;
-    then a second one of each, and so on."""
+    """Orders findings round-robin by key and promise.
+
+    Within each round, findings with several operations come first.
+    """
     seen: Counter[tuple[str, bytes | None]] = Counter()
     ranked = []
     for finding in findings:
@@ -356,7 +361,7 @@ def _no_such_object(kinds: Iterable[Kind]) -> str:
 
 
 def _promise_of(operations: Iterable[Operation]) -> Promise | None:
-    """The promise for an object with these operations; None: there is no such object."""
+    """Returns the promise for an object with these operations, or None if no kind has them all."""
     kinds = {each.op for each in operations}
     for promise, of_it in _BY_KINDS:
         if kinds <= of_it:

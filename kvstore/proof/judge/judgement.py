@@ -1,5 +1,4 @@
-"""The judgement of a whole history, also as JSON: for `--output json`, and the verdict of a chaos
-run."""
+"""The judgement of a history, and its JSON form for `--output json` and chaos verdicts."""
 
 from __future__ import annotations
 
@@ -12,23 +11,23 @@ from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.history import to_record
 
 OPERATIONS_MAX: Final = 1000
-"""Of one finding; more are left out."""
+"""The most operations per finding in JSON; the rest are omitted."""
 
 
 @unique
 class Ruling(Enum):
-    """In one word; the values stand in JSON."""
+    """A one-word verdict. The values appear in JSON."""
 
     FINE = "fine"
     VIOLATION = "violation"
-    """Some promise is broken, whatever the rest is."""
+    """At least one promise is broken."""
     UNDECIDED = "undecided"
-    """Nothing wrong was found, and not all of it was decided."""
+    """Nothing wrong was found, but not everything could be decided."""
 
 
 @unique
 class Promise(Enum):
-    """The promises that are judged; the values stand in JSON."""
+    """The promises that are judged. The values appear in JSON."""
 
     REGISTERS = "registers"
     COUNTERS = "counters"
@@ -65,32 +64,32 @@ _SENTENCES = {
 
 @dataclass(slots=True)
 class PromiseJudgement:
-    """How one promise was kept."""
+    """The result for one promise."""
 
     promise: Promise
     objects: int = 0
-    """Keys; of sessions: pairs of client and partition."""
+    """The number of keys or, for sessions, of (client, partition) pairs."""
     operations: int = 0
     violations: int = 0
     undecided: int = 0
-    """Objects of which nothing can be said."""
+    """The number of objects that could not be decided."""
 
     @property
     def ruling(self) -> Ruling:
-        """Of this promise alone."""
+        """The verdict for this promise alone."""
         return _worst(self.violations, self.undecided)
 
 
 @dataclass(frozen=True, slots=True)
 class Undecided:
-    """Something that was not decided."""
+    """A part of the history that could not be decided, and why."""
 
     key: bytes | None
-    """None: all of it."""
+    """None if the reason is not about a single key."""
     why: str
 
     def text(self) -> str:
-        """For people."""
+        """Returns a readable description."""
         return self.why if self.key is None else f'key "{to_cell(self.key)}": {self.why}'
 
 
@@ -100,25 +99,25 @@ class Judgement:
 
     operations: int
     promises: tuple[PromiseJudgement, ...]
-    """Those for which there was something to judge."""
+    """The promises for which there was something to judge."""
     findings: tuple[Finding, ...]
-    """Broken promises, the most telling first; of many, the first ones."""
+    """The broken promises, most informative first. Truncated if there are many."""
     violations: int
-    """All that was found wrong."""
+    """The number of all violations, including those omitted from `findings`."""
     undecided: tuple[Undecided, ...]
-    """Of many, the first ones."""
+    """Truncated if there are many."""
     undecided_objects: int
     notes: tuple[str, ...] = ()
-    """Assumptions."""
+    """The assumptions that the judge made."""
 
     @property
     def verdict(self) -> Ruling:
-        """Of all of it. A history in which nothing was judged is undecided, never fine."""
+        """The overall verdict. An empty history is undecided, never fine."""
         return _worst(self.violations, self.undecided_objects)
 
     @property
     def counterexample(self) -> Finding | None:
-        """The finding to show first, with the operations that show it."""
+        """The first finding that has operations to prove it."""
         return next((each for each in self.findings if each.operations), None)
 
 
@@ -129,7 +128,7 @@ def _worst(violations: int, undecided: int) -> Ruling:
 
 
 def judgement_record(judgement: Judgement) -> dict[str, object]:
-    """The object that stands for `judgement`."""
+    """Returns the JSON object for `judgement`."""
     return {
         "verdict": judgement.verdict.value,
         "operations": judgement.operations,

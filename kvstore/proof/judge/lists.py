@@ -1,21 +1,21 @@
-"""Lists: elements that were appended once each, and are read all together.
+"""Judges lists whose elements are each appended once, and which are always read whole.
 
-As each element is unique and each read gives the whole list, there is nothing to search for. Of a
-linearizable history every read is a prefix of the longest one. So that one says which append came
-after which, and the length of a read between which two of them it stands; what was appended and
-never read comes last, or, where its outcome is unknown, not at all. Whatever stands earlier in this
-one order than something that had ended before it began cannot be. Where there is no such pair the
-order is valid: the judgement is exact.
+No search is needed, because elements are unique and each read returns the whole list. In a
+linearizable history, every read is a prefix of the longest one. The longest read gives the order of
+the appends, and the length of any other read places it between two of them. Appends that were never
+read come last or, if their outcome is unknown, not at all. This order is invalid exactly if it puts
+an operation before one that ended before it began, so the judgement is exact.
 
-What it finds:
+The findings are:
 
-- **Forked**: two reads of which neither is the beginning of the other.
-- **Duplicated**, **made up**: an element that is there twice, or that nobody appended; or whose
-  append was refused.
-- **Out of place**: an element does not stand where its append said that the list ended.
-- **Lost**, **gone back**, **too early**, **out of order**: an acknowledged append that a later read
-  does not have; a read with less than an earlier one; with what was not yet appended; an append
-  before one that had ended earlier.
+- **Forked**: two reads, neither of which is a prefix of the other.
+- **Duplicated**, **made up**: an element that appears twice, that nobody appended, or whose append
+  was refused.
+- **Out of place**: an element that does not end at the length that its append reported.
+- **Lost**: an acknowledged append that a later read lacks.
+- **Gone back**: a read that is shorter than an earlier one.
+- **Too early**: a read of an element that was appended only later.
+- **Out of order**: an append placed before one that had ended earlier.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.operation import SEPARATOR, Ending, Kind, Operation
 
 Read = tuple[Operation, bytes]
-"""With the list that was read, without a separator at its end."""
+"""A read and the list that it returned, without a trailing separator."""
 
 
 def judge_list(operations: Sequence[Operation]) -> list[Finding]:
-    """Finds mistakes in one list, of which these are the appends and reads.
+    """Returns the findings for the appends and reads of one list.
 
-    Raises ConfigurationError where an element was appended by two operations: what is read of it
-    does not say by which.
+    Raises ConfigurationError if two operations append the same element, because a read could not
+    tell them apart.
     """
     appends: dict[bytes, Operation] = {}
     for each in operations:
@@ -63,12 +63,12 @@ def judge_list(operations: Sequence[Operation]) -> list[Finding]:
 
 
 def content_of(value: bytes | None) -> bytes:
-    """A list that was read as `value`, without a separator at its end."""
+    """Returns the list in `value` without its trailing separator."""
     return b"" if value is None else value.removesuffix(SEPARATOR)
 
 
 def elements_of(value: bytes | None) -> list[bytes]:
-    """The elements of a list that was read as `value`."""
+    """Returns the elements of the list in `value`."""
     content = content_of(value)
     return content.split(SEPARATOR) if content else []
 
@@ -86,7 +86,7 @@ def _forks(reads: Iterable[Read], longest: Read) -> list[Finding]:
 
 
 def _strangers(read: Operation, content: bytes, appends: dict[bytes, Operation]) -> list[Finding]:
-    """Elements that should not be there, or only once."""
+    """Returns findings for elements that are duplicated, made up, or from a refused append."""
     findings = []
     seen = set()
     for element in elements_of(content):
@@ -123,7 +123,7 @@ def _out_of_place(
 def _misplaced(
     reads: Iterable[Read], longest: Read, appends: dict[bytes, Operation]
 ) -> list[Finding]:
-    """Operations that ended before something began that the list puts before them."""
+    """Returns findings where the order of the list contradicts real time."""
     ordered = elements_of(longest[1])
     place = {element: 2 * number + 1 for number, element in enumerate(ordered)}
     placed = [
@@ -137,7 +137,7 @@ def _misplaced(
     placed.sort(key=lambda each: each[0])
     findings = []
     last_begun: Operation | None = None
-    """Of those at lower places, the one that began last."""
+    """The operation that began last among those at earlier positions."""
     waiting: list[Operation] = []
     at = -1
     for where, operation in placed:
@@ -157,7 +157,7 @@ def _misplaced(
 
 
 def _misfit(ended: Operation, begun: Operation, longest: Operation) -> Finding:
-    """`ended` is placed after `begun`, but had ended before that began."""
+    """Describes the error that `ended` is placed after `begun`, although it ended first."""
     if ended.op is Kind.APPEND and begun.op is Kind.APPEND:
         later, earlier = to_cell(ended.input or b""), to_cell(begun.input or b"")
         detail = f'"{later}" is out of order: it was appended before "{earlier}", and stands after'

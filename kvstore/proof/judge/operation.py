@@ -1,4 +1,4 @@
-"""One thing that a client asked for, and what it was told."""
+"""An operation in a history: one request of a client, and its response."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from kvstore.proof.judge.call import Action, Call, Feature
 from kvstore.proof.judge.stream import Stream
 
 SEPARATOR = b";"
-"""Stands between the elements of a list; one after the last says nothing."""
+"""Separates the elements of a list. A trailing separator is ignored."""
 LINEARIZABLE = "linearizable"
 
 
 @unique
 class Kind(Enum):
-    """The kind of an operation; the values stand in history files."""
+    """The kind of an operation. The values appear in history files."""
 
     GET = "get"
     PUT = "put"
@@ -34,17 +34,17 @@ class Kind(Enum):
     TRANSFER = "transfer"
     """Moves an amount between two accounts of a bank."""
     BALANCES = "balances"
-    """Reads all accounts of a bank, at one moment."""
+    """Reads all accounts of a bank atomically."""
     APPEND = "append"
     """Appends the element `input` to a list; a `get` of its key reads the whole list."""
     SCAN = "scan"
-    """Reads the keys that begin with `key`, at one moment each."""
+    """Reads the keys with prefix `key`. Each key may be read at a different moment."""
     WATCH = "watch"
-    """Follows the changes of the keys that begin with `key`, for a while."""
+    """Follows the changes of the keys with prefix `key` for a while."""
     TXN = "txn"
-    """Does several `steps` at one moment. These have the keys; `key` is a name for people."""
+    """Performs several `steps` atomically. The steps hold the keys; `key` is only a label."""
     MIXED = "mixed"
-    """A `call` of the mixed workload, on keys that begin with `key`."""
+    """A `call` of the mixed workload, on keys with prefix `key`."""
 
 
 REGISTER_KINDS = frozenset({Kind.GET, Kind.PUT, Kind.DELETE, Kind.CAS})
@@ -54,34 +54,34 @@ READS = READS_OF_MANY | {Kind.GET}
 
 @unique
 class Ending(Enum):
-    """The end as the client knows it; the values stand in history files as `outcome`."""
+    """The outcome as the client knows it. The values appear in history files as `outcome`."""
 
     OK = "ok"
     FAIL = "fail"
-    """It certainly had no effect, and will have none."""
+    """The operation certainly had no effect, and never will."""
     UNKNOWN = "unknown"
-    """It may have taken effect, may yet do so, or never."""
+    """The operation may have taken effect, may still do so, or may never."""
 
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
-    """Where in its partition's history an operation stands."""
+    """The position of an operation in its partition's history."""
 
     revision: int
-    """Of a write: the one it was given. Of a read: the partition's last when it was served."""
+    """For a write, its revision. For a read, the partition's latest revision when it was served."""
     term: int | None = None
     level: str | None = None
-    """Of a read: the consistency asked for; None: linearizable."""
+    """For a read, the requested consistency level; None means linearizable."""
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A get, put or append in a transaction. Raises ValueError where the value does not fit."""
+    """A get, put or append in a transaction. Raises ValueError if the value does not fit."""
 
     op: Kind
     key: bytes
     value: bytes | None = None
-    """What was read, None: no such key. Or what was written, or appended."""
+    """The value read (None if the key is absent), written or appended."""
 
     def __post_init__(self) -> None:
         is_write = self.op in _WRITING_STEPS and _fits_input(self.op, self.value)
@@ -91,79 +91,82 @@ class Step:
 
 @dataclass(slots=True)
 class Operation:
-    """See the module. Raises ValueError, naming the field, where the fields do not fit together.
+    """One request of a client, with its response and the times of both.
 
-    Times are in nanoseconds of one monotonic clock that all clients of a history share.
+    Times are in nanoseconds on one monotonic clock that all clients of a history share. Raises
+    ValueError, naming the field, if the fields are inconsistent.
     """
 
     client: int
-    """Whose it is; a client that has several operations under way at once is no session."""
+    """The client's number. A client with concurrent operations does not form a session."""
     op: Kind
     key: bytes
     invoked_ns: int
     outcome: Ending
     returned_ns: int | None = None
-    """None exactly when the outcome is unknown: it may take effect at any later time."""
+    """None exactly if the outcome is unknown: the operation may take effect at any later time."""
     input: bytes | None = None
-    """The value written, None where nothing is; a `cas` that writes None deletes."""
+    """The value written, if any. A `cas` that writes None is a delete."""
     expected: bytes | None = None
-    """Of a `cas`: the value it needs; None: no such key."""
+    """For a `cas`, the value that it requires; None means an absent key."""
     output: bytes | None = None
-    """Of a `get`: the value read; None: no such key. Of an `increment`: the number that the counter
-    came to, if that is known; of an `append`: how many bytes the list had then."""
+    """The result of a `get`, `increment` or `append`.
+
+    For a `get`, the value read, or None if the key is absent. For an `increment`, the new total, if
+    known. For an `append`, the new length of the list in bytes.
+    """
     outputs: tuple[bytes, ...] | None = None
-    """Of a read of many values: what it read. `output` too, in a file."""
+    """The results of a read of many values. History files store them in `output`."""
     applied: bool | None = None
-    """Of a `cas`: whether it wrote. Of a `delete`: whether there was such a key, if that is known.
-    Otherwise None."""
+    """For a `cas`, whether it wrote. For a `delete`, whether the key existed, if known."""
     node: str | None = None
     partition: int | None = None
     receipt: Receipt | None = None
     stream: Stream | None = None
-    """Of a `watch`: what it gave."""
+    """For a `watch`, the changes that it delivered."""
     steps: Sequence[Step] | None = None
-    """Of a `txn`: what it did, in order. Of one that is under way: so far."""
+    """For a `txn`, its steps in order; while it is in flight, the steps so far."""
     call: Call | None = None
-    """Of a `mixed`: what it did."""
+    """For a `mixed` operation, its call."""
 
     def __post_init__(self) -> None:
         self.check()
 
     def check(self) -> None:
-        """Raises ValueError as above."""
+        """Raises ValueError, naming the field, if the fields are inconsistent."""
         problem = _misfit(self)
         if problem is not None:
             raise ValueError(problem)
 
     @property
     def is_ok(self) -> bool:
-        """Whether it took effect, by the answer."""
+        """Whether the response says that the operation succeeded."""
         return self.outcome is Ending.OK
 
     @property
     def is_read(self) -> bool:
-        """Whether it only reads keys. A watch is no read."""
+        """Whether the operation only reads keys. A watch does not count as a read."""
         if self.call is not None:
             return {each.action for each in self.call.accesses} == {Action.GET}
         return self.op in READS
 
     @property
     def is_watch(self) -> bool:
-        """Whether it follows changes, and so lasts as long as its reader likes."""
+        """Whether the operation follows changes, and so lasts as long as its reader likes."""
         if self.call is not None:
             return self.call.is_reference or Feature.WATCH in self.call.features
         return self.op is Kind.WATCH
 
     @property
     def level(self) -> str:
-        """The consistency that was asked for."""
+        """The requested consistency level."""
         if self.call is not None and not self.call.is_linearizable:
             return "session" if self.call.is_session_read else "stale"
         return (self.receipt and self.receipt.level) or LINEARIZABLE
 
     @property
     def is_linearizable(self) -> bool:
-        """Whether it was promised to be."""
+        """Whether the operation was promised to be linearizable."""
         return self.level == LINEARIZABLE
 
 
@@ -175,7 +178,7 @@ _WRITING_STEPS = frozenset({Kind.PUT, Kind.APPEND})
 
 
 def _misfit(operation: Operation) -> str | None:
-    """Which fields contradict each other, if any do."""
+    """Describes the first field that contradicts the others, or returns None."""
     op, returned_ns = operation.op, operation.returned_ns
     ok = operation.outcome is Ending.OK
     allowed = {

@@ -1,4 +1,4 @@
-"""Receipts: what a client is told of revisions never goes back, and fits what it reads."""
+"""Judges receipts: a client's revisions never go back, and match the values that it reads."""
 
 from __future__ import annotations
 
@@ -22,28 +22,28 @@ _WRITES: Final = frozenset({Kind.PUT, Kind.CAS, Kind.DELETE})
 
 @dataclass(slots=True)
 class _Session:
-    """The operations with the highest revisions so far."""
+    """The write and the read with the highest revisions so far in one session."""
 
     write: Operation | None = None
     read: Operation | None = None
 
 
 def judge_sessions(history: History) -> list[Finding]:
-    """Reads that were served from before what their session had seen.
+    """Returns findings for reads served from a state older than their session had seen.
 
-    A session is what one client does, one operation after another, in one partition. An operation's
-    receipt says at which revision of the partition it was served, or which one it was given:
+    A session is one client's sequence of operations in one partition. A receipt gives the revision
+    at which a read was served, or that a write was assigned.
 
-    - **Read your writes.** A read is served at no lower revision than any write of the session that
-      was acknowledged before it began.
-    - **Monotonic reads.** Nor than any earlier read of it.
+    - **Read your writes.** A read's revision is at least that of every write in the session that
+      was acknowledged before the read began.
+    - **Monotonic reads.** It is also at least that of every earlier read in the session.
 
-    Operations without receipt or partition say nothing here, and neither do reads that asked for
-    `stale` data: they were promised nothing of this kind.
+    Operations without a receipt or partition are ignored. So are `stale` reads, which have neither
+    guarantee.
     """
     findings = []
     sessions: dict[tuple[int, int], _Session] = {}
-    # By their ends: an operation counts for those that began after it.
+    # Operations wait here until they have ended, and constrain only those that begin later.
     ended: dict[tuple[int, int], list[Operation]] = {}
     for operation in sorted(history.operations, key=lambda each: each.invoked_ns):
         receipt, partition = operation.receipt, operation.partition
@@ -60,7 +60,7 @@ def judge_sessions(history: History) -> list[Finding]:
 
 
 def _take_over(session: _Session, waiting: list[Operation], now: Operation) -> None:
-    """Takes into `session` those of `waiting` that ended before `now` began."""
+    """Moves the operations that ended before `now` began from `waiting` into `session`."""
     still = []
     for operation in waiting:
         if operation.returned_ns is None or operation.returned_ns >= now.invoked_ns:
@@ -96,15 +96,14 @@ def _judge_read(session: _Session, read: Operation, receipt: Receipt) -> list[Fi
 
 
 def judge_revisions(operations: Sequence[Operation]) -> list[Finding]:
-    """The reads of one register that do not fit the revision at which they were served.
+    """Returns findings for reads of one register that do not match their receipt's revision.
 
-    None where no revision of a write is known: then others may have written it.
+    Returns none if no write has a known revision, because others may have written the key.
 
-    A receipt says how far the state had come from which a read was served. So of the writes of the
-    key whose revisions are known, the read shows the last one up to there: at every level of
-    consistency, and from every replica. A write whose revision is not known may have come after
-    that one. A read that no such write explains either shows what its own revision has overwritten,
-    or what came later.
+    A receipt gives the revision of the state that served a read. So, at every consistency level and
+    on every replica, the read must return the last write up to that revision, or a write of unknown
+    revision that may have followed it. Any other result was either already overwritten at that
+    revision, or written later.
     """
     writes = [each for each in operations if each.op in _WRITES and _may_have_written(each)]
     dated = sorted([each for each in writes if each.receipt is not None], key=_revision)
@@ -140,7 +139,7 @@ class _Undated:
         self._latest_end_ns = list(accumulate(ends_ns, max))
 
     def may_come_between(self, last: Operation | None, read: Operation) -> bool:
-        """Whether one of them can have taken effect after `last` and before the end of `read`."""
+        """Returns whether one of the writes may have taken effect between `last` and `read`."""
         begun = bisect_right(self._begins_ns, read.returned_ns or read.invoked_ns)
         after_ns = 0 if last is None else last.invoked_ns
         return begun > 0 and self._latest_end_ns[begun - 1] >= after_ns

@@ -1,4 +1,4 @@
-"""The revisions of partitions over time, as far as linearizable answers tell."""
+"""The revisions of partitions over time, as far as linearizable responses reveal them."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ class Revisions:
         self._of: Final = {partition: _Partition(those) for partition, those in answered.items()}
 
     def at_least(self, partition: int, at_ns: int) -> int:
-        """The partition had come at least this far: somebody had been told so before."""
+        """Returns a lower bound at `at_ns`: the highest revision in any earlier response."""
         of = self._of.get(partition)
         place = 0 if of is None else bisect_left(of.ended_ns, at_ns)
         return of.highest_before[place - 1] if of is not None and place else 0
 
     def at_most(self, partition: int, at_ns: int) -> float:
-        """The partition had come no further: who asked later was told this."""
+        """Returns an upper bound at `at_ns`: the lowest revision given to any later request."""
         of = self._of.get(partition)
         place = 0 if of is None else bisect_right(of.began_ns, at_ns)
         return of.lowest_from[place] if of is not None and place < len(of.began_ns) else inf

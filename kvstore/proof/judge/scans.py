@@ -1,10 +1,10 @@
-"""Scans as reads of single keys.
+"""Splits scans into reads of single keys.
 
-A scan says of each key that begins with its prefix whether it is there, and what it holds. So it
-counts as one `get` of every key that the scan found, between the scan's invocation and its end. It
-also counts as a `get` of each key that it did not find, where that says anything (absences.py). The
-judges of the keys then see what it saw. What no `get` can tell, a key that is there twice or does
-not belong there, is found here.
+A scan reveals the presence and value of every key with its prefix. So it counts as a `get` of each
+key that it found, lasting from the scan's invocation to its end. It also counts as a `get` of each
+key that it missed, where that adds information (`AnsweredScans`). The judges of single keys then
+check these reads. Errors that no `get` can express, such as a duplicate key or a key outside the
+prefix, are detected here.
 """
 
 from __future__ import annotations
@@ -19,23 +19,22 @@ from kvstore.proof.judge.operation import Kind, Operation
 from kvstore.proof.judge.registers.decide import in_time, never
 
 Time = tuple[int, int]
-"""From when an operation was invoked until it returned."""
+"""The interval from an operation's invocation to its return."""
 _NEVER_NS = 1 << 80
 
 
 EQUALS = b"="
-"""Stands between key and value; keys that are scanned have none."""
+"""Separates key and value in a scan's output. Scanned keys never contain it."""
 
 
 class AnsweredScans:
-    """Scans of one prefix that were answered, by when they began and ended.
+    """The successful scans of one prefix, indexed by their start and end times.
 
-    A history with many scans of many keys that come and go has more reads of absent keys than
-    anybody could judge. Nearly all of them say the same. Between two operations on a key nothing is
-    known to have changed it. Of the scans that lie wholly within such a time and did not find the
-    key, the first to end is enough: an order of operations that explains it can have the others
-    right beside it. A write of unknown outcome that stands between them can as well take effect
-    after them.
+    Many scans of many short-lived keys imply too many reads of absent keys to judge, and nearly all
+    of them are redundant. Between two operations on a key, nothing is known to change it. Of the
+    scans that lie wholly in such a gap and missed the key, the first to end is enough: any order
+    that explains it can place the others right next to it. A write of unknown outcome between them
+    can just as well take effect after them.
     """
 
     def __init__(self, scans: Iterable[Operation]) -> None:
@@ -43,12 +42,12 @@ class AnsweredScans:
         self._begins_ns = [scan.invoked_ns for scan in self._scans]
         ends = [(scan.returned_ns or 0, place) for place, scan in enumerate(self._scans)]
         self._latest_end_ns = list(accumulate([end_ns for end_ns, _place in ends], max))
-        """Of those up to each place."""
+        """The latest end among the scans up to each position."""
         self._first_to_end = list(accumulate(reversed(ends), min))[::-1]
-        """Of those from each place on: when, and which."""
+        """The end time and position of the first scan to end, from each position on."""
 
     def telling(self, busy: Iterable[Time]) -> list[Operation]:
-        """Those that say something of a key on which others worked in the times `busy`."""
+        """Returns the scans that add information about a key that was in use during `busy`."""
         places: set[int] = set()
         quiet_from_ns = -1
         for begin_ns, end_ns in (*_joined(busy), (_NEVER_NS, _NEVER_NS)):
@@ -62,7 +61,7 @@ class AnsweredScans:
         return [self._scans[place] for place in sorted(places)]
 
     def _beside(self, begin_ns: int, end_ns: int) -> Iterator[int]:
-        """Those that were under way at some time from `begin_ns` to `end_ns`."""
+        """Yields the positions of the scans that overlap `begin_ns` to `end_ns`."""
         place = bisect_right(self._begins_ns, end_ns) - 1
         while place >= 0 and self._latest_end_ns[place] >= begin_ns:
             if (self._scans[place].returned_ns or 0) >= begin_ns:
@@ -71,14 +70,14 @@ class AnsweredScans:
 
 
 def times_of(operations: Sequence[Operation]) -> list[Time]:
-    """When something is known to have been done; what has no answer may not have been."""
+    """Returns the intervals of operations with a response; others may not have happened."""
     return [
         (each.invoked_ns, each.returned_ns) for each in operations if each.returned_ns is not None
     ]
 
 
 def _joined(times: Iterable[Time]) -> Iterator[Time]:
-    """The same times in order, those that touch each other as one."""
+    """Yields the intervals in order, merging those that touch or overlap."""
     begin_ns, end_ns = -1, -1
     for next_begin_ns, next_end_ns in sorted(times):
         if next_begin_ns <= end_ns:
@@ -92,7 +91,7 @@ def _joined(times: Iterable[Time]) -> Iterator[Time]:
 
 
 def judge_scans(scans: Iterable[Operation]) -> list[Finding]:
-    """Findings that scans show by themselves."""
+    """Returns the findings that a single scan proves, such as a duplicate key."""
     findings = []
     for scan in scans:
         seen = set()
@@ -115,8 +114,10 @@ def gets_of_scans(
     objects: Mapping[bytes, Sequence[Operation]],
     should_stop: Callable[[], bool] = never,
 ) -> list[Operation]:
-    """What `scans` read, as reads of single keys; `objects` are the operations on all that are
-    known. Raises OutOfTime."""
+    """Converts `scans` into reads of single keys.
+
+    `objects` holds the operations on every known key. Raises OutOfTime.
+    """
     gets: list[Operation] = []
     busy = {key: times_of(of_key) for key, of_key in objects.items()}
     found: dict[int, dict[bytes, bytes]] = {}

@@ -1,17 +1,17 @@
-"""Sets: elements that were lost, that are there twice, that nobody added, or that came back.
+"""Judges sets: finds elements that are lost, duplicated, made up or resurrected.
 
-Each read of a set is held against the adds and removes of each element. An operation *precedes*
+Each read of a set is checked against the adds and removes of each element. An operation *precedes*
 another if it returned before the other was invoked.
 
-- **Lost**: an add that was acknowledged precedes the read, no remove can have taken effect since,
-  and the element is not there.
-- **Resurrected**: a remove that was acknowledged precedes the read and follows every add, and the
-  element is there.
-- **Made up**: the element is there, and no add of it was invoked before the read returned.
-- **Duplicated**: the element is there more than once.
+- **Lost**: an acknowledged add precedes the read, no remove can have taken effect since, and the
+  element is missing.
+- **Resurrected**: an acknowledged remove precedes the read and follows every add, and the element
+  is present.
+- **Made up**: the element is present, but no add of it was invoked before the read returned.
+- **Duplicated**: the element is present more than once.
 
-Whether an element has to be there, or must not be, changes at a few moments only. Reads are taken
-in the order in which they began, so the work grows with what was done and read.
+Whether an element must be present or absent changes at only a few moments. Reads are processed in
+order of invocation, so the work is proportional to what was written and read.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ _NEVER_NS: Final = 1 << 80
 def judge_set(
     operations: Sequence[Operation], should_stop: Callable[[], bool] = never
 ) -> list[Finding]:
-    """Finds mistakes in one set, in the order in which its reads began.
+    """Returns the findings for one set, in the order in which its reads began.
 
-    A loss is told once, by the first read that shows it. Raises OutOfTime.
+    Each loss is reported once, for the first read that shows it. Raises OutOfTime.
     """
     elements = _elements(operations)
     stays = sorted(
@@ -64,7 +64,7 @@ def judge_set(
 
 @dataclass(slots=True)
 class _Stay:
-    """A time in which an element is in the set for certain."""
+    """An interval during which an element is certainly in the set."""
 
     value: bytes
     add: Operation
@@ -73,7 +73,7 @@ class _Stay:
 
 
 class _Ends:
-    """Operations by when they ended; those without an answer never do."""
+    """Operations sorted by end time. Those without a response never end."""
 
     def __init__(self, operations: Sequence[Operation]) -> None:
         self.sorted = sorted(operations, key=_end_ns)
@@ -82,11 +82,11 @@ class _Ends:
         self._first_begun_ns = [*accumulate(begun_ns, min, initial=_NEVER_NS)][::-1]
 
     def before(self, moment_ns: int) -> int:
-        """How many had ended before `moment_ns`."""
+        """Returns the number of operations that ended before `moment_ns`."""
         return bisect_left(self._ends_ns, moment_ns)
 
     def first_begun_ns(self, moment_ns: int) -> int:
-        """When the first one began that had not ended before `moment_ns`."""
+        """Returns the earliest start among the operations that had not ended before `moment_ns`."""
         return self._first_begun_ns[self.before(moment_ns)]
 
 
@@ -100,10 +100,10 @@ class _Element:
     """When the first of its adds was invoked."""
     _removed: _Ends | None = None
     _gone_until_ns: list[int] = field(default_factory=list)
-    """By how many removes have ended: until when the element cannot have come back."""
+    """By the number of completed removes: the time until which the element must stay absent."""
 
     def stays(self, value: bytes) -> list[_Stay]:
-        """When the element, `value`, is there: from the end of an add to the next remove."""
+        """Returns the intervals from the end of each add to the next possible remove."""
         removes = _Ends(self.removes)
         stays = []
         for add in self.adds:
@@ -113,8 +113,9 @@ class _Element:
         return stays
 
     def remove_without_return(self, read: Operation) -> Operation | None:
-        """A remove that had ended before `read` began, with no add after it that had begun by the
-        end of `read`."""
+        """Returns a remove that precedes `read` and that no add can have undone by then, or
+        None.
+        """
         if self._removed is None:
             adds, self._removed = _Ends(self.adds), _Ends(self.removes)
             until_ns = [adds.first_begun_ns(each.invoked_ns) for each in self._removed.sorted]
@@ -165,7 +166,10 @@ def _judge_present(
 def _judge_absent(
     read: Operation, counts: Counter[bytes], expected: dict[bytes, _Stay]
 ) -> list[Finding]:
-    """Forgets what is `expected` no more: it may be gone by now, or its loss is told."""
+    """Returns findings for lost elements.
+
+    Drops from `expected` the elements that were reported, or may have been removed by now.
+    """
     findings = []
     for stay in [stay for value, stay in expected.items() if value not in counts]:
         is_lost = stay.until_ns > _end_ns(read)

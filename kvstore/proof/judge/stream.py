@@ -1,4 +1,4 @@
-"""The changes that a watcher was given, as they stand in histories."""
+"""The changes that a watcher received, as recorded in histories."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ _SHOWN_EACH_SIDE: Final = 2
 
 @unique
 class ChangeKind(Enum):
-    """The kind of a change; the values stand in history files."""
+    """The kind of a change. The values appear in history files."""
 
     PUT = "put"
-    """The key has a new value, whichever operation gave it."""
+    """The key got a new value, from any kind of write."""
     DELETE = "delete"
     EXPIRY = "expiry"
-    """The lifetime of the key was over."""
+    """The key's TTL expired."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,32 +38,32 @@ class Change:
     kind: ChangeKind
     key: bytes
     value: bytes | None = None
-    """Of a put; None: the watcher did not ask for values."""
+    """The value of a put; None if the watcher did not ask for values."""
     previous: tuple[int, bytes] | None = None
-    """Revision and value of the record that was replaced, where the watcher was told."""
+    """The revision and value of the replaced record, if the watcher received them."""
     is_snapshot: bool = False
-    """The key was there when the stream began: a put of that revision."""
+    """Whether this put comes from the initial snapshot, with the key's revision at that time."""
     transaction: str | None = None
     """The id of the transaction that made the change."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stream:
-    """A part of a change stream: all that one watcher was given between two positions.
+    """A part of a change stream: everything that one watcher received between two positions.
 
-    A position is a revision for each partition. A stream that goes on by a cursor is another part,
-    which begins where the cursor was taken.
+    A position is a revision for each partition. Resuming from a cursor starts a new part, which
+    begins where the cursor was taken.
     """
 
     after: Mapping[int, int] = field(default_factory=dict)
-    """Where it began. Nothing for a stream that began with a snapshot."""
+    """The start position; empty for a stream that began with a snapshot."""
     through: Mapping[int, int] = field(default_factory=dict)
-    """Where it ended: the watcher was told that it had everything up to there."""
+    """The end position, up to which the watcher was told that it had every change."""
     changes: tuple[Change, ...] = ()
-    """In the order in which they were given."""
+    """The changes in order of delivery."""
 
     def near(self, partition: int, revision: int) -> Stream:
-        """The few changes around `revision`, for people."""
+        """Returns the stream reduced to a few changes around `revision`, for display."""
         of_partition = [each for each in self.changes if each.partition == partition]
         before = [each for each in of_partition if each.revision < revision]
         others = [each for each in of_partition if each.revision >= revision]
@@ -74,7 +74,7 @@ class Stream:
 
 
 def stream_to_record(stream: Stream) -> dict[str, object]:
-    """The object that stands for `stream` in a file."""
+    """Returns the JSON object for `stream`."""
     return {
         "after": {str(partition): at for partition, at in stream.after.items()},
         "through": {str(partition): at for partition, at in stream.through.items()},
@@ -102,7 +102,7 @@ def _change_to_record(change: Change) -> dict[str, object]:
 
 
 def stream_from_record(record: Record, name: str) -> Stream:
-    """The stream in the field `name`; raises ValueError, whose text names field and value."""
+    """Parses the stream in field `name`. Raises ValueError, naming the bad field and its value."""
     value = record[name]
     if not isinstance(value, dict) or value.keys() != _FIELDS:
         raise fields.wrong(record, name, "an object with after, through and changes")
@@ -117,7 +117,7 @@ def stream_from_record(record: Record, name: str) -> Stream:
 
 
 def position_of(record: Record, name: str) -> dict[int, int]:
-    """The revisions by partition in the field `name`."""
+    """Parses the revisions by partition in field `name`."""
     try:
         return {int(partition): at for partition, at in fields.counts(record, name).items()}
     except ValueError:

@@ -1,10 +1,10 @@
-"""Whether each change that streams gave is the effect of one write, and each write has its change.
+"""Checks that each streamed change comes from one write, and that each write has its change.
 
-A client hears the revision of some writes. Of the others, the answers that all clients were given
-before and after bound it. So there are changes at revisions, and writes with intervals of revisions
-in which they took effect. Each change needs a write of its own, and each acknowledged write a
-change, if some stream covers its interval. If both can be had one by one, they can be had together
-(Mendelsohn and Dulmage, "Some generalizations of the problem of distinct representatives", 1958).
+Clients learn the revisions of some writes. For the others, the responses before and after bound the
+revision. So changes have revisions, and writes have intervals of revisions. Each change needs its
+own write, and each acknowledged write needs a change if a stream covers its interval. If both
+matchings exist separately, one matching satisfies both (Mendelsohn and Dulmage, "Some
+generalizations of the problem of distinct representatives", 1958).
 """
 
 from __future__ import annotations
@@ -24,10 +24,9 @@ from kvstore.proof.judge.stream import Change, ChangeKind
 
 _PROMISE: Final = "stream"
 IsCovered = Callable[[int, bytes, int, float], bool]
-"""Whether some stream gave every change of a partition's key between two revisions."""
+"""Returns whether some stream delivered every change of a key between two revisions."""
 Effect = tuple[ChangeKind, bytes | None]
-"""The kind of change that a write makes, and the value that it leaves. A put without a value: it is
-not known which."""
+"""The kind of change that a write makes, and the new value. For a put, None means unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +40,7 @@ class _Write:
 
 
 def change_of(write: Operation) -> Change | None:
-    """The change that `write` made, where its client was told the revision."""
+    """Returns the change that `write` made, if its client learned the revision."""
     effect = _effect_of(write)
     if not (write.is_ok and write.receipt and write.partition is not None and effect):
         return None
@@ -49,7 +48,7 @@ def change_of(write: Operation) -> Change | None:
 
 
 def _effect_of(write: Operation) -> Effect | None:
-    """None: it changed nothing."""
+    """Returns the effect of `write`, or None if it changed nothing."""
     if write.outcome is Ending.FAIL or write.applied is False:
         return None
     effect: Effect | None = None
@@ -74,10 +73,10 @@ def judge_writes(
     is_covered: IsCovered,
     should_stop: Callable[[], bool] = never,
 ) -> tuple[list[Finding], list[Finding]]:
-    """The acknowledged writes that have no change, and the changes that have no write.
+    """Returns findings for acknowledged writes without a change, and changes without a write.
 
-    `operations` are all on the keys that streams followed, and `given` all that these gave, none
-    twice. Raises OutOfTime.
+    `operations` are all operations on the watched keys. `given` holds all delivered changes,
+    without duplicates. Raises OutOfTime.
     """
     changes_of: dict[bytes, list[Change]] = {}
     for change in sorted(given, key=lambda each: each.revision):
@@ -98,7 +97,7 @@ def judge_writes(
 
 
 def _partition_of(changes: Sequence[Change], operations: Sequence[Operation]) -> int | None:
-    """That of their key, if anybody was told."""
+    """Returns the partition of the key, if any response named it."""
     if changes:
         return changes[0].partition
     return next((each.partition for each in operations if each.partition is not None), None)
@@ -123,11 +122,14 @@ def _by_effect(
 
 
 def _made_up(changes: Sequence[Change], by_effect: dict[Effect, list[_Write]]) -> list[Finding]:
-    """Where a key ends by itself, the history has a delete without an answer."""
+    """Returns findings for changes that no write explains.
+
+    The history represents an expiry as a delete of unknown outcome.
+    """
     left: list[Change] = []
     for effect, of_it in _grouped(changes).items():
         if effect == (ChangeKind.PUT, None):
-            continue  # whose watcher did not ask for values
+            continue  # the watcher did not ask for values
         kind, value = effect
         if kind is ChangeKind.EXPIRY:
             deletes = by_effect.get((ChangeKind.DELETE, None), [])
@@ -148,7 +150,10 @@ def _lost(
     partition: int,
     is_covered: IsCovered,
 ) -> list[Finding]:
-    """Of those whose revision is known, the judge of streams says so itself."""
+    """Returns findings for acknowledged writes without a change.
+
+    Writes with a known revision are skipped, because `streams.py` checks them.
+    """
     if any(each.kind is ChangeKind.PUT and each.value is None for each in changes):
         return []
     grouped = _grouped(changes)
@@ -184,9 +189,11 @@ def _grouped(changes: Iterable[Change]) -> dict[Effect, list[Change]]:
 def _assign(
     changes: Iterable[Change], writes: Iterable[_Write]
 ) -> tuple[list[Change], list[_Write]]:
-    """Gives each change a write, as far as there are any; returns what is left of both. `changes`
-    are in order. Of the writes that fit, the one that must have come first is taken: so as many as
-    possible are used."""
+    """Matches changes with writes, and returns the unmatched ones of both.
+
+    `changes` must be sorted by revision. Each takes the fitting write whose interval ends first,
+    which maximizes the matching.
+    """
     waiting = sorted(writes, key=lambda each: each.after, reverse=True)
     open_: list[tuple[float, int, _Write]] = []
     changes_left, writes_left = [], []
@@ -204,7 +211,7 @@ def _assign(
 
 
 def _finding_of_change(change: Change, by_effect: dict[Effect, list[_Write]]) -> Finding:
-    """Shows the writes that could have made it, had they not made others."""
+    """Returns a finding that shows the writes that could fit, had they not made other changes."""
     kind = ChangeKind.DELETE if change.kind is ChangeKind.EXPIRY else change.kind
     able = [each.operation for each in by_effect.get((kind, change.value), ())]
     value = "" if change.value is None else f' "{to_cell(change.value)}"'

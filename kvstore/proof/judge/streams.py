@@ -1,15 +1,15 @@
-"""Change streams: each gives all changes of its keys, in the order of their revisions, and once.
+"""Judges change streams: each must deliver all changes of its keys once, in revision order.
 
-A revision names one write of its partition. So what one stream gave at a revision, and what a
-client was told of its own write, is what all other streams have to give there:
+A revision identifies one write in its partition. So whatever one stream delivered at a revision, or
+a client learned of its own write, all other streams must deliver there too.
 
-1. **In order, once.** The revisions of a partition grow, from where a stream began to where it says
-   that it is complete.
-2. **Not ahead.** A partition has come at least as far as a stream says.
-3. **The same for all.** No two tell different changes of one revision.
-4. **Nothing missed.** Between its two positions a stream gives all that is known of there. One that
-   began with a snapshot has, of each key, all that came after what the snapshot showed.
-5. **Nothing lost, nothing made up.** See `streamed_writes.py`.
+1. **In order, once.** A partition's revisions increase from the stream's start position to its end
+   position.
+2. **Not ahead.** The partition has reached every position that a stream reports.
+3. **The same for all.** No two sources report different changes for one revision.
+4. **Nothing missed.** A stream delivers every known change between its two positions. After a
+   snapshot, it delivers every change of a key that is newer than the snapshot's version.
+5. **Nothing lost, nothing made up.** Changes and writes match one to one (`streamed_writes.py`).
 """
 
 from __future__ import annotations
@@ -37,14 +37,16 @@ class StreamFindings:
 
     certain: list[Finding]
     made_up: list[Finding]
-    """Changes that no known write explains. One that is missing from the history may."""
+    """Changes that no known write explains, though a write missing from the history might."""
 
 
 def judge_streams(
     operations: Sequence[Operation], should_stop: Callable[[], bool] = never
 ) -> StreamFindings:
-    """Holds all streams against each other, and against all that was written under their
-    prefixes. Raises OutOfTime."""
+    """Checks all streams against each other and against the writes under their prefixes.
+
+    Raises OutOfTime once `should_stop` returns True.
+    """
     parts = [(each, each.stream) for each in operations if each.stream is not None]
     prefixes = tuple({operation.key for operation, _stream in parts})
     others = [each for each in operations if each.stream is None and each.key.startswith(prefixes)]
@@ -72,29 +74,31 @@ def judge_streams(
 
 
 def _telling(stream: Stream) -> list[Change]:
-    """Its changes. A snapshot without values has the revision at which it was taken, and not those
-    of its keys."""
+    """Returns the changes whose revisions are meaningful.
+
+    A keys-only snapshot carries the revision at which it was taken, not those of its keys.
+    """
     return [each for each in stream.changes if not each.is_snapshot or each.value is not None]
 
 
 @dataclass(slots=True)
 class _Told:
-    """A change, and the operation by which it is known."""
+    """A change, and the operation that reported it."""
 
     change: Change
     by: Operation
 
 
 class _Known:
-    """All changes that somebody was told of, by partition and revision."""
+    """All changes that were reported to any client, by partition and revision."""
 
     def __init__(self) -> None:
         self._told: dict[int, dict[int, _Told]] = {}
         self._revisions: dict[int, list[int]] = {}
-        """Of each partition, in order."""
+        """The known revisions of each partition, sorted."""
 
     def learn(self, by: Operation, changes: Sequence[Change]) -> Iterator[Finding]:
-        """Takes what `by` tells; yields where it differs from what is known."""
+        """Records the changes that `by` reported, and yields a finding for each conflict."""
         for change in changes:
             partition, revision = change.partition, change.revision
             told = self._told.setdefault(partition, {})
@@ -109,11 +113,11 @@ class _Known:
                 known.change = change
 
     def changes(self) -> list[Change]:
-        """All of them."""
+        """Returns all known changes."""
         return [told.change for of in self._told.values() for told in of.values()]
 
     def between(self, partition: int, after: int, through: int, prefix: bytes) -> Iterator[_Told]:
-        """The changes of keys with `prefix` at later revisions than `after`, up to `through`."""
+        """Yields the changes of keys with `prefix` that have after < revision ≤ through."""
         revisions = self._revisions.get(partition, [])
         for place in range(bisect_right(revisions, after), bisect_right(revisions, through)):
             told = self._told[partition][revisions[place]]
@@ -122,11 +126,11 @@ class _Known:
 
 
 class Covered:
-    """The revisions from which somebody was given all changes."""
+    """The revision ranges for which some stream delivered all changes."""
 
     def __init__(self, parts: Sequence[Part]) -> None:
         self._spans: dict[tuple[int, bytes], list[tuple[int, int]]] = {}
-        """By partition and prefix: (after, through), none touches another."""
+        """By partition and prefix: disjoint (after, through) ranges."""
         for operation, stream in parts:
             for partition, after in stream.after.items():
                 spans = self._spans.setdefault((partition, operation.key), [])
@@ -135,7 +139,7 @@ class Covered:
             spans[:] = _joined(spans)
 
     def has(self, partition: int, key: bytes, after: int, through: float) -> bool:
-        """Whether somebody was given every change of `key` in between."""
+        """Returns whether streams cover every change of `key` between `after` and `through`."""
         return any(
             start <= after and through <= end
             for length in range(len(key) + 1)
@@ -154,7 +158,7 @@ def _joined(spans: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
 
 
 def _judge_order(part: Part) -> Iterator[Finding]:
-    """Rule 1."""
+    """Checks rule 1: changes arrive in order, once, and within the stream's positions."""
     operation, stream = part
     position = dict(stream.after)
     shown: dict[bytes, int] = {}
@@ -181,7 +185,7 @@ def _judge_order(part: Part) -> Iterator[Finding]:
 
 
 def _judge_positions(part: Part, revisions: Revisions) -> Iterator[Finding]:
-    """Rule 2. What is written later would be missed."""
+    """Checks rule 2: a stream that is ahead of its partition would miss later writes."""
     operation, stream = part
     for position, at_ns in (
         (stream.after, operation.invoked_ns),
@@ -200,7 +204,7 @@ def _judge_positions(part: Part, revisions: Revisions) -> Iterator[Finding]:
 
 
 def _judge_gaps(part: Part, partition: int, known: _Known) -> Iterator[Finding]:
-    """Rule 4."""
+    """Checks rule 4: the stream delivered every known change between its positions."""
     operation, stream = part
     after, through = stream.after[partition], stream.through[partition]
     given = _given(stream, partition)
@@ -213,11 +217,11 @@ def _judge_gaps(part: Part, partition: int, known: _Known) -> Iterator[Finding]:
 def _judge_snapshot(
     part: Part, partition: int, known: _Known, covered: Covered, mortal: Container[bytes]
 ) -> Iterator[Finding]:
-    """Rule 4, where the stream began with a snapshot.
+    """Checks rule 4 for a stream that began with a snapshot.
 
-    A key that was not in it was not there then. So the last change of it that was not given took it
-    away; if that was a put instead, either the snapshot lacks it, or the stream its end. Of keys in
-    `mortal` this says nothing: a store may hide what is over before it removes it.
+    A key missing from the snapshot did not exist then, so its last undelivered change must have
+    removed it. If that change is a put, either the snapshot lacks the key or the stream lacks its
+    removal. Keys in `mortal` are exempt: a store may hide an expired key before removing it.
     """
     operation, stream = part
     given, through = _given(stream, partition), stream.through[partition]
@@ -247,12 +251,12 @@ def _given(stream: Stream, partition: int) -> set[int]:
 
 
 def _may_come_later(operation: Operation) -> bool:
-    """Whether it is a delete that may happen at any time: perhaps the end of a lifetime."""
+    """Returns whether this is a delete of unknown outcome, which may stand for an expiry."""
     return operation.op is Kind.DELETE and operation.outcome is Ending.UNKNOWN
 
 
 def _judge_previous(part: Part, known: _Known) -> Iterator[Finding]:
-    """A record that was replaced is the last one of its key."""
+    """Checks that each reported previous record was the latest version of its key."""
     operation, stream = part
     for change in stream.changes:
         if change.previous is None:
@@ -267,7 +271,7 @@ def _judge_previous(part: Part, known: _Known) -> Iterator[Finding]:
 
 
 def _agree(one: Change, other: Change) -> bool:
-    """Whether they are the same change, as far as both tell."""
+    """Returns whether two changes are the same, treating a missing value as a match."""
     return (one.revision, one.key, one.kind) == (other.revision, other.key, other.kind) and (
         one.value == other.value or None in (one.value, other.value)
     )
@@ -279,7 +283,7 @@ def _shown(change: Change) -> str:
 
 
 def _finding(change: Change, detail: str, *operations: Operation) -> Finding:
-    """One about `change`; of what streams gave, only the surroundings are shown."""
+    """Returns a finding about `change` that shows only the nearby changes of each stream."""
     shown = [
         replace(each, stream=each.stream.near(change.partition, change.revision))
         if each.stream is not None

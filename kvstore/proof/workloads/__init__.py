@@ -1,7 +1,7 @@
-"""Workloads: operations chosen so that wrong answers can be told from right. One a file.
+"""Workloads: operations chosen so that wrong responses can be detected. One workload per file.
 
-`kvstore chaos` runs them on real clusters and `kvstore simulate` on simulated ones. A module here
-with a subclass of Workload is all that a new workload needs.
+`kvstore chaos` runs them on real clusters, and `kvstore simulate` on simulated ones. Begin with
+`workload.py` and `session.py`. A new workload needs only a module here with a subclass of Workload.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ WORKLOADS: Final[dict[str, type[Workload]]] = {
 
 
 def workloads_named(text: str) -> tuple[str, ...]:
-    """The names in "register,bank"; raises ConfigurationError for one unknown, or for none."""
+    """Parses a list such as "register,bank". Raises ConfigurationError if empty or unknown."""
     names = tuple(dict.fromkeys(split_list(text)))
     for name in names:
         if name not in WORKLOADS:

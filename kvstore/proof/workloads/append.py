@@ -1,4 +1,4 @@
-"""Lists: each element is appended once, and every read shows in which order they were."""
+"""Lists: each element is appended once, and every read shows the order of the appends."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from kvstore.proof.workloads.workload import Workload
 
 
 class Appends(Workload):
-    """See the module."""
+    """Appends unique elements to lists, and reads them at random consistency levels."""
 
     name = "append"
     operations_max = 250
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Reads a list, or appends a unique element to it."""
         key = self.draw_object(random)
         if random.random() < 0.4:
             await session.get(key, draw_level(random))

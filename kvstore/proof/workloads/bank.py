@@ -1,6 +1,6 @@
-"""Banks: money moves between the accounts of one bank in transactions, and none is made or lost.
+"""Banks: transactions move money between accounts, and none is created or lost.
 
-Accounts begin with nothing and may owe money, so all of a bank hold nothing together, always.
+Accounts start at zero and may go negative, so a bank's total is always zero.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ _PAUSE_S_MAX: Final = 0.5
 
 
 class Banks(Workload):
-    """See the module."""
+    """Transfers money between accounts that share a partition, and reads the totals."""
 
     name = "bank"
     operations_max = 5000
     object_name = b"{%d.%d}"
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Transfers an amount, or reads all accounts with a transaction or a consistent scan."""
         bank, share = self.draw_object(random), random.random()
         if share < 0.25:
             await self.read_back(session, bank)
@@ -43,7 +43,7 @@ class Banks(Workload):
             await session.client.transaction(then=moves)
 
     async def read_back(self, session: Session, key: bytes) -> None:
-        """See Workload: in one transaction."""
+        """Reads all accounts in one transaction."""
         with session.asking(Kind.BALANCES, key) as answer:
             found = await session.client.transaction(then=[Get(each) for each in _accounts(key)])
             held = [each.value if isinstance(each, Record) else b"0" for each in found.results]
@@ -51,7 +51,7 @@ class Banks(Workload):
 
 
 async def _scan(session: Session, bank: bytes, pause_s: float) -> None:
-    """Reads all accounts by a scan of one moment, which another scan finishes later."""
+    """Reads all accounts with a consistent scan, which is resumed from a cursor after a pause."""
     held, cursor = dict.fromkeys(_accounts(bank), b"0"), None
     with session.asking(Kind.BALANCES, bank) as answer:
         scan = session.client.scan(prefix=bank + b"/", consistent=True)

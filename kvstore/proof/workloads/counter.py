@@ -1,4 +1,4 @@
-"""Counters: each increment is to be applied once, and none is to be lost."""
+"""Counters: each increment must be applied exactly once."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from kvstore.proof.workloads.workload import Workload
 
 
 class Counters(Workload):
-    """See the module."""
+    """Increments counters, and reads them at random consistency levels."""
 
     name = "counter"
     objects = 3
     operations_max = 10_000
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Reads or increments a counter."""
         key = self.draw_object(random)
         if random.random() < 0.3:
             await session.get(key, draw_level(random))

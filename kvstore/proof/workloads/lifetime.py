@@ -1,4 +1,4 @@
-"""Lifetimes: keys end when their time is over, and do not come back."""
+"""TTLs: keys expire on time, and do not come back."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _LOOKS_EVERY_S: Final = 0.5
 
 
 class Ttls(Workload):
-    """See the module."""
+    """Writes keys with a TTL, renews it, and reads them."""
 
     name = "lifetime"
     objects = 2
@@ -24,10 +24,10 @@ class Ttls(Workload):
     def __init__(self, prefix: bytes) -> None:
         super().__init__(prefix)
         self._seen: dict[bytes, bytes] = {}
-        """The last values that somebody read or wrote."""
+        """The last value that any client read or wrote, by key."""
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Puts a key with a TTL, renews its TTL, or reads it."""
         key, share, ttl_s = self.draw_object(random), random.random(), random.uniform(*TTL_S)
         seen = self._seen.pop(key, None)
         if share < 0.5:
@@ -36,7 +36,7 @@ class Ttls(Workload):
                 answer.receipt = await session.put(key, value, ttl=ttl_s)
             self._seen[key] = value
         elif share < 0.7 and seen is not None:
-            # A new lifetime for the same value.
+            # A new TTL for the same value.
             with session.asking(Kind.CAS, key, seen, expected=seen, ttl_s=ttl_s) as answer:
                 answer.applied = await session.client.touch(key, ttl_s, if_value=seen)
         else:
@@ -45,6 +45,6 @@ class Ttls(Workload):
                 self._seen[key] = found
 
     async def read_back(self, session: Session, key: bytes) -> None:
-        """See Workload: until the key has ended."""
+        """Reads the key until it has expired."""
         while await session.get(key) is not None:  # noqa: ASYNC110 - others end it
             await asyncio.sleep(_LOOKS_EVERY_S)

@@ -1,6 +1,6 @@
-"""Transactions of a few steps on lists and registers, in whichever partitions their keys are.
+"""Short transactions on lists and registers, with keys in any partitions.
 
-Plain operations on the same keys go on beside them. What is read shows in which order all of them
+Single operations on the same keys run concurrently. The reads reveal the order in which all of them
 took effect.
 """
 
@@ -17,22 +17,22 @@ from kvstore.proof.workloads.session import Session
 from kvstore.proof.workloads.workload import READ_BACK_S, Workload
 
 _KEYS: Final = 3
-"""Of each kind."""
+"""The number of lists, and of registers, per object."""
 _STEPS_MAX: Final = 5
 _PLAIN: Final = 0.2
-"""Share of operations that are no transactions."""
+"""Share of operations that are not transactions."""
 
 Plan = list[tuple[Kind, bytes]]
 
 
 class Lists(Workload):
-    """See the module."""
+    """Runs transactions and single operations on a few lists and registers."""
 
     name = "lists"
     is_spread = True
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Runs one or more concurrent transactions or single operations on one object."""
         name = self.draw_object(random)
         await self.at_once(random, lambda: self._operate(session, random, name))
 
@@ -44,7 +44,7 @@ class Lists(Workload):
         await _run(session, name, _draw_plan(random, name, random.randint(1, _STEPS_MAX)))
 
     async def read_back(self, session: Session, key: bytes) -> None:
-        """See Workload: all of them at one moment."""
+        """Reads all lists and registers of the object in one transaction."""
         if not await self.knows_transactions(session):
             return
         plan = [(Kind.GET, each) for each in (*_lists(key), *_registers(key))]
@@ -68,8 +68,11 @@ def _draw_plan(random: Random, name: bytes, steps: int) -> Plan:
 
 
 async def _run(session: Session, name: bytes, plan: Plan, timeout_s: float | None = None) -> None:
-    """Does all of `plan` in a transaction. Each try stands in the history as one of its own, with
-    new values: nothing of those that were overtaken may ever be read."""
+    """Runs `plan` in a transaction.
+
+    Each attempt is recorded as its own transaction, with new values, because the writes of an
+    aborted attempt must never be read.
+    """
     with ExitStack() as current:
 
         async def attempt(txn: AsyncTransaction[bytes]) -> None:

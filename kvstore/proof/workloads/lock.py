@@ -1,9 +1,9 @@
-"""Locks with fences: a client that reads and writes while it holds the lock loses nobody's write.
+"""Locks with fences: a read-modify-write under the lock never overwrites another's write.
 
-A holder first writes with its fence, which shuts out all earlier holders, then reads, then writes.
-So its write happens only if nobody has written since it read; that is what the judge is told. Some
-holders have lost the lock before they write: then the fence has to refuse them once another holder
-has written.
+A holder first writes with its fence, which shuts out all earlier holders. It then reads and writes.
+That write succeeds only if nobody has written since the read, so the history records it as a `cas`.
+Some holders lose the lock before they write, and the fence must refuse them once another holder has
+written.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ _LATE_S_MAX: Final = 0.3
 
 
 class Locks(Workload):
-    """See the module."""
+    """Does fenced read-modify-writes under a lock, sometimes after losing the lock."""
 
     name = "lock"
     object_name = b"{%d.%d}"
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Takes the lock, reads the guarded key, and writes it with the lock's fence."""
         name = self.draw_object(random)
         async with session.client.lock(name, ttl=_TTL_S, timeout_s=_TIMEOUT_S) as lock:
             fence = lock.fence
@@ -46,5 +46,5 @@ class Locks(Workload):
                 answer.receipt = await session.put(name + b"/guarded", value, fence=fence)
 
     async def read_back(self, session: Session, key: bytes) -> None:
-        """See Workload."""
+        """Reads the key that the lock guards."""
         await session.get(key + b"/guarded")

@@ -1,4 +1,4 @@
-"""Few keys that are read often: a near cache answers most reads of a client that has one."""
+"""A few keys that are read often, so that a client's near cache serves most reads."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from kvstore.proof.workloads.workload import Workload
 
 _READS_MAX: Final = 20
 _PAUSE_S: Final = 0.01
-"""Between two reads, on average: others write meanwhile."""
+"""The mean pause between two reads, during which other clients write."""
 _LEVELS: Final = (Consistency.SESSION, Consistency.SESSION, Stale(0.1), Stale(1.0))
 
 
 class NearReads(Workload):
-    """See the module."""
+    """Alternates between a put and a burst of reads that a near cache can serve."""
 
     name = "near"
     objects = 2
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Puts a key, then makes several session and stale reads."""
         key, value = self.draw_object(random), session.new_value()
         with session.asking(Kind.PUT, key, value) as answer:
             answer.receipt = await session.put(key, value)

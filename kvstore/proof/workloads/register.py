@@ -1,4 +1,4 @@
-"""Registers: written, read, compared and set, and deleted."""
+"""Registers: gets, puts, compare-and-sets and deletes, which must be linearizable."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kvstore.proof.workloads.workload import Workload
 
 
 class Registers(Workload):
-    """See the module."""
+    """Runs gets, puts, compare-and-sets and deletes on a few keys."""
 
     name = "register"
     objects = 5
@@ -20,10 +20,10 @@ class Registers(Workload):
     def __init__(self, prefix: bytes) -> None:
         super().__init__(prefix)
         self._seen: dict[bytes, bytes | None] = {}
-        """The last known values of those in use."""
+        """The last known value of each key in use."""
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Runs one get, put, compare-and-set or delete."""
         key = self.draw_object(random)
         if key not in self._seen and len(self._seen) >= self.objects:
             self._seen.clear()

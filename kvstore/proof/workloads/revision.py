@@ -1,4 +1,4 @@
-"""Revisions: a write happens only if nobody has written since its client read."""
+"""Revisions: a conditional write succeeds only if nobody has written since the client's read."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kvstore.proof.workloads.workload import Workload
 
 
 class Revisions(Workload):
-    """See the module."""
+    """Reads keys, and writes them on condition that their revision is unchanged."""
 
     name = "revision"
     objects = 2
@@ -21,10 +21,10 @@ class Revisions(Workload):
     def __init__(self, prefix: bytes) -> None:
         super().__init__(prefix)
         self._seen: dict[bytes, Record | None] = {}
-        """The last values that somebody read: often out of date, as others write meanwhile."""
+        """The last record read from each key. It is often outdated, because other clients write."""
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Reads a key, or puts it with `if_revision` set to the last revision read."""
         key = self.draw_object(random)
         if key not in self._seen or random.random() < 0.4:
             level = draw_level(random) or Consistency.LINEARIZABLE

@@ -1,4 +1,4 @@
-"""Scans: of keys that come and go in all partitions, each to be seen as it was at one moment."""
+"""Scans over keys that come and go in all partitions. Each key is read linearizably."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from kvstore.proof.workloads.session import Session
 from kvstore.proof.workloads.workload import Workload
 
 _KEYS: Final = 8
-"""Under one prefix; a scan counts as a read of each."""
+"""The number of keys per prefix. A scan counts as a read of each."""
 
 
 class Scans(Workload):
-    """See the module. An object is a prefix."""
+    """Puts, deletes and scans the keys under a prefix. Each object is one prefix."""
 
     name = "scan"
     operations_max = 200
@@ -22,7 +22,7 @@ class Scans(Workload):
     object_name = b"%d.%d/"
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Scans a prefix, or puts or deletes one of its keys."""
         prefix, share = self.draw_object(random), random.random()
         key = prefix + b"%d" % random.randrange(_KEYS)
         if share < 0.3:
@@ -36,7 +36,7 @@ class Scans(Workload):
                 answer.receipt = await session.put(key, value)
 
     async def read_back(self, session: Session, key: bytes) -> None:
-        """See Workload."""
+        """Scans the prefix `key`."""
         await _scan(session, key)
 
 

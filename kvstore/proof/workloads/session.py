@@ -1,6 +1,6 @@
-"""A client of a load: everything that it asks, and every answer, goes into a history.
+"""Sessions: workload clients that record every request and response in a history.
 
-Sessions run under any clock: that of a real machine, or the virtual time of a simulation.
+A session works with any clock: that of a real machine, or the virtual time of a simulation.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ _LEVELS: Final[tuple[tuple[Level | None, int], ...]] = (
 
 
 def draw_level(random: Random) -> Level | None:
-    """How to read: linearizably for the most part. None: by the plain way, without a receipt."""
+    """Draws a consistency level, mostly linearizable. None means `get`, without a receipt."""
     (level,) = random.choices([each for each, _share in _LEVELS], [share for _, share in _LEVELS])
     return level
 
 
 @dataclass(slots=True)
 class Answer:
-    """The answer to one operation; left empty where it says nothing but that it is done."""
+    """The response to one operation. It stays empty if the response only confirms success."""
 
     output: bytes | None = None
     outputs: tuple[bytes, ...] | None = None
@@ -54,29 +54,33 @@ class Answer:
 
 
 class Journal(ABC):
-    """Takes down operations. Its times are those of one clock, and no two are the same."""
+    """Records operations, with unique timestamps from one clock."""
 
     def __init__(self, clock_ns: Callable[[], int]) -> None:
         self._clock_ns = clock_ns
         self._last_ns = 0
 
     def now_ns(self) -> int:
-        """Now, and later than ever before: what happened in order stays in order."""
+        """Returns the current time, strictly increasing so that the order of events is
+        preserved.
+        """
         self._last_ns = max(self._last_ns + 1, self._clock_ns())
         return self._last_ns
 
     @abstractmethod
     def begin(self, operation: Operation, ttl_s: float | None) -> None:
-        """An operation begins; `ttl_s` is the lifetime that it gives its key, if any. Until it
-        ends, its outcome is unknown."""
+        """Records the start of an operation, whose outcome is unknown until it ends.
+
+        `ttl_s` is the TTL that the operation sets, if any.
+        """
 
     @abstractmethod
     def end(self, operation: Operation, answer: Answer, error: str | None) -> None:
-        """It has ended, as far as its client knows; `error` names the exception that it raised."""
+        """Records the end of an operation. `error` names the exception that it raised, if any."""
 
 
 class Session:
-    """A client that asks for one thing after another. Several may share one AsyncClient."""
+    """A client that makes one request at a time. Several sessions may share one AsyncClient."""
 
     def __init__(
         self,
@@ -86,9 +90,9 @@ class Session:
         open_client: Callable[[], AsyncClient],
         hang: Callable[[float], Awaitable[None]] | None = None,
     ) -> None:
-        """`hang` holds the whole process, where that is possible."""
+        """`hang` pauses the whole process, where that is possible."""
         self.number: Final = number
-        """Of the client in the history."""
+        """The client's number in the history."""
         self.client: Final = client
         self.journal: Final = journal
         self._open_client = open_client
@@ -96,20 +100,22 @@ class Session:
         self._values = count(1)
 
     def new_value(self) -> bytes:
-        """One that nobody else writes, and this client not again."""
+        """Returns a value that is unique across all clients."""
         return b"%d.%d" % (self.number, next(self._values))
 
     @asynccontextmanager
     async def elsewhere(self, number: int | None = None) -> AsyncIterator[Session]:
-        """A session with another AsyncClient, which knows nothing yet. It is the same client of the
-        history, unless it gets a `number` of its own."""
+        """Yields a session on a fresh AsyncClient.
+
+        It counts as the same client in the history, unless it is given its own `number`.
+        """
         async with self._open_client() as client:
             other = Session(number or self.number, client, self.journal, self._open_client)
             other._values = self._values
             yield other
 
     async def hang(self, seconds: float) -> bool:
-        """Holds the whole process for so long, as if it were swapped out. False: not possible."""
+        """Pauses the whole process, as if it were swapped out. Returns False if unsupported."""
         if self._hang is None:
             return False
         await self._hang(seconds)
@@ -127,11 +133,11 @@ class Session:
         steps: Sequence[Step] | None = None,
         call: Call | None = None,
     ) -> Iterator[Answer]:
-        """Takes down the operation in the block, which fills in the answer.
+        """Records the operation that the block performs. The block fills in the yielded Answer.
 
-        A condition that fails is the answer to a `cas`. Other errors of the store go on to the
-        caller: the operation was not done, or may not have been. The steps of a `txn` are added
-        while it is under way, and the block fills in the `call` of a `mixed`.
+        A failed condition is the normal response to a `cas`. Other store errors propagate, and mean
+        that the operation failed or has an unknown outcome. The block adds the `steps` of a `txn`
+        as it goes, and fills in the `call` of a `mixed` operation.
         """
         answer, began_ns = Answer(), self.journal.now_ns()
         operation = Operation(
@@ -165,7 +171,7 @@ class Session:
         self.journal.end(operation, answer, None)
 
     async def get(self, key: bytes, level: Level | None = None) -> bytes | None:
-        """Reads a key, by the plain way or at a level."""
+        """Reads a key with the client's `get` or, if `level` is given, with `read`."""
         if level is not None:
             record = await self.record(key, level)
             return None if record is None else record.value
@@ -187,10 +193,10 @@ class Session:
         return found.record
 
     async def put(self, key: bytes, value: bytes, **conditions: Any) -> Receipt | None:
-        """Writes a key; the receipt has the revision that the write was given.
+        """Puts a key, and returns a receipt with the revision of that write.
 
-        The client's own receipt has the revision of the state that answered. That state may have
-        later writes of others, and no session read need see them.
+        The client's own receipt has the revision of the state that responded. That state may
+        include later writes by others, which a session read need not see.
         """
         receipts: list[Receipt] = []
         revision = await self.client.put(key, value, receipts=receipts, **conditions)

@@ -1,4 +1,4 @@
-"""Sets: each element is a key of its own, in whichever partition; a scan finds the members."""
+"""Sets: each element is its own key, in any partition, and a scan lists the members."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _REMOVABLE_MAX: Final = 32
 
 
 class Sets(Workload):
-    """See the module."""
+    """Adds and removes the elements of sets, and reads the sets with scans."""
 
     name = "set"
     operations_max = 150
@@ -22,10 +22,12 @@ class Sets(Workload):
     def __init__(self, prefix: bytes) -> None:
         super().__init__(prefix)
         self._removable: list[tuple[bytes, bytes]] = []
-        """Sets and elements that were added for certain, and that nobody has tried to remove."""
+        """The (set, element) pairs that were certainly added, and that nobody has tried to
+        remove.
+        """
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Reads a set, or adds or removes one element."""
         key, share = self.draw_object(random), random.random()
         if share < 0.25:
             await self.read_back(session, key)
@@ -41,7 +43,7 @@ class Sets(Workload):
             del self._removable[:-_REMOVABLE_MAX]
 
     async def read_back(self, session: Session, key: bytes) -> None:
-        """See Workload."""
+        """Lists the members of the set with a scan."""
         start = key + b"/"
         with session.asking(Kind.MEMBERS, key) as answer:
             found = [each async for each in session.client.scan_keys(prefix=start)]

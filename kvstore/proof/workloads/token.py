@@ -1,6 +1,6 @@
-"""Tokens: a session goes on in another client, which then sees all that the session has seen.
+"""Session tokens: a session continues in another client, which must see all that it has seen.
 
-A forged token claims what nobody can have seen; the cluster has to refuse it.
+A forged token claims an index that nobody can have seen, and must be refused.
 """
 
 from __future__ import annotations
@@ -17,17 +17,19 @@ from kvstore.proof.workloads.session import Session
 from kvstore.proof.workloads.workload import Workload
 
 _TOO_FAR: Final = 1 << 40
-"""An index that no partition has."""
+"""An index that no partition has reached."""
 
 
 class Tokens(Workload):
-    """See the module."""
+    """Passes session tokens between clients, and tries forged tokens."""
 
     name = "token"
     objects = 2
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Hands the session to another client and back, or checks that a forged token is
+        refused.
+        """
         key = self.draw_object(random)
         if random.random() < 0.2:
             await _forge(session, random)

@@ -1,6 +1,6 @@
-"""Transfers: money moves between accounts in different partitions, and none is made or lost.
+"""Transfers: money moves between accounts in different partitions, and none is created or lost.
 
-Accounts begin with nothing and may owe money, so all of a bank hold nothing together, always.
+Accounts start at zero and may go negative, so a bank's total is always zero.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ Transaction = AsyncTransaction[bytes]
 
 
 class Transfers(Workload):
-    """See the module."""
+    """Transfers money with cross-partition transactions, and reads the totals."""
 
     name = "transfers"
     operations_max = 5000
     is_spread = True
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Runs one or more concurrent transfers or reads on one bank."""
         bank = self.draw_object(random)
         await self.at_once(random, lambda: self._operate(session, random, bank))
 
@@ -43,7 +43,7 @@ class Transfers(Workload):
             await session.client.run(lambda txn: move(txn, accounts, changes))
 
     async def read_back(self, session: Session, key: bytes) -> None:
-        """See Workload: in one transaction."""
+        """Reads all accounts in one transaction."""
         if not await self.knows_transactions(session):
             return
         with session.asking(Kind.BALANCES, key) as answer:
@@ -62,13 +62,13 @@ async def _balances(txn: Transaction, accounts: list[bytes]) -> list[int]:
 
 
 async def _increment(txn: Transaction, _accounts: list[bytes], changes: dict[bytes, int]) -> None:
-    """Reads nothing."""
+    """Transfers with increments, without reading."""
     for account, change in changes.items():
         txn.increment(account, change)
 
 
 async def _rewrite(txn: Transaction, _accounts: list[bytes], changes: dict[bytes, int]) -> None:
-    """Reads what it changes."""
+    """Transfers by reading and rewriting both accounts."""
     for account, change in changes.items():
         (held,) = await _balances(txn, [account])
         txn.put(account, b"%d" % (held + change))
@@ -77,7 +77,10 @@ async def _rewrite(txn: Transaction, _accounts: list[bytes], changes: dict[bytes
 async def _check_and_increment(
     txn: Transaction, accounts: list[bytes], changes: dict[bytes, int]
 ) -> None:
-    """Reads all accounts. An exception leaves a transaction only if its reads fit together."""
+    """Checks the total of all accounts, then transfers.
+
+    An exception escapes from a transaction only if its reads were consistent.
+    """
     held = await _balances(txn, accounts)
     if sum(held):
         raise Violation("transactions read one moment", f"the accounts add up to {sum(held)}")

@@ -1,8 +1,8 @@
-"""Users whose permissions change while they use a cluster, and who check what holds.
+"""Visitors: users who check that changes to their permissions are enforced while they work.
 
-An operator takes a permission from a visitor, or gives it back: by the role, the keys of the role,
-the token or the user itself. `LATE_S` after that was acknowledged, every node has to know. Visitors
-run under any clock, as sessions do.
+An operator revokes or restores a visitor's permission through its role, the role's keys, its token
+or the user itself. Every node must enforce the change within `LATE_S` of its acknowledgement. Like
+sessions, visitors work with any clock.
 """
 
 from __future__ import annotations
@@ -26,47 +26,47 @@ from kvstore.proof.judge.finding import Violation
 from kvstore.security.access import Role
 
 LATE_S: Final = 1.0
-"""By then a change has taken effect (docs/security.md)."""
+"""The time within which a change must take effect (docs/security.md)."""
 INVARIANT: Final = "permissions"
 PREFIX: Final = b"visitor/"
-"""Begins the keys of all visitors."""
+"""The prefix of all visitors' keys."""
 _AGAIN_S: Final = 0.1
 
 OpenClient = Callable[[str], AsyncClient]
-"""Makes the client of somebody who shows a token."""
+"""Creates a client that authenticates with the given token."""
 Reaches = Callable[[str, float], bool]
-"""Whether a node has heard the others all the time since a moment of the loop's clock."""
+"""Returns whether a node has been in contact with its peers since the given loop time."""
 
 
 @dataclass(slots=True)
 class Visitor:
-    """A user, and what was acknowledged about it."""
+    """A user, and the acknowledged state of its permission."""
 
     name: str
     token: str = ""
     may: bool | None = None
-    """Whether it may use its keys; None: that is being changed."""
+    """Whether the visitor may use its keys; None while that is being changed."""
     since_s: float = math.inf
     """When the last change was acknowledged."""
     taken: Way | None = None
-    """By what it lost its permission."""
+    """The way in which the permission was revoked."""
     checked: dict[bool, int] = field(default_factory=lambda: {True: 0, False: 0})
-    """How often it was allowed, and refused, when it had to be."""
+    """How often the visitor was rightly allowed (True) and rightly refused (False)."""
 
     @property
     def prefix(self) -> bytes:
-        """Of its keys."""
+        """The prefix of the visitor's keys."""
         return PREFIX + self.name.encode() + b"/"
 
     def role(self, *, is_its_own: bool = True) -> Role:
-        """For its keys, or for others."""
+        """Returns the visitor's role, which covers its own keys or else unrelated ones."""
         keys = (self.prefix if is_its_own else PREFIX + b"nobody/",)
         return Role(self.name, keys, keys)
 
 
 @dataclass(frozen=True, slots=True)
 class Way:
-    """To take a permission, and to give it back. Both may be done again."""
+    """A way to revoke a permission and to restore it. Both steps are safe to repeat."""
 
     take: Callable[[Users, Visitor], Awaitable[None]]
     give: Callable[[Users, Visitor], Awaitable[None]]
@@ -83,7 +83,7 @@ async def _add(users: Users, visitor: Visitor) -> None:
 
 
 async def introduce(users: Users, visitor: Visitor) -> None:
-    """Makes the user with its role and a token."""
+    """Creates the user with its role and a token."""
     await users.set_role(visitor.role())
     await _add(users, visitor)
     visitor.may, visitor.since_s = True, asyncio.get_running_loop().time()
@@ -101,7 +101,7 @@ WAYS: Final = (
 
 
 async def insist(change: Callable[[], Awaitable[None]]) -> None:
-    """Makes a change until it is acknowledged."""
+    """Retries `change` until it is acknowledged."""
     while True:
         try:
             return await change()
@@ -112,7 +112,7 @@ async def insist(change: Callable[[], Awaitable[None]]) -> None:
 
 
 async def change(users: Users, visitor: Visitor, random: Random) -> None:
-    """Takes the visitor's permission or gives it back; returns when that is acknowledged."""
+    """Revokes or restores the visitor's permission, and waits for the acknowledgement."""
     way, taken = visitor.taken or random.choice(WAYS), visitor.taken is not None
     step = way.give if taken else way.take
     visitor.may = None
@@ -124,7 +124,7 @@ async def change(users: Users, visitor: Visitor, random: Random) -> None:
 async def visit(
     client: AsyncClient, visitor: Visitor, random: Random, reaches: Reaches, late_s: float = LATE_S
 ) -> None:
-    """Uses a key once; raises Violation where the answer is wrong by what was acknowledged."""
+    """Uses a key once. Raises Violation if the response contradicts the acknowledged permission."""
     now_s, may, since_s = asyncio.get_running_loop().time, visitor.may, visitor.since_s
     if now_s() - since_s < late_s:
         may = None
@@ -142,12 +142,12 @@ async def visit(
     except KVStoreError:
         return
     if may is None or (visitor.may, visitor.since_s) != (may, since_s):
-        return  # it was changed meanwhile
+        return  # the permission changed meanwhile
     ago = f"{now_s() - since_s:.3f} s after that was acknowledged"
     if may and told:
         raise Violation(INVARIANT, f"{visitor.name} may use its keys, and is refused {ago}: {told}")
     if not may and not told:
-        # Session reads of old data go on where a node is cut off, and so may do writes.
+        # A node that is cut off keeps serving session reads, with the permissions it knows.
         if level is not Consistency.LINEARIZABLE or not reaches(receipts[-1].node, since_s):
             return
         detail = f"{visitor.name} was shut out, and {receipts[-1].node} serves it {ago}"

@@ -1,6 +1,6 @@
-"""Watches: readers follow keys that come and go, stop anywhere, and go on there by a cursor.
+"""Watches: readers follow changing keys, stop at any point, and resume from a cursor.
 
-The judge holds what they were given against each other, and against what was written.
+The judge checks the delivered changes against each other and against the writes.
 """
 
 from __future__ import annotations
@@ -28,21 +28,21 @@ from kvstore.proof.workloads.workload import Workload
 _REGISTERS: Final = (b"r0", b"r1", b"r2")
 _COUNTER: Final = b"c"
 _MORTALS: Final = (b"m0", b"m1")
-"""They have lifetimes, and nobody deletes them."""
+"""Keys that have a TTL and are never deleted."""
 _ELSEWHERE: Final = 8
-"""Keys that may be in any partition."""
+"""The number of unwatched keys that may be in any partition."""
 _WRITES_MAX: Final = 4
-"""Of one step."""
+"""The most writes per step."""
 _READS: Final = 0.4
 """Share of steps that read."""
 _GOES_ON: Final = 0.7
-"""Share of readers that go on where another one stopped."""
+"""Share of readers that resume where another one stopped."""
 _READS_S_MEAN: Final = 0.4
 _PAUSE_S_MAX: Final = 1.0
 _TAKEN_MAX: Final = 8
 _LOOKS_EVERY_S: Final = 0.5
 _BOOKMARKS_MAX: Final = 3
-"""Of one prefix."""
+"""The most bookmarks per prefix."""
 
 Batches = AsyncIterator[Sequence[Change[bytes]]]
 
@@ -54,11 +54,11 @@ class Bookmark:
     cursor: str
     position: Mapping[int, int]
     snapshot: tuple[stream.Change, ...]
-    """What it was given of a snapshot that is not complete yet."""
+    """The changes received so far from a snapshot that is not yet complete."""
 
 
 class Watches(Workload):
-    """See the module. An object is a prefix; its keys share a partition."""
+    """Writes and watches keys. Each object is a prefix whose keys share a partition."""
 
     name = "watch"
     objects = 2
@@ -68,12 +68,12 @@ class Watches(Workload):
     def __init__(self, prefix: bytes) -> None:
         super().__init__(prefix)
         self._beside = prefix + b"beside/"
-        """Begins keys that nobody watches."""
+        """The prefix of keys that nobody watches."""
         self._bookmarks: dict[bytes, list[Bookmark]] = {}
-        """By prefix. Readers go on at any of them, also several at the same one."""
+        """The bookmarks of each prefix. Several readers may resume from the same one."""
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Makes a few writes, or watches a prefix for a while."""
         prefix = self.draw_object(random)
         if random.random() > _READS:
             for _ in range(random.randint(1, _WRITES_MAX)):
@@ -97,13 +97,13 @@ class Watches(Workload):
         await self._follow(session, prefix, begin, watch, _at_leisure(watch, random))
 
     async def read_back(self, session: Session, key: bytes) -> None:
-        """See Workload: the last reader comes to the end, and so does a new one."""
+        """Reads the keys, then checks that a resumed watch and a new watch both catch up."""
         for name in (*_REGISTERS, *_MORTALS):
             with session.asking(Kind.GET, key + name) as answer:
                 found = await session.client.read(key + name)
                 answer.output, answer.receipt = found.value, found.receipt
         if (await session.client.cluster_map()).level < levels.ELASTIC:
-            return  # a node of an older release may come back, and would not know of changes
+            return  # a node of an older release, which has no change stream, may still come back
         last = found.receipt
         random = Random(key)
         for begin in (*self._bookmarks.get(key, ())[-1:], None):
@@ -119,8 +119,10 @@ class Watches(Workload):
         watch: AsyncWatch[bytes],
         batches: Batches,
     ) -> None:
-        """Takes down all that `watch` gives, and leaves a bookmark where it ends. The cluster may
-        have forgotten what comes next: then the bookmark at which it began is of no use."""
+        """Records everything that `watch` delivers, and leaves a bookmark where it ends.
+
+        If the cluster has already discarded the next changes, the starting bookmark is dropped.
+        """
         bookmarks = self._bookmarks.setdefault(prefix, [])
         try:
             async with watch:
@@ -136,7 +138,7 @@ class Watches(Workload):
 def _watch(
     session: Session, prefix: bytes, begin: Bookmark | None, random: Random
 ) -> AsyncWatch[bytes]:
-    """A reader that goes on at `begin`, or one that begins with a snapshot or with what comes."""
+    """Returns a watch that resumes at `begin`, or else a new one, with or without a snapshot."""
     previous, keys_only = random.random() < 0.2, random.random() < 0.15
     if begin is not None:
         return session.client.watch(cursor=begin.cursor, previous=previous, keys_only=keys_only)
@@ -145,7 +147,7 @@ def _watch(
 
 
 async def _at_leisure(watch: AsyncWatch[bytes], random: Random) -> Batches:
-    """What it gives for a while; its reader may pause, and stop in the middle."""
+    """Yields batches for a while, like a reader that may pause or stop early."""
     loop = asyncio.get_running_loop()
     until_s = loop.time() + random.expovariate(1 / _READS_S_MEAN)
     while (left_s := until_s - loop.time()) > 0:
@@ -157,13 +159,13 @@ async def _at_leisure(watch: AsyncWatch[bytes], random: Random) -> Batches:
 
 
 async def _up_to(watch: AsyncWatch[bytes], partition: int, revision: int) -> Batches:
-    """What it gives until it has given every change up to there."""
+    """Yields batches until the watch has delivered every change up to `revision`."""
     while is_in_snapshot(watch) or watch.progress[partition] < revision:
         yield await watch.take(wait_s=_LOOKS_EVERY_S)
 
 
 def is_in_snapshot(watch: AsyncWatch[bytes]) -> bool:
-    """Whether `watch` has yet to give a part of its snapshot."""
+    """Returns whether `watch` is still delivering its snapshot."""
     return decode_watch_cursor(watch.cursor).covered is not None
 
 
@@ -174,9 +176,9 @@ async def _taken_down(
     watch: AsyncWatch[bytes],
     batches: Batches,
 ) -> Bookmark | None:
-    """Where its reader stops; None: nothing more would come from there.
+    """Records the batches, and returns a bookmark, or None if the watch cannot be resumed.
 
-    A snapshot that is read in several parts is taken down with the last one.
+    A snapshot that is read in several parts is recorded with the last part.
     """
     began_so = is_in_snapshot(watch)
     after = watch.progress if begin is None else begin.position
@@ -206,7 +208,7 @@ def _told(change: Change[bytes]) -> stream.Change:
 
 
 def recorded_change(change: Change[bytes]) -> stream.Change:
-    """`change` as histories have it."""
+    """Converts `change` to the form that histories use."""
     previous = change.previous
     return stream.Change(
         change.partition,
@@ -221,8 +223,11 @@ def recorded_change(change: Change[bytes]) -> stream.Change:
 
 
 async def _wait_for_revision(client: AsyncClient, key: bytes) -> None:
-    """Returns when a transaction over partitions has changed `key`. Its caller is answered before,
-    and meanwhile the partition may give the next revision to another key. Readers of `key` wait."""
+    """Waits until a cross-partition transaction has changed `key`, by reading the key.
+
+    The transaction's caller gets its response earlier, and the partition may meanwhile give the
+    next revision to another key.
+    """
     try:
         await client.get(key)
     except KVStoreError as problem:
@@ -232,8 +237,10 @@ async def _wait_for_revision(client: AsyncClient, key: bytes) -> None:
 async def _write(
     session: Session, random: Random, prefix: bytes, beside: bytes, elsewhere: bytes
 ) -> None:
-    """Changes one of the keys with `prefix`, in one of all ways. Perhaps it also changes the key
-    `beside` in the same partition, or `elsewhere` in another one."""
+    """Changes a key with `prefix`, using a random kind of write.
+
+    May also change the key `beside` in the same partition, or `elsewhere` in another one.
+    """
     client, value, share = session.client, session.new_value(), random.random()
     key = prefix + random.choice(_REGISTERS)
     if share < 0.3:

@@ -1,4 +1,4 @@
-"""The base of all workloads."""
+"""The base class of all workloads."""
 
 from __future__ import annotations
 
@@ -13,39 +13,39 @@ from kvstore.errors import KVStoreError
 from kvstore.proof.workloads.session import Session
 
 READ_BACK_S: Final = 10.0
-"""The time that a transaction has which reads an object back: it takes several steps."""
+"""The timeout of a transaction that reads an object back, which takes several steps."""
 
 
 class Workload(ABC):
-    """One kind of objects, shared by all clients.
+    """A load on one kind of object, shared by all clients.
 
-    Each object is used for a number of operations and then left for another one: so the judge has
-    to look at few operations together.
+    Each object is replaced after a fixed number of operations, so that the judge has few operations
+    to consider at a time.
     """
 
     name: ClassVar[str]
     objects: ClassVar[int] = 1
-    """In use at a time."""
+    """The number of objects in use at a time."""
     operations_max: ClassVar[int] = 300
-    """With all objects that are in use together; then others take their place."""
+    """The total number of operations after which the objects in use are replaced."""
     is_spread: ClassVar[bool] = False
-    """An object has keys in all partitions, or is asked for in all."""
+    """Whether an object's keys, or the requests for it, span all partitions."""
     object_name: ClassVar[bytes] = b"%d.%d"
-    """Of the generation and the place in it. Keys with equal text in braces share a partition."""
+    """Formatted with the generation and the object's number. Braces make a hash tag."""
 
     def __init__(self, prefix: bytes) -> None:
-        """`prefix` begins all keys."""
+        """`prefix` is prepended to all keys."""
         self._prefix = prefix + self.name.encode() + b"/"
         self._operations = 0
 
     def draw_object(self, random: Random) -> bytes:
-        """The object for one more operation."""
+        """Draws the object for the next operation."""
         generation = self._operations // self.operations_max
         self._operations += 1
         return self._prefix + self.object_name % (generation, random.randrange(self.objects))
 
     def all_objects(self) -> list[bytes]:
-        """Those that were used so far."""
+        """Returns all objects that were in use so far."""
         return [
             self._prefix + self.object_name % (generation, place)
             for generation in range(self._operations // self.operations_max + 1)
@@ -54,8 +54,9 @@ class Workload(ABC):
 
     @staticmethod
     async def at_once(random: Random, operate: Callable[[], Awaitable[None]]) -> None:
-        """Does something several times at the same moment, as a rule: transactions that never meet
-        prove little."""
+        """Runs `operate`, usually several times at once: transactions must overlap to prove
+        much.
+        """
 
         async def ended() -> KVStoreError | None:
             try:
@@ -70,15 +71,20 @@ class Workload(ABC):
 
     @staticmethod
     async def knows_transactions(session: Session) -> bool:
-        """Whether all nodes take part in transactions over partitions. One of an older release may
-        be away, and never come back."""
+        """Returns whether all nodes support cross-partition transactions.
+
+        A node of an older release may be down and never come back.
+        """
         return (await session.client.cluster_map()).level >= levels.ELASTIC
 
     @abstractmethod
     async def step(self, session: Session, random: Random) -> None:
-        """Does something with one object. Raises KVStoreError where an operation was not done, or
-        may not have been, and Violation where an answer breaks a promise by itself."""
+        """Performs one step on one object.
+
+        Raises KVStoreError if an operation failed or has an unknown outcome, and Violation if a
+        single response breaks a promise.
+        """
 
     async def read_back(self, session: Session, key: bytes) -> None:
-        """Reads the whole object `key`, when the load is over; raises KVStoreError."""
+        """Reads the whole object `key` after the load has ended. Raises KVStoreError."""
         await session.get(key)

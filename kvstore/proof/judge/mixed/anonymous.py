@@ -23,7 +23,7 @@ R = TypeVar("R", bound=Hashable)
 
 
 def is_anonymous(call: Call) -> bool:
-    """Whether `call` is a single delete or touch that may have changed its key."""
+    """Returns whether `call` is a single delete or touch that may have changed its key."""
     if len(call.accesses) != 1 or call.refusal is not None:
         return False
     (access,) = call.accesses
@@ -33,8 +33,10 @@ def is_anonymous(call: Call) -> bool:
 def match_anonymous(
     calls: Sequence[Recorded], writes: Writes, reference: Reference
 ) -> dict[int, State]:
-    """By the id of each acknowledged call, the first state that it may have begun. Raises
-    Contradiction."""
+    """Returns, by the id of each acknowledged call, the first state that it may have created.
+
+    Raises Contradiction if calls and changes cannot be matched.
+    """
     authors: dict[State, list[int]] = {
         state: []
         for state in writes.anonymous
@@ -59,7 +61,7 @@ def match_anonymous(
 
 
 def _candidates(recorded: Recorded, writes: Writes) -> list[State]:
-    """The states that the call may have begun."""
+    """Returns the states that the call may have created."""
     operation, call = recorded
     timeline = writes.timeline(call.accesses[0].key)
     found = []
@@ -74,7 +76,7 @@ def _candidates(recorded: Recorded, writes: Writes) -> list[State]:
 
 
 def _unmatched(choices: Mapping[L, Sequence[R]]) -> L | None:
-    """An item that is left over when each takes one of its choices for itself; None if all can."""
+    """Matches each item with a choice of its own. Returns an item left over, or None."""
     takers: dict[R, L] = {}
 
     def take(item: L, tried: set[R]) -> bool:

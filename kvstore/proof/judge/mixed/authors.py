@@ -1,8 +1,9 @@
 """Finds the call that made each change.
 
-The workload uses each value of a put, suffix of an append and amount of an increment only once, so
-such a change names its call. Each transaction has one of these, and the stream ties its other
-changes to it. A single delete or touch names nobody: see anonymous.py.
+The workload never repeats the value of a put, the suffix of an append or the amount of an
+increment, so such a change identifies its call. Each transaction contains such a write, and the
+stream links its other changes to that one. `anonymous.py` handles single deletes and touches, which
+identify no call.
 """
 
 from __future__ import annotations
@@ -30,8 +31,10 @@ class Effect:
 
 
 def effects_of(reference: Reference, calls: Sequence[Recorded]) -> list[Effect]:
-    """All changes, grouped and with their authors. Raises Contradiction for a call that took effect
-    twice, or in spite of its answer."""
+    """Returns all changes, grouped into effects with their authors.
+
+    Raises Contradiction for a call that took effect twice, or despite being refused.
+    """
     writers: dict[_Signature, Recorded] = {
         (access.action, access.key, access.value): each
         for each in calls
@@ -53,7 +56,7 @@ def effects_of(reference: Reference, calls: Sequence[Recorded]) -> list[Effect]:
 
 
 def _signatures(change: Change, before: bytes | None) -> Iterator[_Signature]:
-    """The writes that can turn `before` into the value of `change`."""
+    """Yields the writes that can turn `before` into the value of `change`."""
     key, value = change.key, change.value
     if value is None or value == before:
         return

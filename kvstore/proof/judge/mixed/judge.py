@@ -44,7 +44,7 @@ class MixedJudgement:
     finding: Finding | None
     """The first contradiction."""
     uncovered: int
-    """Answered calls that were not judged, because the reference ends before them."""
+    """The number of successful calls that were not judged, because the reference ends first."""
 
 
 def at_any_time(operation: Operation, _ttl_s: float) -> int:
@@ -57,7 +57,7 @@ def judge_mixed(
     earliest_expiry: EarliestExpiry = at_any_time,
     should_stop: Callable[[], bool] = lambda: False,
 ) -> MixedJudgement:
-    """Judges the calls among `operations`. Raises OutOfTime once `should_stop` says so."""
+    """Judges the calls among `operations`. Raises OutOfTime once `should_stop` returns True."""
     ordered = sorted(operations, key=lambda each: each.invoked_ns)
     calls = [(each, each.call) for each in ordered if each.call is not None]
     reference = Reference(calls)
@@ -120,13 +120,15 @@ class _Judge:
             self._settle()
 
     def _is_whole(self, call: Call) -> bool:
-        """False for a call that may have more changes behind the end of the reference."""
+        """Returns False for a call that may have more changes beyond the end of the reference."""
         placed = self._writes.placed(call)
         return placed is None or placed.moment.latest_ns < self._reference.complete_ns
 
     def _linearizable_reads(self, operation: Operation, call: Call) -> list[tuple[Read, Moment]]:
-        """The reads of a call that took effect. A write without its change is among them, and no
-        state explains it."""
+        """Returns the reads of a call that took effect.
+
+        A write that has no change counts as a read, which no state explains.
+        """
         placed = self._writes.placed(call)
         if placed is not None:
             return [(each, placed.moment) for each in reads_of(operation, call, self._writes)]

@@ -1,4 +1,4 @@
-"""Counts which features met: two calls used one key while both were under way."""
+"""Counts which features met, meaning that two concurrent calls used the same key."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PAIRS: Final = frozenset(_pair(*each) for each in combinations_with_replacement(
 
 
 def meetings(operations: Iterable[Operation]) -> Counter[str]:
-    """How often each of PAIRS met. Only calls that were answered count."""
+    """Returns how often each of PAIRS met. Only successful calls count."""
     counts: Counter[str] = Counter()
     under_way: list[tuple[int, set[bytes], tuple[Feature, ...]]] = []
     for each in sorted(operations, key=lambda each: each.invoked_ns):

@@ -43,7 +43,7 @@ def replay(accesses: Sequence[Access], value: bytes | None, revision: int) -> Re
 
 
 def _write(access: Access, value: bytes | None) -> tuple[bytes | None, int | None]:
-    """The value after a write, and its result."""
+    """Returns the value after a write, and the write's result."""
     match access.action:
         case Action.INCREMENT:
             total = (number_in(value) or 0) + (number_in(access.value) or 0)
@@ -59,7 +59,7 @@ def _write(access: Access, value: bytes | None) -> tuple[bytes | None, int | Non
 
 
 def number_in(value: bytes | None) -> int | None:
-    """The value as a counter: 0 if the key is absent, None if it holds no number."""
+    """Returns the value as a counter: 0 if the key is absent, None if it is not a number."""
     if value is None:
         return 0
     return int(value) if value.isdigit() else None

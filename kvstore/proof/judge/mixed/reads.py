@@ -1,6 +1,7 @@
 """Places each read at a state of its key.
 
-Every answer is a read: a value, an absent key, a failed condition, a delete that found nothing.
+Every response counts as a read: a value, an absent key, a failed condition, or a delete that found
+nothing.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class Read:
     accesses: Sequence[Access]
 
     def fitting(self, positions: range, end_ns: float) -> Iterator[int]:
-        """The `positions` whose states explain the answer, if the read happened by `end_ns`."""
+        """Yields the `positions` whose states explain the response, for a read by `end_ns`."""
         timeline, call = self.timeline, self.call
         if timeline.partition in call.revisions:
             stated = timeline.at_revision(call.revisions[timeline.partition])
@@ -45,7 +46,7 @@ class Read:
                 yield position
 
     def unexplained(self, positions: range, why: str, *also: Operation | None) -> Contradiction:
-        """The finding for an answer that none of the states at `positions` explains."""
+        """Returns the error for a response that none of the states at `positions` explains."""
         states = [self.timeline.states[each] for each in islice(positions, _SHOWN_MAX)]
         key = to_cell(self.accesses[0].key)
         return Contradiction(
@@ -61,7 +62,7 @@ class Read:
 
 
 def reads_of(operation: Operation, call: Call, writes: Writes) -> list[Read]:
-    """One read for each key of `call` that has no change by it."""
+    """Returns one read for each key that `call` used but did not change."""
     placed = writes.placed(call)
     changed = set() if placed is None else {each.key for each in placed.changes}
     return [
@@ -72,7 +73,7 @@ def reads_of(operation: Operation, call: Call, writes: Writes) -> list[Read]:
 
 
 def with_moments(reads: Sequence[Read], schedule: Schedule) -> Iterator[tuple[Read, Moment]]:
-    """The reads of one call, each with a moment that it shares as far as the call promises."""
+    """Yields the reads of one call with their moments, shared according to the call's scope."""
     moments: dict[object, Moment] = {}
     for read in reads:
         shared = {
@@ -86,8 +87,10 @@ def with_moments(reads: Sequence[Read], schedule: Schedule) -> Iterator[tuple[Re
 
 
 def place(reads: Iterable[tuple[Read, Moment]]) -> list[tuple[Read, Moment]]:
-    """Orders each moment between the first and the last state that explain its read. Returns the
-    reads with unfitting states in between. Raises Contradiction."""
+    """Orders each moment between the first and the last state that explain its read.
+
+    Returns the reads that have unfitting states in between. Raises Contradiction.
+    """
     ambiguous = []
     for read, moment in reads:
         timeline = read.timeline

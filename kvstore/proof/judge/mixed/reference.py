@@ -42,18 +42,20 @@ class Reference:
             self.partitions.setdefault(partition, []).append(entry)
 
     def covers(self, operation: Operation) -> bool:
-        """Whether `operation` succeeded, and the reference has all that it saw and did."""
+        """Returns whether `operation` succeeded and the reference has all that it saw and did."""
         return operation.is_ok and (operation.returned_ns or 0) < self.complete_ns
 
     def between(self, partition: int, after: int, through: int) -> list[Change]:
-        """The changes of `partition` with after < revision ≤ through."""
+        """Returns the changes of `partition` with after < revision ≤ through."""
         entries = self.partitions.get(partition, [])
         first, end = (bisect_right(entries, each, key=_revision) for each in (after, through))
         return [each.change for each in entries[first:end]]
 
     def check_watch(self, operation: Operation, stream: Stream, keys: Collection[bytes]) -> None:
         """Raises Contradiction unless a watch of `keys` delivered exactly their changes, in order.
-        Empty `keys` stand for all."""
+
+        Empty `keys` means all keys.
+        """
         for partition in sorted({*stream.through, *(each.partition for each in stream.changes)}):
             bounds = stream.after.get(partition, 0), stream.through.get(partition, 0)
             due = [x for x in self.between(partition, *bounds) if not keys or x.key in keys]
@@ -74,5 +76,5 @@ def _revision(entry: Entry) -> int:
 
 
 def _essence(change: Change) -> Change:
-    """Only some watches ask for the previous record."""
+    """Drops the previous record, which only some watches request."""
     return replace(change, previous=None)

@@ -60,7 +60,9 @@ class Schedule:
         self._moments: list[Moment] = []
 
     def add(self, operation: Operation | None = None, label: str = "") -> Moment:
-        """A new moment, between the start and the end of `operation` if there is one."""
+        """Adds a moment, which lies between the start and the end of `operation` if one is
+        given.
+        """
         moment = Moment(operation, label)
         if operation is not None:
             moment.start_ns = moment.earliest_ns = operation.invoked_ns
@@ -89,7 +91,7 @@ class Schedule:
 
 
 def _chain_to(last: Moment) -> list[Moment]:
-    """The moments that push `last` to its earliest time, from the one that started then."""
+    """Returns the chain of moments that determines the earliest time of `last`."""
     chain = [last]
     while chain[-1].start_ns != last.earliest_ns:
         chain.append(max(chain[-1].before, key=lambda each: each.earliest_ns))

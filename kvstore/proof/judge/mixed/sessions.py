@@ -58,12 +58,12 @@ def _written(
     if state is not None and state.change is not None:
         yield state.change.partition, state.revision
     for change in () if placed is None else placed.changes:
-        # Only reads of its own keys wait until a transaction over partitions is resolved.
+        # Only reads of its own keys wait for a cross-partition transaction to be resolved.
         yield change.key if call.is_spread else change.partition, change.revision
 
 
 def _read(read: Read, floors: Mapping[_Place, _Floor]) -> tuple[_Place, int]:
-    """The partition of `read`, and the oldest revision that explains it within the session."""
+    """Returns the partition of `read`, and the oldest revision in the session that fits it."""
     timeline, end_ns = read.timeline, read.operation.returned_ns or inf
     floor = max(floors[timeline.partition], floors[read.accesses[0].key], key=lambda x: x.revision)
     first, end = timeline.at_revision(floor.revision).start, timeline.between(-inf, end_ns).stop

@@ -1,4 +1,4 @@
-"""The states through which one key went."""
+"""The sequence of states of one key."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class State:
 
 
 class Timeline:
-    """The states of one key in order. Each has a position, and the first is that of no key."""
+    """The states of one key in order. Position 0 is the initial, absent state."""
 
     def __init__(self, beginning: Moment) -> None:
         self.states = [State(None, 0, beginning)]
@@ -50,17 +50,17 @@ class Timeline:
         self.states.append(state)
 
     def end_of(self, position: int) -> Moment | None:
-        """When the state at `position` ended; None if it is the last."""
+        """Returns the moment at which the state at `position` ended, or None if it is the last."""
         return self.states[position + 1].moment if position + 1 < len(self.states) else None
 
     def between(self, start_ns: float, end_ns: float) -> range:
-        """The positions of the states that the key may have had between two times."""
+        """Returns the positions of the states that the key may have had between two times."""
         first = bisect_left(self.states, start_ns, key=lambda each: each.moment.latest_ns)
         last = bisect_right(self.states, end_ns, key=lambda each: each.moment.earliest_ns)
         return range(max(first - 1, 0), last)
 
     def at_revision(self, revision: int) -> range:
-        """The positions of the states that the key may have had at a revision of its partition."""
+        """Returns the positions of the states that the key may have had at a partition revision."""
         end = bisect_right(self.states, revision, key=_revision)
         return range(bisect_left(self.states, self.states[end - 1].revision, key=_revision), end)
 

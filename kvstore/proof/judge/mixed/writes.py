@@ -1,5 +1,4 @@
-"""Builds the timeline of each key from the reference, and checks that each change is what its
-call asked for."""
+"""Builds each key's timeline from the reference, and checks each change against its call."""
 
 from __future__ import annotations
 
@@ -18,7 +17,7 @@ from kvstore.proof.judge.operation import Operation
 from kvstore.proof.judge.stream import Change, ChangeKind
 
 EarliestExpiry = Callable[[Operation, float], int]
-"""The earliest time at which a TTL of so many seconds, set by the operation, can run out."""
+"""Returns the earliest time at which a TTL (in seconds) set by the operation can expire."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +44,7 @@ class Writes:
         self._timelines: dict[bytes, Timeline] = {}
         self._placed: dict[int, Placed] = {}
         self.anonymous: list[State] = []
-        """The states that a change without a known call began, expiries excepted."""
+        """The states created by changes without a known call, except expiries."""
         effects = effects_of(reference, calls)
         moments = {effect: self._moment_of(effect) for effect in effects}
         by_entry = {id(entry): effect for effect in effects for entry in effect.entries}
@@ -61,13 +60,13 @@ class Writes:
             self._hide(timeline)
 
     def timeline(self, key: bytes) -> Timeline:
-        """The timeline of `key`."""
+        """Returns the timeline of `key`."""
         if key not in self._timelines:
             self._timelines[key] = Timeline(self._beginning)
         return self._timelines[key]
 
     def placed(self, call: Call) -> Placed | None:
-        """The effect of `call`; None if no change names it."""
+        """Returns the effect of `call`, or None if no change identifies it."""
         return self._placed.get(id(call))
 
     def _moment_of(self, effect: Effect) -> Moment:
@@ -132,7 +131,7 @@ class Writes:
         timeline.append(State(None, change.revision, moment, change))
 
     def _hide(self, timeline: Timeline) -> None:
-        """Lets the last value of the key run out, if it has a TTL."""
+        """Lets the last value of the key expire, if it has a TTL."""
         last = timeline.states[-1]
         if last.expires_ns != inf:
             moment = self._schedule.add()
@@ -140,8 +139,10 @@ class Writes:
 
 
 def _may_be_late(effect: Effect) -> bool:
-    """Whether the stream may give the effect behind later writes to other keys. A transaction over
-    partitions takes effect when its home decides."""
+    """Returns whether the stream may deliver the effect after later writes to other keys.
+
+    A cross-partition transaction takes effect when its primary partition decides.
+    """
     if effect.author is None:
         return effect.entries[0].change.transaction is not None
     return effect.author[1].is_spread

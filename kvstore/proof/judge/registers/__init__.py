@@ -1,1 +1,4 @@
-"""Whether the operations on one key are linearizable, with a counterexample if not."""
+"""Decides whether the operations on one key are linearizable, with a counterexample if not.
+
+Begin with `decide.py`.
+"""

@@ -1,4 +1,4 @@
-"""From a key that was judged bad, the few operations that show it."""
+"""Shrinks the history of a non-linearizable key to the few operations that prove it."""
 
 from __future__ import annotations
 
@@ -14,19 +14,21 @@ from kvstore.proof.judge.registers.search import Verdict
 _CHECKS_MAX: Final = 2000
 _NEEDING_MAX: Final = 4
 _POSITIONS_MAX: Final = 20_000
-"""Of one check: what takes longer is not worth one operation less."""
+"""The search limit for one check. Removing one more operation is not worth a longer search."""
 
 
 def find_counterexample(
     operations: Sequence[Operation], should_stop: Callable[[], bool] = never
 ) -> tuple[tuple[Operation, ...], int]:
-    """The few of one key's register `operations`, which were judged a violation, that show it; and
-    the moment by which the answers cannot all be right, while those before it can.
+    """Returns a small counterexample from the `operations` of a non-linearizable register.
 
-    The few cannot be ordered, and without any one of them the others can, unless the effort for
-    that was bounded. They come by invocation. What had not returned by that moment counts as
-    unknown. Of a `cas` it may count only that it wrote, of a delete that it deleted. Once
-    `should_stop`, what was found until then is given, which may be more than is needed.
+    Also returns the earliest time by which the responses conflict. Operations that had not returned
+    by then count as unknown.
+
+    The counterexample is sorted by invocation. It has no valid order, but would have one without
+    any of its operations, unless the effort limit was reached. For a `cas` or delete, only its
+    write may matter, not its condition. Once `should_stop` returns True, the result so far is
+    returned, which may be larger than necessary.
     """
     bounds = Limits(_POSITIONS_MAX, should_stop)
     until_ns = _first_wrong_answer(operations, bounds)
@@ -36,7 +38,7 @@ def find_counterexample(
 
 
 def _as_known_at(operations: Sequence[Operation], at_ns: int) -> dict[int, Operation]:
-    """`operations` as known at that time, by place: answers to come are unknown."""
+    """Returns `operations` by position, with the responses after `at_ns` made unknown."""
     known: dict[int, Operation] = {}
     for place, operation in enumerate(operations):
         returned_ns = operation.returned_ns
@@ -62,7 +64,7 @@ def _is_bad(operations: Sequence[Operation], at_ns: int, limits: Limits) -> bool
 
 
 def _first_wrong_answer(operations: Sequence[Operation], limits: Limits) -> int:
-    """The earliest moment by which the history is bad: from there on it stays so."""
+    """Returns the earliest time by which the history is invalid. It stays invalid afterwards."""
     moments = sorted({each.returned_ns for each in operations if each.returned_ns is not None})
     low, high = 0, len(moments) - 1
     while low < high and not limits.should_stop():
@@ -75,7 +77,7 @@ def _first_wrong_answer(operations: Sequence[Operation], limits: Limits) -> int:
 
 
 def _unconditional(operation: Operation) -> Operation | None:
-    """A write that says nothing of the value before; None where it is none, or none any more."""
+    """Returns the write without its condition, or None if it is not a conditional write."""
     if operation.outcome is Ending.FAIL or operation.applied is False:
         return None
     if operation.op is Kind.DELETE and operation.applied:
@@ -91,13 +93,14 @@ def _ends_by(operation: Operation, moment_ns: int) -> bool:
 
 
 class _Shrinker:
-    """Removes operations while the rest stays bad, first many at a time.
+    """Removes operations as long as the rest stays invalid, starting with large runs.
 
-    A read may always go: what was orderable with it is so without. A write may go only when nothing
-    that is kept can have seen its value, or avoids any: then it leaves no trace in a valid order,
-    so that a rest that is bad without it proves that it was bad with it. So that little is needed
-    or avoided, it is forgotten first of deletes that they found the key, and of each `cas` what it
-    needed: what is bad while less is said is so when more is.
+    A read can always be removed: a history that is valid with it is valid without it. A write can
+    be removed only if no remaining operation can have seen its value or avoids any value. It then
+    leaves no trace in a valid order, so if the rest is invalid without it, it was invalid with it.
+
+    To reduce such dependencies, the shrinker first drops conditions: that a delete found its key,
+    and what a `cas` expected. A history that is invalid with fewer conditions is invalid with more.
     """
 
     def __init__(
@@ -108,18 +111,18 @@ class _Shrinker:
     ) -> None:
         self._kept = [each for each in operations if each.invoked_ns <= until_ns]
         self._originals: dict[int, Operation] = {}
-        """Of operations of which something was forgotten, by identity."""
+        """The originals of operations whose condition was dropped, by id of the replacement."""
         self._until_ns = until_ns
         self._limits = limits
         self._checks = 0
 
     @property
     def kept(self) -> list[Operation]:
-        """The operations that are left, as they were at first."""
+        """The remaining operations, in their original form."""
         return [self._originals.get(id(each), each) for each in self._kept]
 
     def shrink(self) -> None:
-        """Leaves in `kept` what is needed."""
+        """Reduces `kept` to the operations that are needed."""
         self._forget_conditions()
         self._try([place for place, effect in enumerate(self._effects()) if effect.avoids])
         size = max(1, len(self._kept) // 2)
@@ -132,7 +135,7 @@ class _Shrinker:
                 return
 
     def _forget_conditions(self) -> None:
-        """All of them, or as many at a time as may."""
+        """Drops as many conditions as possible, first all at once and then in smaller batches."""
         size = len(self._kept)
         while size and self._may_go_on():
             places = [place for place, each in enumerate(self._kept) if _unconditional(each)]
@@ -165,7 +168,7 @@ class _Shrinker:
         return [effect_of(each) or Effect() for each in known.values()]
 
     def _try(self, places: Sequence[int]) -> bool:
-        """Removes the operations at `places`, and what cannot stay without them, if it can."""
+        """Removes the operations at `places` and their dependents, if the rest stays invalid."""
         rest = self._without(places)
         if len(rest) == len(self._kept):
             return False
@@ -182,9 +185,12 @@ class _Shrinker:
         effects: Sequence[Effect],
         leaving: Collection[int],
     ) -> bool:
-        """Whether no step in `needing` can see the value from this write: each had ended before, or
-        comes after another write that stays and that comes after this one. The last write of a
-        value counts as its source all the same: who reads the rest asks where it came from."""
+        """Returns whether no step in `needing` can have seen this write's value.
+
+        Each such step must have ended before the write, or follow a later write that is kept. The
+        last write of a value always counts as a source, so that the counterexample shows where the
+        value came from.
+        """
         write, value = self._kept[place], effects[place].writes
         if write.returned_ns is None or len(needing) > _NEEDING_MAX:
             return False
@@ -197,7 +203,7 @@ class _Shrinker:
                 continue
             if not any(
                 effect.writes is not None
-                and effect.requires is None  # else it might go with what it needs
+                and effect.requires is None  # else it might be removed with its source
                 and between not in leaving
                 and self._kept[between].is_ok
                 and write.returned_ns < self._kept[between].invoked_ns
@@ -208,7 +214,7 @@ class _Shrinker:
         return True
 
     def _without(self, places: Sequence[int]) -> list[Operation]:
-        """The operations without those at `places`; all of them, if these cannot go."""
+        """Returns the operations without those at `places`, or all if these cannot be removed."""
         effects = self._effects()
         by_need: dict[object, list[int]] = {}
         for place, effect in enumerate(effects):

@@ -1,4 +1,4 @@
-"""Whether one key's operations have a valid order: by proof where one is quick, else by search."""
+"""Decides whether one key's operations have a valid order: by a fast proof, or else by search."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ _ASK_EVERY = 256
 
 
 def is_refuted_by_zones(steps: Steps) -> bool:
-    """Whether two clusters show that there is no order.
+    """Returns whether two clusters prove that there is no valid order.
 
-    Where a value has a single writer, the write and the steps that require the value are a
-    *cluster*: they stand together in any valid order. Any other write is a cluster by itself. Let
-    `first_end` be the earliest deadline in a cluster and `last_start` the latest invocation. A step
-    that ends before another begins comes before it. So some step of cluster A has to come before
+    If a value has a single writer, that write and the steps that require the value form a
+    *cluster*, which is contiguous in any valid order. Any other write is a cluster of its own. Let
+    `first_end` be the earliest deadline in a cluster, and `last_start` the latest invocation. A
+    step that ends before another begins must precede it. So some step of cluster A must precede
     some step of B exactly if `A.first_end < B.last_start`.
 
-    If that holds both ways, there is no order: neither can A stand before B nor B before A. (A
-    `cas` is in two clusters, as the last step of one and the first of the next. Then one of the two
-    ways is impossible by itself.) Of such a pair at least one is *forward*, `first_end <
-    last_start`, and forward clusters without conflicts do not overlap: sorting finds the pairs.
+    If that holds both ways, there is no order: A can be neither before nor after B. (A `cas`
+    belongs to two clusters, as the last step of one and the first of the next. Then one of the two
+    ways is impossible anyway.) At least one cluster of such a pair is *forward*, meaning `first_end
+    < last_start`. Forward clusters without conflicts do not overlap, so sorting finds the pairs.
     """
     clusters = _clusters(steps)
     if clusters is None:
@@ -42,7 +42,7 @@ def is_refuted_by_zones(steps: Steps) -> bool:
     first_ends = [first_end for first_end, _last_start in forward]
     for first_end, last_start in clusters:
         if last_start <= first_end:
-            # Of those that would have to come before it, the last is the one that may enclose it.
+            # Of the clusters that must precede this one, only the last can enclose it.
             before = bisect_left(first_ends, last_start) - 1
             if before >= 0 and first_end < forward[before][1]:
                 return True
@@ -50,14 +50,15 @@ def is_refuted_by_zones(steps: Steps) -> bool:
 
 
 def is_decided_by_zones(steps: Steps) -> bool:
-    """Whether `steps` have an order exactly if they are not refuted.
+    """Returns whether `is_refuted_by_zones` decides `steps` exactly.
 
-    Where writes are unconditional and every value that is required has a single writer, a history
-    without such a pair has an order (Gibbons and Korach, "Testing Shared Memories", 1997). Say that
-    A has to come before B as above. There is no cycle: take the shortest, which is longer than a
-    pair; let A be its cluster with the earliest `first_end`, P the one before A, and Q the one
-    before P. From `A.first_end ≤ Q.first_end < P.last_start`, A has to come before P as P before A:
-    a pair after all. So the clusters can be put in a row, each with its write first.
+    If writes are unconditional and every required value has a single writer, a history without a
+    conflicting pair of clusters has an order (Gibbons and Korach, "Testing Shared Memories", 1997).
+    Say that A must precede B if `A.first_end < B.last_start`. This relation has no cycle. Take a
+    shortest one, which is longer than a pair. Let A be its cluster with the earliest `first_end`, P
+    the one before A, and Q the one before P. Since `A.first_end ≤ Q.first_end < P.last_start`, A
+    must precede P and P must precede A, which is a pair after all. So the clusters can be ordered,
+    each with its write first.
     """
     if steps.certain < len(steps) or any(avoids >= 0 for avoids in steps.avoids):
         return False
@@ -68,7 +69,7 @@ def is_decided_by_zones(steps: Steps) -> bool:
 
 
 def _sources(steps: Steps) -> list[int]:
-    """By value: how many steps write it, and one more for the value at the start."""
+    """Returns the number of writers of each value, counting the initial value as one."""
     sources = [0] * steps.values
     sources[steps.initial] = 1
     for writes in steps.writes:
@@ -78,7 +79,7 @@ def _sources(steps: Steps) -> list[int]:
 
 
 def _clusters(steps: Steps) -> list[tuple[int, int]] | None:
-    """(first_end, last_start) of each cluster; None if a step ends before its value is written."""
+    """Returns (first_end, last_start) by cluster; None if a step ends before its value exists."""
     sources = _sources(steps)
     first_end = {steps.initial: _BEFORE_ALL_NS}
     last_start = {steps.initial: _BEFORE_ALL_NS}
@@ -98,7 +99,7 @@ def _clusters(steps: Steps) -> list[tuple[int, int]] | None:
                 return None
             first_end[requires] = min(first_end[requires], steps.deadline[place])
             last_start[requires] = max(last_start[requires], steps.invoked[place])
-    if sources[steps.initial] > 1:  # it may come back: what requires it need not stand together
+    if sources[steps.initial] > 1:  # it may recur, so its readers need not be contiguous
         del first_end[steps.initial]
     return [*alone, *((end, last_start[value]) for value, end in first_end.items())]
 
@@ -108,12 +109,12 @@ class OutOfTime(Exception):
 
 
 def never() -> bool:
-    """Do not stop."""
+    """Returns False: the default for `should_stop`."""
     return False
 
 
 def in_time(items: Iterable[T], should_stop: Callable[[], bool]) -> Iterator[T]:
-    """`items`; raises OutOfTime between two of them once it should."""
+    """Yields `items`, and raises OutOfTime once `should_stop` returns True."""
     for count, item in enumerate(items):
         if count % _ASK_EVERY == 0 and should_stop():
             raise OutOfTime
@@ -122,17 +123,17 @@ def in_time(items: Iterable[T], should_stop: Callable[[], bool]) -> Iterator[T]:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """The effort for one key. In positions of the search, so that every run ends alike."""
+    """The effort allowed per key, counted in search positions so that results are reproducible."""
 
     positions_max: int = 500_000
     should_stop: Callable[[], bool] = never
-    """Asked now and then: ends the search early, for callers with a clock."""
+    """Polled periodically, so that callers with a time limit can end the search early."""
 
 
 def decide(operations: Sequence[Operation], limits: Limits) -> Found:
-    """What can be said of one key's register operations; gives no order where it need not search.
+    """Decides whether the operations on one register are linearizable.
 
-    A search that reaches its limit is UNDECIDED.
+    The result has an order only if a search was needed, and is UNDECIDED if that hit its limit.
     """
     steps = make_steps(operations)
     if _is_impossible(steps) or is_refuted_by_zones(steps):
@@ -143,7 +144,7 @@ def decide(operations: Sequence[Operation], limits: Limits) -> Found:
 
 
 def _is_impossible(steps: Steps) -> bool:
-    """Whether a value was read that nobody wrote, or before it was written."""
+    """Returns whether a value was read that was never written, or before it was written."""
     written = [False] * steps.values
     written[steps.initial] = True
     for writes in steps.writes:

@@ -1,26 +1,29 @@
-"""Operations on one key as steps of a register: what each needs of the value, and leaves as it.
+"""Models the operations on one key as register steps that require, avoid or write a value.
 
 | operation | requires | avoids | writes |
 | --- | --- | --- | --- |
 | get that read v | v | | |
 | put v | | | v |
-| delete; that found a key; that found none | ; ; absent | ; absent; | absent; absent; |
-| cas e → v that wrote; that did not | e; | ; e | v; |
+| delete | | | absent |
+| delete that found a key | | absent | absent |
+| delete that found none | absent | | |
+| cas e → v that wrote | e | | v |
+| cas e → v that did not write | | e | |
 
-Steps that certainly took effect (*certain*) have to be placed at a moment between their invocation
-and their deadline. Those whose outcome is unknown (*optional*) may be placed at any moment from
-their invocation on, or left out. What certainly failed and reads without an answer say nothing.
+A step that certainly took effect (*certain*) must be placed between its invocation and its
+deadline. A step with an unknown outcome (*optional*) may be placed at any time after its
+invocation, or left out. Failed operations and reads without a response are ignored.
 
-Before any search, what follows without one is put to use; each rule below keeps the verdict:
+Three rules simplify the steps before any search, and each preserves the verdict:
 
-1. **A value that was read was written.** Where only one operation can have written it, and it was
-   not there at the start, that operation took effect no later than the first of its readers ended
-   (an optional step becomes certain), and its readers took effect no earlier than it was invoked.
-2. **An optional write that nobody needs is dropped**, unless there is an `avoids` on the key. Take
-   a valid order with it: nothing between it and the next write requires its value, since nothing
-   does at all, and nothing avoids what stood there before; so the order is valid without it. This
-   is what keeps writes without an answer, which linger for ever, from doubling the search each.
-3. **Values that nothing requires or avoids are the same value**, as no step tells them apart.
+1. **A value that was read was written.** If only one operation can have written it, and it is not
+   the initial value, that operation took effect before its first reader ended (an optional step
+   becomes certain). Its readers took effect after it was invoked.
+2. **An optional write that no step requires is dropped**, unless some step avoids a value. In a
+   valid order with that write, no step requires its value and none avoids the previous value, so
+   the order is valid without it. Otherwise each write without a response, which stays pending
+   forever, would double the search.
+3. **Values that no step requires or avoids are merged**, since no step tells them apart.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ from typing import Final
 from kvstore.proof.judge.operation import Ending, Kind, Operation
 
 Value = tuple[bytes | None]
-"""A value that a register may hold; (None,): absent."""
+"""A value of a register; (None,) means absent."""
 
 ANY: Final = -1
 """Nothing is required, avoided or written."""
@@ -42,7 +45,7 @@ _NEVER_NS: Final = 1 << 80
 
 @dataclass(frozen=True, slots=True)
 class Effect:
-    """The value that an operation needs, avoids and leaves; None: any."""
+    """The values that an operation requires, avoids and writes; None where there is none."""
 
     requires: Value | None = None
     avoids: Value | None = None
@@ -50,7 +53,7 @@ class Effect:
 
 
 def effect_of(operation: Operation) -> Effect | None:
-    """The table above; None where nothing is to be learnt, nor could have been changed."""
+    """Returns what `operation` requires, avoids and writes; None if it is irrelevant."""
     if operation.outcome is Ending.FAIL:
         return None
     certain = operation.outcome is Ending.OK
@@ -78,7 +81,7 @@ def effect_of(operation: Operation) -> Effect | None:
 
 @dataclass(slots=True)
 class Steps:
-    """Parallel lists, one place a step: the certain ones by invocation, then the optional ones."""
+    """Steps as parallel lists: the certain steps by invocation, then the optional ones."""
 
     operations: list[Operation]
     invoked: list[int]
@@ -88,11 +91,11 @@ class Steps:
     avoids: list[int]
     writes: list[int]
     certain: int
-    """How many are certain."""
+    """The number of certain steps."""
     values: int
     """Values are numbered from 0 to `values` - 1; equal numbers are equal values."""
     initial: int
-    """The value at the start."""
+    """The initial value."""
 
     def __len__(self) -> int:
         return len(self.operations)
@@ -111,7 +114,7 @@ class _Step:
 
 
 class _Maker:
-    """Makes the steps of one key."""
+    """Builds and simplifies the steps of one key."""
 
     def __init__(self) -> None:
         self._values: dict[Value, int] = {}
@@ -119,7 +122,7 @@ class _Maker:
         self._steps: list[_Step] = []
         self._writers: list[list[_Step]] = []
         self._readers: list[list[_Step]] = []
-        """Certain or optional, by what they require."""
+        """The certain and optional steps, by the value that they require."""
         self._any_avoids = False
 
     def make(self, operations: Sequence[Operation]) -> Steps:
@@ -157,7 +160,7 @@ class _Maker:
         )
 
     def _bind_readers_to_writers(self) -> None:
-        """Rule 1, to the end: what it says of one value may say more of another."""
+        """Applies rule 1 until nothing changes, as one value's bounds may tighten another's."""
         changed = list(range(len(self._values)))
         while changed:
             value = changed.pop()
@@ -181,7 +184,7 @@ class _Maker:
                         changed.append(reader.writes)
 
     def _drop_what_nobody_needs(self) -> None:
-        """Rule 2. A dropped `cas` needs nothing any more, which may leave others unneeded."""
+        """Applies rule 2. A dropped `cas` requires nothing, so other writes may be dropped too."""
         optional = [step for step in reversed(self._steps) if not step.certain]
         needs = [len(readers) for readers in self._readers]
         unneeded = [step for step in optional if not needs[step.writes]]
@@ -197,7 +200,7 @@ class _Maker:
                     unneeded.extend(waiting.get(step.requires, ()))
 
     def _merge_values(self) -> None:
-        """Rule 3; the value that nothing tells from others is numbered 0."""
+        """Applies rule 3. The merged value gets the number 0."""
         kept = [step for step in self._steps if not step.dropped]
         seen = sorted({value for s in kept for value in (s.requires, s.avoids) if value >= 0})
         number = {value: place for place, value in enumerate(seen, 1)}
@@ -225,5 +228,5 @@ class _Maker:
 
 
 def make_steps(operations: Sequence[Operation]) -> Steps:
-    """The steps of one key's register `operations`; at the start it is absent."""
+    """Returns the steps for the `operations` on one register, which is initially absent."""
     return _Maker().make(operations)

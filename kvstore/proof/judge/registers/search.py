@@ -1,22 +1,21 @@
 """The search for a valid order of a register's steps.
 
-The algorithm of Wing and Gong (1993) with the memory of Lowe ("Testing for linearizability", 2017),
-as in Porcupine: place one step after another, each at a moment at which no unplaced step has yet
-ended; go back where none fits; never search twice from the same *position*: the set of placed steps
-and the value. It keeps its own stack, and counts what it does, so that a limit is the same in every
-run.
+This is the algorithm of Wing and Gong (1993) with Lowe's memoization ("Testing for
+linearizability", 2017), as in Porcupine. It places one step at a time, choosing among those that
+began before any unplaced step ended, and backtracks when none fits. It never searches twice from
+the same *position*: the set of placed steps and the value. It keeps its own stack and counts
+positions, so that a limit has the same effect in every run.
 
-A register allows more, and each rule here loses no order that matters:
+Registers allow further pruning. None of these rules changes the verdict:
 
-- **What changes nothing is placed as soon as it fits.** If there is an order from here, moving the
-  step to its front leaves all others as they are.
+- **A step that changes nothing is placed as soon as it fits.** Moving it to the front of a valid
+  order affects no other step.
 - **A value that is still needed, and that no unplaced step writes, is not overwritten.**
-- **Of steps with the same effect only the one that ends first is tried**, and of optional ones,
-  which never end, the one that began first: if another stands in its place, the two can be
-  exchanged.
-- **A write that is in nobody's way is placed without trying others** (`_is_in_nobodys_way`).
-- **Optional steps that were used are a cost.** A position from which fewer of them were used, and
-  which failed, rules out those with more (`_Seen`).
+- **Of steps with the same effect, only the one that ends first is tried.** For optional steps,
+  which never end, it is the one that began first. Any other could be swapped with it.
+- **A write that obstructs nothing is placed without trying others** (`_is_in_nobodys_way`).
+- **Used optional steps are a cost.** If a position failed with some of them used, it also fails
+  with more of them used (`_Seen`).
 """
 
 from __future__ import annotations
@@ -40,7 +39,7 @@ class Verdict(Enum):
     LINEARIZABLE = "linearizable"
     VIOLATION = "violation"
     UNDECIDED = "undecided"
-    """The search was ended by its limit."""
+    """The search reached its limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,11 +50,11 @@ class Found:
     order: tuple[Operation, ...]
     """A valid order, if there is one; optional operations that are not needed are left out."""
     positions: int
-    """How many were visited."""
+    """The number of positions visited."""
 
 
 class _Seen:
-    """Positions from which there is no order, with the optional steps used on the way there."""
+    """Positions that lead to no valid order, with the optional steps used to reach them."""
 
     __slots__ = ("_used",)
 
@@ -63,7 +62,7 @@ class _Seen:
         self._used: dict[tuple[int, int, int], list[int]] = {}
 
     def add(self, position: tuple[int, int, int], used: int) -> bool:
-        """Whether `position` is new; not if it was reached with the same optional steps or less."""
+        """Records `position`. Returns False if it was reached before with a subset of `used`."""
         known = self._used.setdefault(position, [])
         for earlier in known:
             if earlier & ~used == 0:
@@ -74,7 +73,7 @@ class _Seen:
 
 @dataclass(slots=True)
 class _Frame:
-    """A position to come back to, and what is still to be tried from it."""
+    """A position to backtrack to, and the steps that remain to be tried from it."""
 
     base: int
     bits: int
@@ -86,8 +85,11 @@ class _Frame:
 
 
 class Search:
-    """One search. Certain steps are numbered by invocation: all below `base` are placed, and of
-    the others those whose bit, counted from `base`, is set in `bits`."""
+    """One search over the steps of a register.
+
+    Certain steps are numbered by invocation. All below `base` are placed, and so are those whose
+    bit, counted from `base`, is set in `bits`.
+    """
 
     __slots__ = (
         "_avoided",
@@ -120,7 +122,8 @@ class Search:
         self._value = steps.initial
         self._used = 0
         self._placed: list[int] = []
-        # By value: unplaced certain steps that need it, all that would, that avoid it, that write.
+        # Unplaced steps by value: certain ones that require it, all that require it, those that
+        # avoid it, and those that write it.
         self._needed = [0] * steps.values
         self._needed_optionally = [0] * steps.values
         self._avoided = [0] * steps.values
@@ -136,7 +139,7 @@ class Search:
         self._has_optional_cas = any(requires >= 0 for requires, _, _ in self._classes)
 
     def run(self, positions_max: int, should_stop: Callable[[], bool] = lambda: False) -> Found:
-        """Searches at most `positions_max` positions; asks `should_stop` now and then."""
+        """Searches at most `positions_max` positions, and polls `should_stop` periodically."""
         frames: list[_Frame] = []
         seen = _Seen()
         visited = 0
@@ -206,11 +209,13 @@ class Search:
         return step < self._base or bool(self._bits >> (step - self._base) & 1)
 
     def _place_what_changes_nothing(self) -> list[int] | None:
-        """Places such steps until none fits. Returns the unplaced certain steps that may come next;
-        None when all are placed."""
+        """Places non-writing steps until none fits.
+
+        Returns the unplaced certain steps that may come next, or None if all are placed.
+        """
         steps = self._steps
         while True:
-            # Drop the ones at the low end.
+            # Shift out the trailing 1 bits.
             low = (~self._bits & (self._bits + 1)).bit_length() - 1
             self._base += low
             self._bits >>= low
@@ -226,7 +231,7 @@ class Search:
                 self._place(step)
 
     def _unplaced(self, until: int) -> Iterator[int]:
-        """The unplaced certain steps that were invoked at `until` or before, by invocation."""
+        """Yields the unplaced certain steps invoked by `until`, in order of invocation."""
         base = self._base
         end = bisect_right(self._steps.invoked, until, base, self._certain)
         left = ~self._bits & ((1 << (end - base)) - 1)
@@ -242,7 +247,7 @@ class Search:
     # What to try
 
     def _candidates(self, pending: list[int]) -> list[int]:
-        """The writes to try from here, the last one first."""
+        """Returns the writes to try from this position, to be tried from the end of the list."""
         steps = self._steps
         deadline = steps.deadline
         by_effect: dict[tuple[int, int, int], int] = {}
@@ -268,7 +273,7 @@ class Search:
         return [*reversed(optional), *certain]
 
     def _may_overwrite(self, step: int) -> bool:
-        """Whether what needs the present value can still get it after `step`."""
+        """Returns whether steps that need the current value can still get it after `step`."""
         value, writes = self._value, self._steps.writes[step]
         if writes == value or self._writers[value]:
             return True
@@ -278,14 +283,14 @@ class Search:
         return not needed
 
     def _is_in_nobodys_way(self, step: int, pending: list[int]) -> bool:
-        """Whether `step`, an unconditional write of v, can be placed now in place of any other.
+        """Returns whether `step`, an unconditional write of v, can be placed without alternatives.
 
-        Take an order from here. Its first step is a write, as nothing else fits, and (as the caller
-        has seen) one that does not ask for a value. If nothing needs v, or `step` is its only
-        writer left and all that need it are reads that can come now: `step` and these reads can be
-        moved to the front. The write that was first overwrites v; what followed `step` in its old
-        place sees the value from before it, and neither needs v nor, as is made sure of here,
-        avoids that value.
+        Take a valid order from this position. Its first step is a write, since nothing else fits,
+        and the caller has checked that this write is unconditional. Suppose that nothing needs v,
+        or that `step` is its last writer and all steps that need it are reads that can come now.
+        Then `step` and these reads can move to the front. The formerly first write overwrites v.
+        Whatever followed `step` in its old place now sees the earlier value, and neither needs v
+        nor (as checked here) avoids that value.
         """
         steps = self._steps
         value = steps.writes[step]
@@ -304,7 +309,7 @@ class Search:
         return True
 
     def _optional(self, until: int) -> Iterator[int]:
-        """The optional steps to try, invoked at `until` or before: the first of each effect."""
+        """Yields the first unused optional step of each effect, if it was invoked by `until`."""
         steps = self._steps
         for (requires, avoids, writes), members in self._classes.items():
             if requires not in (ANY, self._value) or avoids == self._value:

@@ -1,1 +1,4 @@
-"""Whether transactions are strictly serializable, and which anomaly shows that they are not."""
+"""Decides whether transactions are strictly serializable, and names the anomaly if not.
+
+Begin with `transactions.py`.
+"""

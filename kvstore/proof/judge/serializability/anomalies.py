@@ -1,8 +1,8 @@
-"""Names for rings of transactions, and sentences that say why each comes before the next.
+"""Names cycles (rings) of transactions, and explains why each precedes the next.
 
-The names are those that Elle uses (Kingsbury and Alvaro, arXiv 2003.10554). The ending `-realtime`
-says that the ring needs the times at which transactions began and ended. Without it, no order at
-all explains the answers.
+The names are Elle's (Kingsbury and Alvaro, arXiv 2003.10554). The suffix `-realtime` means that the
+cycle depends on when transactions began and ended. Without that suffix, no order at all explains
+the responses.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _WORDS_WITH_TIME: Final = {
 def ring_finding(
     ring: Sequence[Link], transactions: Sequence[Operation], versions: Versions
 ) -> Finding:
-    """What `ring` shows. `versions` are those of registers."""
+    """Returns the finding for the cycle `ring`. `versions` holds the versions of registers."""
     needs_time = any(link.why & (TIMED | TIME) for link in ring)
     kind = _kind_of(ring)
     if not needs_time and _vanishes(ring, transactions):
@@ -62,7 +62,7 @@ def _kind_of(ring: Sequence[Link]) -> str:
 
 
 def _vanishes(ring: Sequence[Link], transactions: Sequence[Operation]) -> bool:
-    """Whether a transaction read something of another one, and then, elsewhere, from before it."""
+    """Returns whether a transaction saw another's write, then missed its write to another key."""
     if sorted(link.why for link in ring) != [WR, RW]:
         return False
     seen, missed = sorted(ring, key=lambda link: link.why)
@@ -79,22 +79,22 @@ class _Explained:
         self._places: dict[int, int] = {}
 
     def shown(self) -> tuple[Operation, ...]:
-        """All that were named so far."""
+        """Returns the transactions that were named so far."""
         return tuple([self._transactions[number] for number in self._places])
 
     def name(self, number: int) -> str:
-        """Such as `the 1st`."""
+        """Returns the ordinal of a transaction, such as `the 1st`."""
         place = self._places.setdefault(number, len(self._places) + 1)
         ending = {1: "st", 2: "nd", 3: "rd"}.get(place % 10 if place // 10 % 10 != 1 else 0, "th")
         return f"the {place}{ending}"
 
     def reason(self, link: Link) -> str:
-        """Why one transaction comes before the next, in a sentence."""
+        """Returns a sentence that says why one transaction precedes the next."""
         before, after = self.name(link.before), self.name(link.after)
         return f"{before.capitalize()} comes before {after}: {self._why(link, after)}."
 
     def _why(self, link: Link, after: str) -> str:
-        """The rest of that sentence."""
+        """Returns the clause that gives the reason for `link`."""
         if link.why == TIME:
             return f"it had ended before {after} began"
         key = f'"{to_cell(link.key)}"'
@@ -113,7 +113,7 @@ class _Explained:
         return told
 
     def _by_time(self, link: Link, own: bytes, written: bytes) -> str:
-        """How time tells that `written` came later than `own`."""
+        """Explains how real time shows that `written` came later than `own`."""
         earlier, later = self._versions[link.key, own], self._versions[link.key, written]
         one, other = "it", self.name(link.after)
         if earlier.first_to_end != link.before:
@@ -123,12 +123,12 @@ class _Explained:
         return f"{one} had ended before {other} began"
 
     def _with(self, number: int, version: Version, value: bytes) -> str:
-        """A transaction, and how it knew a version, such as `the 3rd, which read "1",`."""
+        """Names a transaction and how it knew a version, such as `the 3rd, which read "1",`."""
         knew = "wrote" if number == version.writer.transaction else "read"
         return f'{self.name(number)}, which {knew} "{to_cell(value)}",'
 
     def _written(self, number: int, key: bytes) -> bytes:
-        """The last value that a transaction wrote to `key`, or appended."""
+        """Returns the last value that a transaction wrote or appended to `key`."""
         return next(
             step.value or b""
             for step in reversed(self._transactions[number].steps or ())
@@ -136,7 +136,7 @@ class _Explained:
         )
 
     def _read(self, number: int, key: bytes) -> bytes:
-        """The value of `key` that a transaction found."""
+        """Returns the first value that a transaction read from `key`."""
         return next(
             step.value or b""
             for step in self._transactions[number].steps or ()

@@ -1,10 +1,10 @@
-"""Which transaction has to come before which, and the rings in that.
+"""The dependency graph of transactions, and the search for cycles (rings) in it.
 
-A ring shows that there is no valid order. Time counts, too: a transaction that ended before another
-began comes first. There are no edges for that, as a ring never needs more than one such step. Say
-that A had ended before B began, and C before D. Then A had ended before D began, or C before B; so
-the ring can be cut short. What remains is a path back in time: from a transaction to one that had
-ended before it began. One pass finds these. It takes along the earliest end that can be reached.
+A cycle proves that there is no valid order. Real time counts too: a transaction that ended before
+another began comes first. The graph has no edges for that, because a cycle never needs more than
+one such step. If A ended before B began, and C before D, then A ended before D began or C before B,
+so the cycle can be shortened. What remains is a path back in time, from a transaction to one that
+ended before it began. A single pass finds these paths by propagating the earliest reachable end.
 """
 
 from __future__ import annotations
@@ -15,23 +15,23 @@ from math import inf
 from typing import Final, NamedTuple
 
 WW: Final = 1
-"""Both write a key, and this one's version is the earlier one."""
+"""Both transactions write a key, and the source's version is the earlier one."""
 WR: Final = 2
-"""The other one reads what this one wrote."""
+"""The target reads what the source wrote."""
 RW: Final = 4
-"""This one reads a version that the other one replaces."""
+"""The source reads a version that the target replaces."""
 TIMED: Final = 8
-"""Which version is the earlier one is known by time only: added to WW and RW."""
+"""Added to WW or RW if only real time shows which version is earlier."""
 TIME: Final = 16
-"""This one had ended before the other one began."""
+"""The source ended before the target began."""
 _THROUGH: Final = 0
-"""From a junction: the edge that leads to it says why."""
+"""An edge out of a junction. The edge into the junction has the reason."""
 _VISITS_MAX: Final = 1_000_000
-"""For the shortest ring of one component; then the shortest so far is taken."""
+"""The effort limit per component, after which the shortest cycle so far is used."""
 
 
 class Edge(NamedTuple):
-    """It leads to a transaction that comes later."""
+    """A dependency that leads to a later transaction."""
 
     to: int
     why: int
@@ -43,7 +43,7 @@ IsEnd = Callable[[int], bool]
 
 
 class Link(NamedTuple):
-    """A part of a ring: `before` comes before `after`."""
+    """One step of a cycle: `before` precedes `after`."""
 
     before: int
     after: int
@@ -55,21 +55,21 @@ class Graph:
     """Transactions by number, with the times at which they began and ended."""
 
     def __init__(self, begun_ns: Sequence[int], ended_ns: Sequence[float]) -> None:
-        """One without an answer ends never: `inf`."""
+        """A transaction without a response has the end time `inf`."""
         self._begun_ns = list(begun_ns)
         self._ended_ns = list(ended_ns)
         self._edges: list[list[Edge]] = [[] for _ in begun_ns]
 
     def add(self, before: int, after: int, why: int, key: bytes) -> None:
-        """`before` comes before `after`; nothing if they are the same."""
+        """Records that `before` precedes `after`, unless they are the same transaction."""
         if before != after:
             self._edges[before].append(Edge(after, why, key))
 
     def join(self, before: Iterable[tuple[int, int]], after: Collection[int], key: bytes) -> None:
-        """Each of `before`, given with the reason, comes before each of `after`.
+        """Records that each (transaction, reason) in `before` precedes each one in `after`.
 
-        A junction between them keeps edges few: it is a node that begins before all and never ends.
-        Transactions on both sides have edges of their own; there should be few of these.
+        To save edges, they are linked through a junction: a node that begins before all others and
+        never ends. Transactions on both sides get direct edges, so there should be few of them.
         """
         if len(after) < 2:
             for transaction, why in before:
@@ -89,11 +89,13 @@ class Graph:
                 self.add(transaction, each, why, key)
 
     def rings(self) -> Iterator[list[Link]]:
-        """Short ones, one for each knot of transactions; none if there is a valid order as far as
-        the edges tell."""
+        """Yields a short cycle for each strongly connected component, or path back in time.
+
+        Yields nothing if the edges allow a valid order.
+        """
         edges = dict(enumerate(self._edges))
         earliest_ns = [inf] * len(edges)
-        """The first end that can be reached from each. What a ring explains is left out."""
+        """The earliest end reachable from each node, except through cycles already reported."""
         for component in components(edges):
             if len(component) > 1:
                 yield from self._knots(component)
@@ -109,7 +111,7 @@ class Graph:
             earliest_ns[node] = min(reached_ns, self._ended_ns[node])
 
     def _back_in_time(self, start: int, earliest_ns: Sequence[float]) -> list[Link]:
-        """The shortest path from `start` to one that had ended before it began, and back."""
+        """Returns the shortest cycle through a transaction that ended before `start` began."""
         begun_ns = self._begun_ns[start]
 
         def following(node: int) -> list[Edge]:
@@ -119,7 +121,7 @@ class Graph:
         return _closed_by_time(path)
 
     def _knots(self, component: Sequence[int]) -> Iterator[list[Link]]:
-        """The shortest ring of each knot, of the simplest kind that there is in the component."""
+        """Yields the shortest cycle of each subcomponent, using the simplest kinds of edge."""
         for kinds in (WW, WW | WR, WW | WR | RW):
             inner = self._within(component, kinds)
             knots = [knot for knot in components(inner) if len(knot) > 1]
@@ -132,7 +134,7 @@ class Graph:
         yield _closed_by_time(path) if path else self._shortest_of(inner, _is_same, 2)
 
     def _within(self, nodes: Collection[int], kinds: int) -> Edges:
-        """The edges between `nodes` for reasons among `kinds` only."""
+        """Returns the edges between `nodes` whose reasons are all in `kinds`."""
         inside = frozenset(nodes)
         return {
             node: [
@@ -148,7 +150,9 @@ class Graph:
     def _shortest_of(
         self, edges: Edges, end_for: Callable[[int], IsEnd], length_min: int
     ) -> list[Link]:
-        """The shortest path from any transaction to an end for it; none if there is no such."""
+        """Returns the shortest path from any start to a node that `end_for(start)` accepts, or
+        [].
+        """
         best: list[Link] = []
         visits = 0
         for start in edges:
@@ -170,8 +174,10 @@ class Graph:
         is_end: IsEnd,
         shorter_than: float,
     ) -> tuple[list[Link], int]:
-        """The links from `start` to an end, if there are fewer than `shorter_than`; and how many
-        nodes were visited. Junctions do not count as links."""
+        """Returns the shortest path from `start` to an end, and the number of nodes visited.
+
+        The path is empty unless it has fewer than `shorter_than` links. Junctions do not count.
+        """
         came: dict[int, tuple[int, Edge]] = {}
         waiting = deque([(start, 1)])
         while waiting:
@@ -196,7 +202,7 @@ def _is_same(start: int) -> IsEnd:
 
 
 def _links(start: int, came: Mapping[int, tuple[int, Edge]], node: int, edge: Edge) -> list[Link]:
-    """The path to the end of `edge`, which begins at `node`."""
+    """Reconstructs the path from `start` through `node` to the target of `edge`."""
     links = []
     while True:
         after = edge.to
@@ -213,13 +219,13 @@ def _closed_by_time(path: list[Link]) -> list[Link]:
 
 
 def components(edges: Edges) -> Iterator[list[int]]:
-    """The strongly connected components, each after all that can be reached from it (Tarjan)."""
+    """Yields the strongly connected components in reverse topological order (Tarjan)."""
     found: dict[int, int] = {}
-    """When each node was first seen."""
+    """The order in which the nodes were discovered."""
     lowest: dict[int, int] = {}
-    """Of those that belong to no component yet: the first node known to be reached from each."""
+    """The low-link of each node that is not yet in a component."""
     row: list[int] = []
-    """These, in the order in which they were seen."""
+    """Tarjan's stack: the nodes that are not yet in a component, in order of discovery."""
     for root in edges:
         if root in found:
             continue

@@ -1,7 +1,7 @@
-"""The versions of a list that transactions append to, in order, and what follows from that.
+"""Orders the versions of a list that transactions append to, and derives dependencies.
 
-The longest read shows the order of all appends that anybody saw. Each other read is a beginning of
-it, and so a version of the list. What was appended and never read comes after all that was.
+The longest read shows the order of all observed appends. Every other read is a prefix of it, and so
+a version of the list. Appends that were never read come after all observed ones.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from kvstore.proof.judge.serializability.uses import KeyUses, Use
 
 
 def order_list(of: KeyUses, graph: Graph) -> list[Finding]:
-    """Adds to `graph` what the versions of one list tell; returns what is wrong with them."""
+    """Adds the dependencies from one list to `graph`, and returns the list's own anomalies."""
     reads = [use for use in of.uses if use.has_read]
     longest = max(reads, key=_length, default=None)
     findings: list[Finding] = []
@@ -60,12 +60,12 @@ def _duplicates(of: KeyUses, elements: Sequence[bytes], read: Use) -> Iterator[F
 def _order(
     of: KeyUses, elements: Sequence[bytes], reads: Sequence[Use], graph: Graph
 ) -> list[Finding]:
-    """Of a list whose reads fit together."""
+    """Adds the dependencies of a list whose reads are all prefixes of the longest."""
     findings = []
     last: Use | None = None
-    """The one that wrote last, up to here."""
+    """The most recent writer so far."""
     waiting: list[Use] = []
-    """Readers since then, which come before the next one to write."""
+    """The readers since that write, which precede the next writer."""
     for element, readers in zip((None, *elements), _by_version(elements, reads), strict=True):
         writer = None if element is None else of.writer_of(element)
         if writer is not None:
@@ -85,7 +85,7 @@ def _order(
 
 
 def _by_version(elements: Sequence[bytes], reads: Sequence[Use]) -> list[list[Use]]:
-    """The reads that found no element, the first one, the first two, and so on."""
+    """Groups the reads by how many elements they saw."""
     versions: list[list[Use]] = [[]]
     by_length = {0: versions[0]}
     end = -len(SEPARATOR)
@@ -101,7 +101,7 @@ def _by_version(elements: Sequence[bytes], reads: Sequence[Use]) -> list[list[Us
 def _replace(
     of: KeyUses, graph: Graph, last: Use | None, readers: Sequence[Use], writers: Sequence[Use]
 ) -> None:
-    """`last` wrote a version, `readers` read it, and then came those of `writers`."""
+    """Records that `writers` follow both `last`, which wrote a version, and its `readers`."""
     before = [(reader.transaction, RW) for reader in readers]
     if last is not None:
         before.append((last.transaction, WW))
@@ -111,8 +111,10 @@ def _replace(
 def _unread(
     of: KeyUses, known: Container[bytes], reads: Sequence[Use]
 ) -> tuple[list[Use], list[Finding]]:
-    """The transactions with an element that nobody read, and those that are lost: somebody should
-    have read it."""
+    """Returns the transactions with an unread element, and findings for lost elements.
+
+    An element is lost if a read began after its transaction had ended.
+    """
     unread, lost = [], []
     latest = max(reads, key=lambda read: of.transactions[read.transaction].invoked_ns, default=None)
     for use in of.uses:

@@ -1,9 +1,9 @@
-"""The versions of a register that transactions write, as far as their order is known.
+"""Orders the versions of a register that transactions write, as far as possible.
 
-Values are unique, so each read says which transaction it follows. A transaction that read one
-version and wrote another replaced the one by the other. Of other versions only time tells the
-order. All that wrote or read a version stand between its write and the next one. So a version is
-the earlier one if any of these had ended before any of the other version began.
+Values are unique, so each read identifies its writer. A transaction that read one version and wrote
+another replaced the first with the second. Only real time orders the other versions. The writer and
+readers of a version all come before the next write. So a version precedes another if any of its
+transactions ended before any of the other's began.
 """
 
 from __future__ import annotations
@@ -29,15 +29,15 @@ class Version:
     first_to_end: int = -1
     last_begin_ns: int = -1
     last_to_begin: int = -1
-    """Transactions, `writer` and all `readers` among them."""
+    """`first_to_end` and `last_to_begin` number transactions among `writer` and `readers`."""
 
 
 Versions = dict[tuple[bytes, bytes], Version]
-"""By key and value."""
+"""Versions by key and value."""
 
 
 def order_register(of: KeyUses, graph: Graph, versions: Versions) -> list[Finding]:
-    """Adds to `graph` and `versions` what is known of one register; returns what is wrong."""
+    """Adds what is known of one register to `graph` and `versions`, and returns its anomalies."""
     findings: list[Finding] = []
     readers: dict[bytes | None, list[Use]] = {}
     for use in of.uses:
@@ -56,8 +56,8 @@ def order_register(of: KeyUses, graph: Graph, versions: Versions) -> list[Findin
         honest, found = of.sort_out(value, of_value)
         findings.extend(found)
         readers[value] = honest
-        # All versions come after the absent one. Of others, the next one is known if its
-        # transaction read this one.
+        # All versions follow the absent one. The successor of any other version is known only if
+        # its writer read that version.
         following = writers if value is None else [each for each in honest if each.written]
         before = [(reader.transaction, RW) for reader in honest]
         graph.join(before, [each.transaction for each in following], of.key)
@@ -93,7 +93,7 @@ def _order_by_time(key: bytes, versions: Sequence[Version], graph: Graph) -> Non
 
 
 def _next(version: Version, by_begin: Sequence[Version], place: int) -> Iterator[Version]:
-    """Those from `place` on that do not follow from another one of them."""
+    """Yields the versions from `place` on that no other of them precedes in real time."""
     first_end_ns = inf
     for other in islice(by_begin, place, None):
         if other.last_begin_ns > first_end_ns:

@@ -1,7 +1,7 @@
-"""Keys that transactions use, and other operations, too.
+"""Handles keys that are used both by transactions and by single operations.
 
-A get, put or append is a transaction of one step. So it is judged together with the transactions
-that use its key. A key with operations of other kinds is left out of all of them.
+A get, put or append counts as a one-step transaction, and is judged with the transactions that use
+its key. A key with other kinds of operation is removed from all transactions.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ from typing import Final
 from kvstore.proof.judge.operation import Kind, Operation, Step
 
 _WRITES: Final = (frozenset[Kind](), frozenset({Kind.PUT}), frozenset({Kind.APPEND}))
-"""The kinds of writes that a key can have: those of a register, or of a list."""
+"""The allowed sets of write kinds per key: none, a register's, or a list's."""
 
 
 def join_shared(
     transactions: Sequence[Operation], objects: dict[bytes, list[Operation]]
 ) -> tuple[list[Operation], dict[bytes, set[Kind]]]:
-    """The transactions with all other operations on their keys, which it takes out of `objects`.
+    """Returns the transactions plus the single operations on their keys, taken from `objects`.
 
-    Also the keys that cannot be judged, with the kinds of their operations.
+    Also returns the keys that cannot be judged, with the kinds of their operations.
     """
     kinds: dict[bytes, set[Kind]] = {}
     for each in transactions:
@@ -48,7 +48,7 @@ def _without(transaction: Operation, keys: Iterable[bytes]) -> Operation:
 def _of_one_step(operations: Iterable[Operation]) -> Iterable[Operation]:
     for each in operations:
         is_read = each.op is Kind.GET
-        # Others were promised less, or were not answered.
+        # Skip reads that are not linearizable or did not succeed.
         if not is_read or (each.is_ok and each.is_linearizable):
             step = Step(each.op, each.key, each.output if is_read else each.input)
             yield replace(each, op=Kind.TXN, input=None, output=None, receipt=None, steps=(step,))

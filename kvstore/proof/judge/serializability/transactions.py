@@ -1,10 +1,9 @@
-"""Transactions: whether one order of all of them explains what they read, and fits time.
+"""Judges transactions: one order must explain all their reads and agree with real time.
 
-What was read of lists, and of registers with unique values, says which transaction has to come
-before which, as Elle finds it (Kingsbury and Alvaro, arXiv 2003.10554). A ring of these shows that
-there is no valid order.
+As in Elle (Kingsbury and Alvaro, arXiv 2003.10554), reads of lists and of registers with unique
+values reveal dependencies between transactions. A cycle proves that there is no valid order.
 
-A transaction without an answer counts exactly if another one that counts read something of it.
+A transaction without a response counts as committed exactly if a committed one read its writes.
 """
 
 from __future__ import annotations
@@ -29,10 +28,10 @@ from kvstore.proof.judge.serializability.uses import PROMISE, KeyUses, Use, uses
 def judge_transactions(
     transactions: Sequence[Operation], should_stop: Callable[[], bool] = never
 ) -> list[Finding]:
-    """Finds mistakes; none: as far as the reads tell, there is a valid order.
+    """Returns the anomalies; none if the reads allow a valid order.
 
-    Each key is a list or a register. Raises ConfigurationError where a value was written to a key
-    twice, and OutOfTime.
+    Each key is a list or a register. Raises ConfigurationError if a value was written to the same
+    key twice, and OutOfTime if `should_stop` returns True.
     """
     known = _Known(transactions, should_stop)
     ended_ns = [inf if each.returned_ns is None else each.returned_ns for each in transactions]
@@ -81,8 +80,7 @@ class _Known:
             of_key[value] = use
 
     def _find_effective(self) -> set[int]:
-        """Those that were acknowledged; and where the outcome is unknown, those of which one that
-        took effect read something."""
+        """Returns the acknowledged transactions, plus unknown ones that an effective one read."""
         effective = {number for number, each in enumerate(self._transactions) if each.is_ok}
         open_ones = {
             number
@@ -102,8 +100,10 @@ class _Known:
         return effective
 
     def _values_found(self, key: bytes, found: bytes, longest: dict[bytes, bytes]) -> list[bytes]:
-        """Those in `found`. Of a list, only those that are new: nearly all reads of one are
-        beginnings of its longest one."""
+        """Returns the values in `found`.
+
+        For a list, returns only new elements, since nearly all reads are prefixes of the longest.
+        """
         if key not in self.lists:
             return [found]
         seen = longest.get(key, b"")
@@ -113,7 +113,7 @@ class _Known:
         return elements_of(found.removeprefix(seen))
 
     def contradictions(self) -> list[Finding]:
-        """Transactions whose reads fit neither their own steps nor each other."""
+        """Returns findings for transactions whose reads contradict their own steps."""
         findings = []
         for number, key in self._contradictory:
             if number in self._effective:
@@ -123,7 +123,7 @@ class _Known:
         return findings
 
     def by_key(self) -> list[KeyUses]:
-        """Each key, with those that took effect."""
+        """Returns the uses of each key by the transactions that took effect."""
         by_key: dict[bytes, list[Use]] = {}
         for number in sorted(self._effective):
             for key, use in self._uses[number].items():

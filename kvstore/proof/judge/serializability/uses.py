@@ -1,7 +1,7 @@
-"""Transactions as others see them: what each found under a key, and what it left there.
+"""The external view of transactions: what each read from a key, and what it left there.
 
-A transaction reads its own writes. What it read before them, or beside them, is a state that others
-left. If its reads fit neither its own steps nor each other, it is inconsistent in itself.
+A transaction reads its own writes. Anything else that it reads is a state left by others. If its
+reads contradict its own writes or each other, it is internally inconsistent.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ class Use:
     """What one transaction did with one key."""
 
     transaction: int
-    """Its number."""
+    """The transaction's number."""
     has_read: bool = False
-    """Whether it saw a state that others left."""
+    """Whether the transaction read a state left by others."""
     found: bytes | None = None
-    """That state: a register's value, or a list without what the transaction had appended."""
+    """The state read: a register's value, or a list without the transaction's own appends."""
     written: list[bytes] = field(default_factory=list)
-    """Values or elements, in order."""
+    """The values or elements written, in order."""
 
 
 def uses_of(
     number: int, steps: Sequence[Step], lists: Container[bytes]
 ) -> tuple[dict[bytes, Use], list[bytes]]:
-    """The transaction's uses by key, and the keys of which its reads contradict its own steps.
+    """Returns a transaction's uses by key, and the keys on which it contradicts itself.
 
     `lists` has the keys that are lists; all others are registers.
     """
@@ -54,7 +54,7 @@ def uses_of(
 
 
 def _has_foreseen(use: Use, is_list: bool) -> bool:
-    """Whether the transaction read what it wrote only later."""
+    """Returns whether the transaction read a value that it wrote only later."""
     if not use.written or not use.found:
         return False
     found = elements_of(use.found) if is_list else (use.found,)
@@ -62,7 +62,7 @@ def _has_foreseen(use: Use, is_list: bool) -> bool:
 
 
 def _read(use: Use, value: bytes | None, is_list: bool) -> bool:
-    """Takes one more read into `use`; whether it fits what the transaction did before."""
+    """Adds a read to `use`, and returns whether it fits the transaction's earlier steps."""
     found = content_of(value) if is_list else value
     if use.written:
         if not is_list:
@@ -77,7 +77,7 @@ def _read(use: Use, value: bytes | None, is_list: bool) -> bool:
 
 
 def _without_end(content: bytes, end: bytes) -> bytes | None:
-    """What stands before `end` in a list; None: the list does not end so."""
+    """Returns the list without the suffix `end`, or None if it does not end with that."""
     if content == end:
         return b""
     end = SEPARATOR + end
@@ -86,31 +86,30 @@ def _without_end(content: bytes, end: bytes) -> bytes | None:
 
 @dataclass(frozen=True, slots=True)
 class KeyUses:
-    """All that is known of one key."""
+    """Everything that transactions did with one key."""
 
     key: bytes
     uses: Sequence[Use]
-    """By transactions that took effect."""
+    """The uses by transactions that took effect."""
     writers: Mapping[bytes, Use]
-    """By value or element; transactions that failed are among them."""
+    """The writer of each value or element, including failed transactions."""
     transactions: Sequence[Operation]
 
     def writer_of(self, value: bytes) -> Use | None:
-        """The transaction that wrote it, if there is one that took effect."""
+        """Returns the writer of `value`, unless there is none or its transaction failed."""
         writer = self.writers.get(value)
         if writer is None or self.transactions[writer.transaction].outcome is Ending.FAIL:
             return None
         return writer
 
     def finding(self, name: str, detail: str, *uses: Use | None) -> Finding:
-        """An anomaly that this key alone shows; `uses` are those of the transactions to show."""
+        """Returns a finding about this key alone, which shows the transactions of `uses`."""
         shown = dict.fromkeys(use.transaction for use in uses if use is not None)
         operations = tuple([self.transactions[number] for number in shown])
         return Finding(PROMISE, f"{name}: {detail}", operations)
 
     def stranger(self, value: bytes, reader: Use) -> Finding | None:
-        """What is wrong with a value that `reader` found: no transaction wrote it that took
-        effect."""
+        """Returns a finding if `reader` found a value that no effective transaction wrote."""
         if self.writer_of(value) is not None:
             return None
         shown, writer = f'"{to_cell(value)}" in "{to_cell(self.key)}"', self.writers.get(value)
@@ -120,8 +119,11 @@ class KeyUses:
         return self.finding("G1a (aborted read)", detail, writer, reader)
 
     def sort_out(self, value: bytes | None, readers: list[Use]) -> tuple[list[Use], list[Finding]]:
-        """Of those that found `value` as the last one written: the readers that come before what
-        replaced it. A mistake is told once, so those that it explains are left out."""
+        """Checks the `readers` of the version `value` for intermediate reads and lost updates.
+
+        Returns the readers that precede the next version, and the findings. Readers that a finding
+        explains are left out, so that each anomaly is reported once.
+        """
         writer = None if value is None else self.writer_of(value)
         if value is not None and writer is not None and value != writer.written[-1]:
             detail = (

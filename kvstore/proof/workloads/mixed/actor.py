@@ -20,7 +20,7 @@ from kvstore.proof.workloads.mixed.space import Space
 from kvstore.proof.workloads.session import Session
 
 _OTHER_KEY: Final = 0.3
-"""Share of further keys of a call that are not hot ones."""
+"""Share of a call's additional keys that are drawn from all keys, not from the hot ones."""
 
 
 @dataclass(slots=True)
@@ -35,15 +35,15 @@ class Actor:
     hot: Sequence[bytes]
     """The keys on which actors meet."""
     key: bytes
-    """The key that its next call is about."""
+    """The key of the actor's next call."""
     seen: dict[bytes, Access] = field(default_factory=dict)
-    """Its last read of each key, from which it makes conditions."""
+    """The actor's last read of each key, from which it builds conditions."""
     limit_s: float | None = None
-    """See Call."""
+    """The time within which each call must succeed, for the progress judge."""
 
     @property
     def client(self) -> AsyncClient:
-        """The client that it shares with the other actors of its session."""
+        """The client that all actors of the session share."""
         return self.session.client
 
     def uses(self, feature: Feature, share: float) -> bool:
@@ -51,7 +51,7 @@ class Actor:
         return feature in self.features and self.random.random() < share
 
     def some_keys(self, most: int) -> list[bytes]:
-        """Its key and up to `most` others, from any partitions."""
+        """Returns the actor's key and up to `most` others, from any partitions."""
         random = self.random
         others = [
             random.choice(self.space.keys if random.random() < _OTHER_KEY else self.hot)
@@ -67,7 +67,7 @@ class Actor:
 
     @contextmanager
     def calling(self, call: Call) -> Iterator[None]:
-        """Records the call that the block makes. A refusal ends the block, and is the answer."""
+        """Records the call that the block makes. A refusal ends the block and is its result."""
         call.limit_s = self.limit_s
         with self.session.asking(Kind.MIXED, self.space.prefix, call=call):
             try:
@@ -83,7 +83,7 @@ class Actor:
                     raise Violation("fences", detail) from fenced
 
     def found(self, keys: Sequence[bytes], records: Mapping[bytes, Record | None]) -> list[Access]:
-        """The reads of a call that asked for `keys` and got `records`."""
+        """Returns the reads of a call that asked for `keys` and got `records`."""
         reads = []
         for key in dict.fromkeys([*keys, *records]):
             record = records.get(key)
@@ -94,7 +94,7 @@ class Actor:
 
 
 async def together(*works: Awaitable[None]) -> None:
-    """Does `works` at once. An error of the store ends only its own work; the history has it."""
+    """Runs `works` concurrently. A KVStoreError, which the history records, ends only its own."""
     for ending in await asyncio.gather(*works, return_exceptions=True):
         if ending is not None and not isinstance(ending, KVStoreError):
             raise ending

@@ -25,7 +25,7 @@ LIMIT_S: Final = 1.0
 _TIMEOUT_S: Final = 2 * LIMIT_S
 _CROWD: Final = 12
 _FIRST_CLIENT: Final = 1000
-"""Crowds are clients of the history from here on."""
+"""The first client number that crowds use in the history."""
 _TTL_S: Final = 0.3
 _WARM_UP_S: Final = 0.15
 
@@ -36,7 +36,7 @@ class Crowds(Mixed):
     """Each step gathers one crowd. Steps must not overlap."""
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Checks that puts, scans and an expiry make progress while a crowd keeps one key busy."""
         if not await self._is_ready(session):
             return
         space = self._space
@@ -57,7 +57,7 @@ class Crowds(Mixed):
             is_over.set()
 
     def _draw_use(self, random: Random, lease: bytes) -> Use:
-        """What the crowd does: half of all crowds run transactions that only read the key."""
+        """Draws what the crowd does. Half of all crowds run transactions that only read the key."""
         if random.random() < 0.5:
             return partial(_read_and_write_elsewhere, lease=lease)
         return random.choice(list(USES.values()))

@@ -21,7 +21,7 @@ _PAUSES_S_MEAN: Final = (0.001, 0.005, 0.02)
 
 
 def draw_level(actor: Actor) -> Level:
-    """A level that is switched on."""
+    """Draws one of the consistency levels that are switched on."""
     if actor.uses(Feature.SESSION_READ, 0.3):
         return Consistency.SESSION
     return _stale(actor) if actor.uses(Feature.STALE_READ, 0.3) else Consistency.LINEARIZABLE
@@ -82,7 +82,7 @@ async def read_repeatedly(actor: Actor) -> None:
 
 
 def draw_prefix(actor: Actor) -> bytes:
-    """A prefix of the actor's key: that of its hash tag, or that of all keys."""
+    """Draws a prefix of the actor's key: that of its hash tag, or that of all keys."""
     return tag_of(actor.key) if actor.random.random() < 0.6 else actor.space.prefix
 
 

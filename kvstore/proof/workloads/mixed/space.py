@@ -26,33 +26,33 @@ class Space:
         self.lock: Final = prefix + _TAGS[0] + b"lock"
         """It shares a partition with the keys of the first tag."""
         self.fences: Final[deque[Fence]] = deque(maxlen=_FENCES_KEPT)
-        """Of the latest holders. Any client may write with them, as a holder that was paused."""
+        """The fences of the latest holders. Any client may write with one, like a paused holder."""
         self.partitions = 1
         self.feature_level = 0
         """The cluster has at least this level."""
         self._numbers = count(1)
 
     def unique(self) -> int:
-        """A number that no write has used."""
+        """Returns a number that no write has used."""
         return next(self._numbers)
 
     def partition_of(self, key: bytes) -> int:
-        """The partition of `key`."""
+        """Returns the partition of `key`."""
         return partition_of_hash(key_hash(key), self.partitions)
 
     def is_spread(self, keys: Iterable[bytes]) -> bool:
-        """Whether `keys` lie in several partitions."""
+        """Returns whether `keys` lie in several partitions."""
         return len({self.partition_of(key) for key in keys}) > 1
 
     def under(self, prefix: bytes) -> list[bytes]:
-        """The keys that begin with `prefix`."""
+        """Returns the keys with `prefix`."""
         return [key for key in self.keys if key.startswith(prefix)]
 
     def beside(self, key: bytes) -> list[bytes]:
-        """The other keys with the hash tag of `key`."""
+        """Returns the other keys with the hash tag of `key`."""
         return [each for each in self.under(tag_of(key)) if each != key]
 
 
 def tag_of(key: bytes) -> bytes:
-    """The prefix of `key` up to and including its hash tag."""
+    """Returns the prefix of `key` up to and including its hash tag."""
     return key[: key.rindex(b"/") + 1]

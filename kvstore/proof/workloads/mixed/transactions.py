@@ -48,7 +48,7 @@ async def _overtake(actor: Actor, key: bytes, feature: Feature) -> None:
 
 
 async def perform(actor: Actor, feature: Feature, accesses: list[Access]) -> None:
-    """Runs a transaction of `accesses`, in a form that is drawn."""
+    """Runs a transaction of `accesses`, in a randomly chosen form."""
     call = Call(accesses=accesses, is_spread=actor.space.is_spread(each.key for each in accesses))
     features = [Feature.CROSS_PARTITION if call.is_spread else Feature.TRANSACTION]
     if feature not in (Feature.CROSS_PARTITION, Feature.TRANSACTION):

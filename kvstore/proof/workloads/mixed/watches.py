@@ -78,7 +78,7 @@ class ReferenceRecorder:
             self._cursor = self._cursor or changes.cursor
 
     async def record(self, session: Session) -> bool:
-        """Records all changes up to now; False if they came too late. Raises KVStoreError."""
+        """Records all changes up to now. Returns False on a timeout; raises KVStoreError."""
         try:
             async with asyncio.timeout(_CATCH_UP_S_MAX):
                 await self._record(session)

@@ -73,7 +73,7 @@ _RECORD_EVERY_STEPS: Final = 16
 _BEAT_NS: Final = 200_000_000
 _ACTORS: Final = (2, 3, 4, 6)
 _USES_MAX: Final = 3
-"""Of one actor, one after another."""
+"""The most features that one actor uses in a row."""
 _DELAYS_S_MEAN: Final = (0.0, 0.002, 0.01)
 _GIVES_UP: Final = 0.03
 """Share of actors that are cancelled in the middle."""
@@ -95,11 +95,11 @@ class Mixed(Workload):
         self._hot: list[bytes] = []
 
     def all_objects(self) -> list[bytes]:
-        """See Workload."""
+        """Returns the only object, the prefix of all keys."""
         return [self._space.prefix]
 
     async def step(self, session: Session, random: Random) -> None:
-        """See Workload."""
+        """Runs several actors at once on the next beat, or records a part of the reference."""
         if not await self._is_ready(session):
             return
         await asyncio.sleep((-session.journal.now_ns() % _BEAT_NS) / 1e9)
@@ -125,7 +125,7 @@ class Mixed(Workload):
                 raise Unavailable(f"the changes of {key!r} did not come in time")
 
     async def _is_ready(self, session: Session) -> bool:
-        """Whether the reference has begun. A cluster of release 0.1.0 has no change stream."""
+        """Returns whether the reference has begun. Release 0.1.0 has no change stream."""
         space = self._space
         if space.feature_level < levels.LEVEL:
             cluster_map = await session.client.cluster_map()

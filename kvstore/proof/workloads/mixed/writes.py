@@ -31,7 +31,7 @@ _OPERANDS: Final = {Action.PUT: b"0%d", Action.INCREMENT: b"%d", Action.APPEND: 
 
 
 def draw_action(actor: Actor, *, is_named: bool = False) -> Action:
-    """A kind of write that is switched on. `is_named`: one whose change names its call."""
+    """Draws an enabled kind of write; with `is_named`, one whose change identifies its call."""
     actions = [
         action
         for action, feature in _FEATURES.items()
@@ -41,7 +41,7 @@ def draw_action(actor: Actor, *, is_named: bool = False) -> Action:
 
 
 def draw_write(actor: Actor, action: Action, key: bytes) -> Access:
-    """A write with a unique operand, and perhaps with a TTL or a condition."""
+    """Draws a write with a unique operand, and perhaps with a TTL or a condition."""
     access = Access(action, key)
     if action in _OPERANDS:
         access.value = _OPERANDS[action] % actor.space.unique()
@@ -64,7 +64,7 @@ def add_condition(actor: Actor, access: Access) -> None:
 
 
 def features_of(accesses: Iterable[Access]) -> tuple[Feature, ...]:
-    """The features that `accesses` use."""
+    """Returns the features that `accesses` use."""
     features = []
     for access in accesses:
         if access.action in _FEATURES:
@@ -77,7 +77,7 @@ def features_of(accesses: Iterable[Access]) -> tuple[Feature, ...]:
 
 
 def operation_of(access: Access) -> Put | Delete | Increment | Append | Touch:
-    """The client's operation for a write."""
+    """Returns the client's operation for a write."""
     key, value, ttl_s = access.key, access.value or b"", access.ttl_s
     conditions: dict[str, Any] = {"if_revision": access.if_revision, "if_value": access.if_value}
     match access.action:
@@ -152,7 +152,7 @@ async def write_under_lock(actor: Actor) -> None:
 
 
 async def draw_fence(actor: Actor) -> Fence:
-    """The fence of one of the latest holders. Now and then the actor becomes the next holder."""
+    """Returns the fence of a recent holder. Sometimes the actor becomes the next holder."""
     if actor.space.fences and actor.random.random() < 0.75:
         return actor.random.choice(actor.space.fences)
     async with _locked(actor) as lock:
