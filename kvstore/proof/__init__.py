@@ -1,4 +1,5 @@
-"""What proves the store: simulation, chaos, the judge of histories, reports and benchmarks.
+"""The tools that test the store: simulation, chaos, the history judge, reports and benchmarks.
 
-Nothing that runs in a node or a client imports it.
+Nothing that runs in a node or a client imports this package. Begin with `simulation/run.py` and
+`judge/judge.py`.
 """

@@ -1,6 +1,6 @@
-"""Loads on a cluster, and what came of them: the engine of `kvstore bench` and of `benchmarks/`.
+"""Load generation and measurement: the engine of `kvstore bench` and of `benchmarks/`.
 
-Read in this order: `generators` choose keys, `workloads` choose operations by published mixes,
-`load` does them when they are due, and `outcome` keeps what came of it; `processes` has several
-client processes do so at once; `plot` draws it.
+Read in this order: `generators` chooses keys, `workloads` chooses operations from published mixes,
+`load` runs them on schedule, and `outcome` holds the results. `processes` runs a load in several
+client processes at once, and `plot` draws the results.
 """

@@ -1,4 +1,4 @@
-"""Which of the keys 0 to N - 1 comes next: the distributions of YCSB. Pure; chance is handed in.
+"""YCSB's distributions over the keys 0 to N - 1. Pure: the random source is passed in.
 
 From Cooper et al., "Benchmarking Cloud Serving Systems with YCSB" (2010), and the constants of its
 implementation. The zipfian generator is that of Gray et al., "Quickly Generating Billion-Record
@@ -14,8 +14,8 @@ from typing import Final, Protocol
 ZIPFIAN_CONSTANT: Final = 0.99
 """θ: the probability of the item of rank r is proportional to 1/r^θ."""
 
-# Scrambled items are drawn from a range far larger than the keys, whose ζ is given: so the
-# distribution does not depend on how many keys there are.
+# Scrambled items are drawn from a range far larger than the keys, with a precomputed ζ, so the
+# distribution does not depend on the number of keys.
 _SCRAMBLED_ITEMS: Final = 10_000_000_000
 _SCRAMBLED_ZETA: Final = 26.46902820178302
 
@@ -29,12 +29,12 @@ class Generator(Protocol):
     """Draws one key number after another."""
 
     def __call__(self) -> int:
-        """The next one."""
+        """Returns the next key number."""
         ...
 
 
 def fnv1a_64(number: int) -> int:
-    """FNV-1a of the eight bytes of `number`, lowest first, as YCSB takes it: without its sign."""
+    """Returns FNV-1a of the eight little-endian bytes of `number`, made positive as in YCSB."""
     digest = _FNV_OFFSET
     for _ in range(8):
         digest = (digest ^ (number & 0xFF)) * _FNV_PRIME & _U64
@@ -43,12 +43,15 @@ def fnv1a_64(number: int) -> int:
 
 
 def zeta(items: int, theta: float, begun: int = 0, known: float = 0.0) -> float:
-    """Σ 1/i^θ over i = 1 … `items`; `known` is that over the first `begun`. O(items - begun)."""
+    """Returns Σ 1/i^θ for i = 1 … `items`, given the sum `known` of the first `begun` terms.
+
+    Takes O(items - begun) time.
+    """
     return known + math.fsum(1.0 / i**theta for i in range(begun + 1, items + 1))
 
 
 class Zipfian:
-    """Numbers from 0 on, the least ones most often. `grow` lets there be more of them."""
+    """Draws numbers from 0 up, the smallest most often. `grow` extends the range."""
 
     __slots__ = ("_alpha", "_eta", "_random", "_second", "_theta", "_zeta", "items")
 
@@ -69,18 +72,18 @@ class Zipfian:
 
     def _settle(self) -> None:
         less = 1.0 - self._second / self._zeta
-        # With two items or one, the closed form is never reached: the two branches before it are.
+        # With one or two items, `__call__` returns before it reaches the closed form.
         self._eta = (1.0 - (2.0 / self.items) ** (1.0 - self._theta)) / less if less > 0 else 0.0
 
     def grow(self, items: int) -> None:
-        """There are `items` from now on; takes O(items that are new)."""
+        """Extends the range to `items`, in time proportional to the number of new items."""
         if items > self.items:
             self._zeta = zeta(items, self._theta, self.items, self._zeta)
             self.items = items
             self._settle()
 
     def __call__(self) -> int:
-        """The next number."""
+        """Returns the next number."""
         u = self._random()
         scaled = u * self._zeta
         if scaled < 1.0:
@@ -92,7 +95,7 @@ class Zipfian:
 
 
 class ScrambledZipfian:
-    """As popular as Zipfian has it, but popular ones lie anywhere among the keys."""
+    """A zipfian distribution whose popular items are scattered over the keys."""
 
     __slots__ = ("_items", "_zipfian")
 
@@ -101,16 +104,16 @@ class ScrambledZipfian:
         self._zipfian = Zipfian(_SCRAMBLED_ITEMS, random, known_zeta=_SCRAMBLED_ZETA)
 
     def __call__(self) -> int:
-        """The next number."""
+        """Returns the next key number."""
         return fnv1a_64(self._zipfian()) % self._items
 
 
 class KeyCounter:
-    """How many keys there are: those that were loaded, and what one client inserts beyond.
+    """Counts the keys: those that were loaded, and those that one client has inserted since.
 
-    With several client processes each inserts every `stride`-th number, so that none inserts what
-    another does; each draws only from its own and those that were loaded. A key may be drawn once
-    its insertion has ended, and that of all before it.
+    Each of several client processes inserts every `stride`-th number, so their inserts never
+    collide. Each draws only from the loaded keys and its own. A key may be drawn once its insert
+    and all earlier ones have ended.
     """
 
     __slots__ = ("_ended", "_first", "_inserted", "_loaded", "_stride", "count")
@@ -122,21 +125,21 @@ class KeyCounter:
         self._inserted = 0
         self._ended: set[int] = set()
         self.count = loaded
-        """Keys that may be drawn."""
+        """The number of keys that may be drawn."""
 
     def number(self, place: int) -> int:
-        """The number of the key at `place`."""
+        """Returns the number of the key at `place`."""
         beyond = place - self._loaded
         return place if beyond < 0 else self._loaded + self._first + beyond * self._stride
 
     def insert(self) -> int:
-        """The place of a new key, whose insertion begins."""
+        """Begins an insert, and returns the place of the new key."""
         place = self._loaded + self._inserted
         self._inserted += 1
         return place
 
     def end_insert(self, place: int) -> None:
-        """The insertion has ended."""
+        """Records that the insert at `place` has ended."""
         self._ended.add(place)
         while self.count in self._ended:
             self._ended.remove(self.count)
@@ -144,7 +147,7 @@ class KeyCounter:
 
 
 class SkewedLatest:
-    """The newest key most often, those before it the less often the older they are."""
+    """Draws the newest key most often, and older keys less often."""
 
     __slots__ = ("_keys", "_zipfian")
 
@@ -153,14 +156,14 @@ class SkewedLatest:
         self._zipfian = Zipfian(keys.count, random)
 
     def __call__(self) -> int:
-        """The next number."""
+        """Returns the next key number."""
         count = self._keys.count
         self._zipfian.grow(count)
         return self._keys.number(count - 1 - self._zipfian())
 
 
 class Uniform:
-    """Each as often as any other."""
+    """Draws every key equally often."""
 
     __slots__ = ("_draw", "_items")
 
@@ -169,5 +172,5 @@ class Uniform:
         self._draw = random.random
 
     def __call__(self) -> int:
-        """The next number."""
+        """Returns the next key number."""
         return int(self._draw() * self._items)

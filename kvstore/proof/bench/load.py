@@ -1,11 +1,11 @@
-"""Does a load, in one process: callers that each await what they asked for, as users' tasks do.
+"""Runs a load in one process, with callers that each await their operation like users' tasks.
 
-Closed loop: a caller asks for the next operation when the last one is done, and latency is measured
-from when it asked. When the cluster stalls, callers wait and ask for less: what others would have
-waited meanwhile is seen by nobody (*coordinated omission*).
+Closed loop: a caller starts its next operation when the last one is done, and latency is measured
+from that start. When the cluster stalls, callers send less, and the delays that other requests
+would have seen go unmeasured (*coordinated omission*).
 
-Open loop (`rate_per_s`): operations are due at fixed times, and a latency is measured from when the
-operation was *due*, however late a caller came to it. So waiting is not hidden.
+Open loop (`rate_per_s`): operations are due at fixed times, and latency is measured from when an
+operation was *due*, however late a caller started it. So no waiting is hidden.
 """
 
 from __future__ import annotations
@@ -36,10 +36,9 @@ NextOperation = Callable[[], tuple[Kind, Begin]]
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """Operation n is due n/rate after the start, whether or not those before it are done.
+    """Operation n is due n/rate after the start, whether or not earlier ones are done.
 
-    With `first` and `stride` this is one client's share of a schedule: numbers first,
-    first + stride, … of it.
+    `first` and `stride` select one client's share: the numbers first, first + stride, and so on.
     """
 
     rate_per_s: float
@@ -48,11 +47,11 @@ class Schedule:
     stride: int = 1
 
     def due_ns(self, number: int) -> int:
-        """When this client's operation `number` (0, 1, …) is due."""
+        """Returns the time at which this client's operation `number` (0, 1, …) is due."""
         return self.started_ns + int((self.first + number * self.stride) * 1e9 / self.rate_per_s)
 
     def due_before(self, time_ns: int) -> int:
-        """How many of this client's operations are due before `time_ns`."""
+        """Returns how many of this client's operations are due before `time_ns`."""
         if time_ns <= self.due_ns(0):
             return 0
         share = (time_ns - self.started_ns) * self.rate_per_s / 1e9 - self.first
@@ -64,22 +63,22 @@ class Schedule:
 
 @dataclass(frozen=True, slots=True)
 class LoadPlan:
-    """The load, its length and its settings."""
+    """A load's workload, duration and settings."""
 
     workload: Workload
     callers: int
-    """In each process."""
+    """The number of callers in each process."""
     keys: int
     value_bytes: int
     seconds: float
     warm_up_s: float = 0.0
-    """Before that: the same load, not measured."""
+    """How long the same load runs unmeasured beforehand."""
     rate_per_s: float | None = None
-    """Of all processes together; None: closed loop."""
+    """The rate of all processes together, or None for a closed loop."""
     seed: int = 0
     processes: int = 1
     process: int = 0
-    """Which of them this is."""
+    """The number of this process, from 0."""
 
     def __post_init__(self) -> None:
         if self.workload.batch > self.keys:
@@ -88,11 +87,11 @@ class LoadPlan:
             )
 
     def value(self) -> bytes:
-        """The value to put: random bytes, the same for the same seed."""
+        """Returns the value to put: random bytes that are determined by the seed."""
         return Random(self.seed ^ _VALUES).randbytes(self.value_bytes)
 
     def next_operations(self, client: AsyncClient) -> list[NextOperation]:
-        """Where each caller has its operations from."""
+        """Returns each caller's source of operations."""
         counter = KeyCounter(self.keys, self.process, self.processes)
         value = self.value()
         base = (self.seed * self.processes + self.process) * self.callers
@@ -103,20 +102,20 @@ class LoadPlan:
 
 
 class Load:
-    """One run of a plan. `calls` may be watched while it runs."""
+    """One run of a plan. `calls` can be read during the run, to show progress."""
 
     def __init__(self, plan: LoadPlan, clock_ns: ClockNs = time.perf_counter_ns) -> None:
-        """`clock_ns` has to run as the event loop's clock does."""
+        """`clock_ns` must advance at the same rate as the event loop's clock."""
         self._plan = plan
         self._clock_ns = clock_ns
         workload = plan.workload
         self.outcome = Outcome(tuple(workload.mix), plan.seconds, workload.batch)
         self.calls = 0
-        """That succeeded so far, warm-up included."""
+        """The number of successful calls so far, including the warm-up."""
         self._begun = 0
 
     async def run(self, operations: list[NextOperation]) -> Outcome:
-        """Runs it: each of `operations` is a caller's."""
+        """Runs the load, with one caller for each item of `operations`."""
         plan, outcome = self._plan, self.outcome
         started_ns = self._clock_ns()
         from_ns = started_ns + int(plan.warm_up_s * 1e9)
@@ -154,7 +153,7 @@ class Load:
                 return
             self._begun += 1
             while now_ns < due_ns:
-                # Event loops count in milliseconds and may wake early: rather a little late.
+                # Event loops count in milliseconds and may wake early, so err on the late side.
                 await asyncio.sleep(max(TIMER_S, (due_ns - now_ns) / 1e9))
                 now_ns = clock_ns()
             kind, begin = next_operation()
@@ -165,8 +164,8 @@ class Load:
             else:
                 self._succeeded(kind, due_ns, from_ns)
 
-    # What ends while it is measured counts, whenever it began: under overload whatever ends was due
-    # long before.
+    # An operation counts if it ends during the measurement, whenever it began. Under overload,
+    # everything that ends was due long before.
 
     def _succeeded(self, kind: Kind, since_ns: int, from_ns: int) -> None:
         outcome = self.outcome
@@ -183,7 +182,7 @@ class Load:
 
 
 async def put_all(client: AsyncClient, plan: LoadPlan) -> None:
-    """Puts every key of the load; raises what a put raises."""
+    """Puts every key of the load. Errors of the puts propagate."""
     value = plan.value()
     numbers = iter(range(plan.keys))
 

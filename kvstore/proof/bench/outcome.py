@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from kvstore.proof.bench.workloads import Kind
 
-# Of a latency in nanoseconds, the 8 highest bits say the bucket: an error of at most 1/128.
+# The 8 highest bits of a latency in nanoseconds select its bucket: an error of at most 1/128.
 _BITS: Final = 7
 _SUB: Final = 1 << _BITS
 _BUCKETS: Final = _SUB * (64 - _BITS + 1)
@@ -26,14 +26,14 @@ QUANTILES: Final = (
 
 
 class Histogram:
-    """Latencies in bounded memory: buckets whose width is under one percent of what they hold.
+    """Counts latencies in bounded memory, in buckets with a relative width under one percent.
 
-    That is the scheme of HdrHistogram (Tene): the highest bits of a value name its bucket, so that
-    the relative error is bounded over the whole range and recording takes the same few steps
-    always. The package of that name records through several Python calls, which a load generator
-    pays per operation; here it is one.
+    This is the scheme of HdrHistogram (Tene): the highest bits of a value select its bucket, so the
+    relative error is bounded over the whole range and recording takes constant time. The package of
+    that name needs several Python calls per value, which a load generator pays on every operation;
+    this class needs one.
 
-    Counts latencies in nanoseconds, below 2⁶⁴.
+    Latencies are in nanoseconds, and below 2⁶⁴.
     """
 
     __slots__ = ("_counts", "count", "max_ns")
@@ -52,16 +52,16 @@ class Histogram:
         self.max_ns = max(self.max_ns, latency_ns)
 
     def add(self, other: Histogram) -> None:
-        """Counts all that `other` has counted, too."""
+        """Adds the counts of `other`."""
         for bucket, times in other.buckets().items():
             self._counts[bucket] += times
         self.count += other.count
         self.max_ns = max(self.max_ns, other.max_ns)
 
     def quantile_ns(self, fraction: float) -> int:
-        """The least latency that at least `fraction` of all do not exceed; 0 when there are none.
+        """Returns the smallest latency that at least `fraction` of all do not exceed; 0 if empty.
 
-        Rounded up to the end of its bucket, never above the largest latency.
+        The result is rounded up to the end of its bucket, but never exceeds the largest latency.
         """
         wanted = max(1, -int(-fraction * self.count // 1))
         for latency_ns, seen in self.curve():
@@ -70,20 +70,20 @@ class Histogram:
         return 0
 
     def curve(self) -> Iterator[tuple[int, int]]:
-        """Each latency that stands for a bucket, and how many of all do not exceed it."""
+        """Yields the upper latency and the cumulative count of each non-empty bucket."""
         seen = 0
         for bucket, times in self.buckets().items():
             seen += times
             yield min(_end_of(bucket), self.max_ns), seen
 
     def buckets(self) -> dict[int, int]:
-        """By bucket, in order: how many fell into it; those that are empty are left out."""
+        """Returns the count of each non-empty bucket, in order."""
         counts = self._counts
         return {bucket: counts[bucket] for bucket in compress(count(), counts)}
 
     @classmethod
     def of_buckets(cls, buckets: Mapping[int, int], max_ns: int) -> Histogram:
-        """A copy by the `buckets` of another one; raises ValueError where they cannot be."""
+        """Rebuilds a histogram from its `buckets`. Raises ValueError if they are invalid."""
         histogram = cls()
         for bucket, times in buckets.items():
             if not 0 <= bucket < _BUCKETS or times < 0:
@@ -95,7 +95,7 @@ class Histogram:
 
 
 def _end_of(bucket: int) -> int:
-    """The largest latency that falls into `bucket`."""
+    """Returns the largest latency that falls into `bucket`."""
     shift = (bucket >> _BITS) - 1
     if shift < 0:
         return bucket
@@ -103,7 +103,7 @@ def _end_of(bucket: int) -> int:
 
 
 class Outcome:
-    """Of one client, or of several together (`add`)."""
+    """The measurements of one client, or of several that were combined with `add`."""
 
     __slots__ = ("batch", "by_kind", "elapsed_s", "failures", "overdue", "per_second")
 
@@ -112,11 +112,11 @@ class Outcome:
         """Keys that one call writes."""
         self.by_kind = {kind: Histogram() for kind in kinds}
         self.per_second = [0] * (int(seconds) + 2)
-        """Calls that ended in each second since measuring began; what ended later in the last."""
+        """The calls that ended in each measured second. The last item includes all later ones."""
         self.failures: Counter[str] = Counter()
-        """By the kind of error."""
+        """The number of failures, by kind of error."""
         self.overdue = 0
-        """Operations that were due before the end and were never sent, as all callers waited."""
+        """Operations that were due before the end but never sent, because all callers were busy."""
         self.elapsed_s = 0.0
 
     @property
@@ -126,28 +126,28 @@ class Outcome:
 
     @property
     def operations(self) -> int:
-        """Keys read or written, a scan counted as one."""
+        """The number of keys read or written. A scan counts as one."""
         return self.calls * self.batch
 
     @property
     def operations_per_s(self) -> float:
-        """While measured."""
+        """The throughput during the measurement."""
         return self.operations / self.elapsed_s if self.elapsed_s else 0.0
 
     def latencies(self) -> Histogram:
-        """Of all kinds together."""
+        """Returns the latencies of all kinds of operation together."""
         together = Histogram()
         for histogram in self.by_kind.values():
             together.add(histogram)
         return together
 
     def timeline(self) -> list[int]:
-        """Operations in each whole second that was measured."""
+        """Returns the number of operations in each whole measured second."""
         whole = max(1, int(self.elapsed_s))
         return [calls * self.batch for calls in self.per_second[:whole]]
 
     def add(self, other: Outcome) -> None:
-        """Counts what another client did at the same time."""
+        """Adds the measurements of another client that ran at the same time."""
         for kind, histogram in other.by_kind.items():
             self.by_kind[kind].add(histogram)
         for second, calls in enumerate(other.per_second):
@@ -157,7 +157,7 @@ class Outcome:
         self.elapsed_s = max(self.elapsed_s, other.elapsed_s)
 
     def summary(self) -> dict[str, object]:
-        """For people and programs; times are of all kinds together."""
+        """Returns the main figures. The latencies cover all kinds of operation together."""
         found: dict[str, object] = {
             "seconds": round(self.elapsed_s, 3),
             "operations": self.operations,
@@ -168,7 +168,7 @@ class Outcome:
         return found | times(self.latencies())
 
     def to_wire(self) -> dict[str, Any]:
-        """For `from_wire` in another process, as JSON."""
+        """Returns a JSON object for `from_wire` in another process."""
         return {
             "kinds": {
                 kind.value: {"buckets": histogram.buckets(), "max_ns": histogram.max_ns}
@@ -183,7 +183,7 @@ class Outcome:
 
     @classmethod
     def from_wire(cls, said: Mapping[str, Any]) -> Outcome:
-        """The outcome that another process sent; raises KeyError or ValueError for others."""
+        """Rebuilds an outcome from `to_wire`. Raises KeyError or ValueError for other input."""
         outcome = cls((), 0.0, said["batch"])
         outcome.by_kind = {
             Kind(kind): Histogram.of_buckets(
@@ -199,6 +199,6 @@ class Outcome:
 
 
 def times(latencies: Histogram) -> dict[str, float]:
-    """Quantiles, in milliseconds."""
+    """Returns the quantiles and the maximum, in milliseconds."""
     found = {name: round(latencies.quantile_ns(part) / 1e6, 3) for name, part in QUANTILES}
     return found | {"max_ms": round(latencies.max_ns / 1e6, 3)}

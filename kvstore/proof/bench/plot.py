@@ -1,4 +1,4 @@
-"""A picture of a load: latencies by percentile, and throughput over time. Pure; SVG as text."""
+"""Plots a load as SVG text: latency by percentile, and throughput over time. Does no I/O."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _THROUGHPUT: Final = _Panel(400, 580)
 
 
 def plot(title: str, note: str, outcome: Outcome) -> str:
-    """The picture. `title` and `note` are text: what was measured, and how."""
+    """Returns the SVG. `title` and `note` are plain text that says what was measured, and how."""
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}"'
         ' font-family="sans-serif" font-size="12" fill="#222">',
@@ -52,14 +52,14 @@ def plot(title: str, note: str, outcome: Outcome) -> str:
 
 
 def percentiles(histogram: Histogram) -> list[tuple[float, int]]:
-    """Points of the curve: 1/(1 - share of all), at most the number of all, and the latency in ns.
+    """Returns the points of the latency curve, as (1 / (1 - quantile), latency in ns).
 
-    So 50% is at 2, 99% at 100, 99.9% at 1,000.
+    So 50% is at 2, 99% at 100, and 99.9% at 1,000. The first coordinate is at most the count.
     """
     total = histogram.count
     points = []
     for latency_ns, seen in histogram.curve():
-        # The largest is not at infinity: it is one of `total`.
+        # Put the maximum at `total` rather than at infinity.
         points.append((total / max(1, total - seen), latency_ns))
     step = max(1, math.ceil(len(points) / _CURVE_POINTS_MAX))
     return [*points[:-1:step], *points[-1:]]

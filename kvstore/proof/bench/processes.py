@@ -1,8 +1,8 @@
-"""Several client processes with the same load at the same time, as one.
+"""Runs one load in several client processes at once, and combines their results.
 
-Each runs this module. It reads its plan from standard input as one line of JSON,
-says "ready" once it is connected, begins when it reads "go", and prints what came of it. It stays
-until it reads another line or its input ends. Errors go to standard error.
+Each process runs this module. It reads its plan from standard input as one JSON line, reports
+"ready" once it is connected, starts on "go", and prints its outcome. It then waits for another line
+or the end of its input. Errors go to standard error.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ from kvstore.system.machine import new_event_loop
 
 READY_TIMEOUT_S: Final = 120.0
 GRACE_S: Final = 60.0
-"""For what is under way at the end, beyond the time that the load takes."""
+"""Extra time beyond the load's duration, for the operations in flight at the end."""
 REPORT_EVERY_S: Final = 0.5
 _LINE_BYTES_MAX: Final = 8 << 20
 
 Watch = Callable[[int], None]
-"""Told how many calls have succeeded so far, in all processes together."""
+"""Called with the number of successful calls so far, over all processes."""
 
 
 async def run_processes(
@@ -43,7 +43,7 @@ async def run_processes(
     tls: Tls | None = None,
     token: str | Path | None = None,
 ) -> Outcome:
-    """Runs `plan` in `plan.processes` processes; raises Unavailable where one of them fails."""
+    """Runs `plan` in `plan.processes` processes. Raises Unavailable if one of them fails."""
     members = [
         _Member(await _spawn(), replace(plan, process=number)) for number in range(plan.processes)
     ]
@@ -71,7 +71,7 @@ async def run_processes(
 
 
 def together(outcomes: Sequence[Outcome]) -> Outcome:
-    """As if one client had done it all."""
+    """Adds all outcomes to the first, and returns it."""
     first, *others = outcomes
     for each in others:
         first.add(each)
@@ -79,16 +79,16 @@ def together(outcomes: Sequence[Outcome]) -> Outcome:
 
 
 async def _spawn() -> Process:
-    # -P: the folder that the user happens to stand in is no place to import from.
+    # -P: do not import from the user's working directory.
     line = (sys.executable, "-P", "-m", "kvstore.proof.bench.processes")
-    # A session of its own: Ctrl-C is for us, who then end it.
+    # A separate session, so that only this process gets Ctrl-C, and then kills the child.
     return await asyncio.create_subprocess_exec(
         *line, stdin=PIPE, stdout=PIPE, limit=_LINE_BYTES_MAX, start_new_session=True
     )
 
 
 class _Member:
-    """One of the processes."""
+    """One client process, as its parent sees it."""
 
     def __init__(self, process: Process, plan: LoadPlan) -> None:
         self._process = process
@@ -100,7 +100,7 @@ class _Member:
         plan = {"endpoints": endpoints, "timeout_s": timeout_s, **asdict(self._plan)}
         if tls is not None:
             plan["tls"] = {name: file and str(file) for name, file in asdict(tls).items()}
-        if token is not None:  # by this way only: others see command lines
+        if token is not None:  # sent over stdin, because other users can see command lines
             plan["token_file" if isinstance(token, Path) else "token"] = str(token)
         self._say(json.dumps(plan))
         if await self._hear() != {"ready": True}:
@@ -158,18 +158,18 @@ async def _be_process() -> None:
         await client.get(b"bench")  # connects, and learns the map
         _tell({"ready": True})
         if await asyncio.to_thread(sys.stdin.readline) != "go\n":
-            return  # nobody is there any more
+            return  # the parent is gone
         load = Load(plan)
         reporting = asyncio.create_task(_report(load))
         outcome = await load.run(plan.next_operations(client))
         reporting.cancel()
         _tell({"outcome": outcome.to_wire()})
-        # Whoever measures from outside looks at the process before it is gone.
+        # Stay alive, so that an outside observer can still measure this process.
         await asyncio.to_thread(sys.stdin.readline)
 
 
 def plan_of(said: dict[str, Any]) -> LoadPlan:
-    """The plan whose `asdict` went through JSON."""
+    """Rebuilds a plan from the JSON form of its `asdict`."""
     workload = said.pop("workload")
     mix = {Kind(kind): share for kind, share in workload["mix"].items()}
     choice = KeyChoice(workload["choice"])

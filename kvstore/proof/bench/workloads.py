@@ -1,8 +1,8 @@
-"""Mixes of operations over keys that are chosen in some way.
+"""Benchmark workloads: mixes of operations, and how their keys are chosen.
 
-ycsb-a to ycsb-f are YCSB's core workloads by their published definitions: proportions, choice of
-keys, lengths of scans. Other than there, a record is one value rather than ten fields: an update
-writes all of it, and its size is what the user says.
+ycsb-a to ycsb-f are YCSB's core workloads, with the published proportions, key distributions and
+scan lengths. Unlike in YCSB, a record is one value rather than ten fields: an update writes all of
+it, and the user chooses its size.
 """
 
 from __future__ import annotations
@@ -49,17 +49,17 @@ class KeyChoice(StrEnum):
 
     UNIFORM = "uniform"
     ZIPFIAN = "zipfian"
-    """Scrambled."""
+    """Scrambled zipfian, whose popular keys are scattered."""
     LATEST = "latest"
 
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """A mix."""
+    """A named mix of operations, with its key distribution."""
 
     name: str
     mix: Mapping[Kind, float]
-    """Proportions; they add up to 1."""
+    """The proportion of each kind of operation. They add up to 1."""
     choice: KeyChoice
     batch: int = 1
     """Puts in one operation of kind BATCH."""
@@ -70,7 +70,7 @@ class Workload:
 
     @property
     def reads(self) -> bool:
-        """Whether keys have to be there before it begins."""
+        """Whether the keys must be loaded before the workload starts."""
         return not self.mix.keys() <= {Kind.UPDATE, Kind.BATCH}
 
 
@@ -79,13 +79,13 @@ def _only(name: str, kind: Kind) -> Workload:
 
 
 def mixed(name: str, reads: float) -> Workload:
-    """Reads and updates of uniformly chosen keys."""
+    """Returns a workload of reads and updates on uniformly chosen keys."""
     mix = {Kind.READ: reads, Kind.UPDATE: 1.0 - reads}
     return Workload(name, {kind: share for kind, share in mix.items() if share}, KeyChoice.UNIFORM)
 
 
 def batches(count: int) -> Workload:
-    """`put_many` of `count` different keys, uniformly chosen."""
+    """Returns a workload of `put_many` calls, each with `count` uniformly chosen keys."""
     return Workload("batch", {Kind.BATCH: 1.0}, KeyChoice.UNIFORM, count)
 
 
@@ -106,12 +106,12 @@ YCSB: Final[Mapping[str, Workload]] = {
 
 
 def key_of(number: int) -> bytes:
-    """The key of a number: they sort as numbers do, up to 10⁸ of them."""
+    """Returns the key for `number`. Keys sort in numeric order up to 10⁸."""
     return b"%b%08d" % (KEY_PREFIX, number)
 
 
 class Operations:
-    """The operations of one caller, one after the other."""
+    """Generates the operations of one caller."""
 
     __slots__ = (
         "_bounds",
@@ -155,7 +155,7 @@ class Operations:
         self._only = self._kinds[0] if len(self._kinds) == 1 else None
 
     def next(self) -> tuple[Kind, Callable[[], Awaitable[object]]]:
-        """The next operation: its kind, and the call that begins it."""
+        """Returns the kind of the next operation, and the function that starts it."""
         if self._only is not None:
             return self._only
         u = self._draw()
@@ -196,7 +196,7 @@ class Operations:
 
 
 def generator(choice: KeyChoice, counter: KeyCounter, random: Random) -> Generator:
-    """That of a workload's keys. Zipfian keys are those that were there in the beginning."""
+    """Returns the key generator for `choice`. Zipfian draws only from the initial keys."""
     if choice is KeyChoice.UNIFORM:
         return Uniform(counter.count, random)
     if choice is KeyChoice.ZIPFIAN:

@@ -1,7 +1,8 @@
-"""Chaos: a workload and faults on a real cluster, everything recorded, and a verdict on it.
+"""Chaos testing: a recorded workload and faults on a real cluster, followed by a verdict.
 
-A run puts load on a cluster, breaks it as a seed says, heals it, reads everything back, and leaves
-a folder from which the judge says whether the cluster kept its promises (docs/chaos.md).
+A run loads a cluster, injects the faults that its seed chooses, heals the cluster and reads
+everything back. It leaves a folder from which the judge decides whether the cluster kept its
+promises (docs/chaos.md). Begin with `run.py`; `target.py` defines what can be done to a cluster.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from enum import Enum, unique
 
 @unique
 class NetworkKind(Enum):
-    """How the network of local nodes is broken; the values are those of `--network`."""
+    """How network faults are injected between local nodes. The values are those of `--network`."""
 
     PROXY = "proxy"
     NAMESPACES = "namespaces"

@@ -1,4 +1,4 @@
-"""Commands of the system (`ip`, `iptables`, `docker`), and other work that would block the loop."""
+"""Runs system commands (`ip`, `iptables`, `docker`) and other work that would block the loop."""
 
 from __future__ import annotations
 
@@ -22,12 +22,15 @@ T = TypeVar("T")
 _TIMEOUT_S: Final = 20.0
 _NEEDED: Final = ("ip", "iptables")
 _ENDED: Final = ("Z", "X")
-"""States in /proc/PID/stat, after the command's name in parentheses."""
+"""The states of a dead process in /proc/PID/stat, after the command name in parentheses."""
 
 
 async def in_thread(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """Returns the result of `work`, and waits for its end even when the caller is cancelled: two
-    pieces of work on one cluster never overlap."""
+    """Runs `work` in a thread and returns its result.
+
+    Waits for `work` to finish even if the caller is cancelled, so that two actions on one cluster
+    never overlap.
+    """
     task = asyncio.ensure_future(asyncio.to_thread(work, *args, **kwargs))
     try:
         return await asyncio.shield(task)
@@ -39,8 +42,11 @@ async def in_thread(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> 
 def output_of(
     command: Sequence[str], timeout_s: float, *, shown: str, hears_ctrl_c: bool = True
 ) -> str:
-    """What it prints; raises Unavailable, with `shown` for the command and its last line, when it
-    fails or takes longer. One that does not hear Ctrl-C finishes what it has begun."""
+    """Runs `command` and returns its output.
+
+    On a failure or timeout, raises Unavailable with `shown` as the command's name and its last line
+    of output. Without `hears_ctrl_c`, the command finishes even if the user presses Ctrl-C.
+    """
     try:
         done = subprocess.run(  # noqa: S603 - no shell, and nothing of it comes from a network
             command,
@@ -59,7 +65,7 @@ def output_of(
 
 
 def missing() -> str | None:
-    """Why there can be no network namespaces here, in a clause; None: there can."""
+    """Returns a clause that says why network namespaces are unavailable, or None."""
     if sys.platform != "linux":
         return "they are made by Linux only"
     if os.geteuid() != 0:
@@ -71,39 +77,39 @@ def missing() -> str | None:
 
 
 def run(command: Sequence[str]) -> str:
-    """Returns its output; raises Unavailable, with the command and its last line, when it fails."""
+    """Runs `command` and returns its output. Raises Unavailable if it fails."""
     return output_of(command, _TIMEOUT_S, shown=f"`{' '.join(command)}`", hears_ctrl_c=False)
 
 
 def entering(namespace: str) -> tuple[str, ...]:
-    """The words that run a command line in `namespace`, as the same process."""
+    """Returns the command prefix that execs a program in `namespace`, keeping the pid."""
     return (shutil.which("ip") or "ip", "netns", "exec", namespace)
 
 
 def routes() -> list[dict[str, Any]]:
-    """All IPv4 routes of this machine, whatever their table."""
+    """Returns this machine's IPv4 routes from all tables."""
     return _listed("-4", "route", "show", "table", "all")
 
 
 def namespaces() -> list[str]:
-    """The names of all network namespaces that have one."""
+    """Returns the names of all named network namespaces."""
     return [str(each["name"]) for each in _listed("netns", "list")]
 
 
 def links() -> list[str]:
-    """The names of all links of this process's namespace."""
+    """Returns the names of all links in this process's namespace."""
     return [str(each["ifname"]) for each in _listed("link", "show")]
 
 
 def kill_all_in(namespace: str) -> None:
-    """Ends all processes in `namespace` (SIGKILL)."""
+    """Sends SIGKILL to all processes in `namespace`."""
     for pid in run(("ip", "netns", "pids", namespace)).split():
         with suppress(ProcessLookupError):
             os.kill(int(pid), signal.SIGKILL)
 
 
 def runs(pid: int) -> bool:
-    """Whether there is such a process, and it has not ended: its parent may not have noticed."""
+    """Returns whether process `pid` exists and is not a zombie."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(errors="replace")
     except (FileNotFoundError, ProcessLookupError):
@@ -112,7 +118,9 @@ def runs(pid: int) -> bool:
 
 
 def _listed(*words: str) -> list[dict[str, Any]]:
-    """Some versions of `ip` print nothing where there is nothing, and an empty object for what they
-    do not tell."""
+    """Returns the objects that `ip -j` lists.
+
+    Some versions of `ip` print nothing for an empty list, and `{}` for entries that they omit.
+    """
     found = json.loads(run(("ip", "-j", *words)).strip() or "[]")
     return [each for each in found if each]

@@ -1,4 +1,4 @@
-"""The containers of a compose file, in a project of this run's own."""
+"""A chaos target made of the containers of a compose file."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _ASK_TIMEOUT_S: Final = 10.0
 
 @dataclass(slots=True)
 class _Container:
-    """One node's."""
+    """The container of one node."""
 
     id: str
     network: str
@@ -30,12 +30,12 @@ class _Container:
 
 
 class ComposeTarget(Target):
-    """See the module. Nodes are told by KVSTORE_NODE_ID in their containers."""
+    """Runs a compose file as a separate project. KVSTORE_NODE_ID identifies each node."""
 
     name = "compose"
 
     def __init__(self, file: Path, seed: int) -> None:
-        """Raises ConfigurationError where there is no Docker, or no such file."""
+        """Raises ConfigurationError if Docker or the file is missing."""
         super().__init__()
         if not file.is_file():
             raise ConfigurationError(f"compose is {file}, and there is no such file")
@@ -45,17 +45,17 @@ class ComposeTarget(Target):
 
     @property
     def endpoints(self) -> str:
-        """See Target."""
+        """The addresses of all containers."""
         return ",".join(each.address for each in self._containers.values())
 
     def refusal(self, part: Part) -> str | None:
-        """See Target."""
+        """Refuses all faults except those of processes and the isolation of a node."""
         if part in (Part.PROCESSES, Part.PLUGS):
             return None
         return "containers can be killed, paused, restarted and isolated; leave --compose out"
 
     async def open(self, parts: frozenset[Part], folder: Path) -> None:
-        """See Target; builds the image where it is missing."""
+        """Starts the containers, building the image if it is missing."""
         await in_thread(_run, [*self._compose, "up", "-d"], _BUILD_TIMEOUT_S)
         ids = (await in_thread(_run, [*self._compose, "ps", "-q"])).split()
         found = json.loads(await in_thread(_run, ["docker", "inspect", *ids])) if ids else []
@@ -65,53 +65,53 @@ class ComposeTarget(Target):
             raise ConfigurationError("the compose file has no container with KVSTORE_NODE_ID")
 
     async def close(self) -> None:
-        """See Target."""
+        """Stops and removes the containers and their volumes."""
         await in_thread(_run, [*self._compose, "down", "--volumes", "--timeout", "10"])
 
     def end_now(self) -> None:
-        """See Target."""
+        """Kills and removes the containers and their volumes."""
         _run([*self._compose, "kill"])
         _run([*self._compose, "down", "--volumes", "--timeout", "0"])
 
     async def kill(self, node: str) -> None:
-        """See Target."""
+        """Sends SIGKILL to the node's container."""
         self._ended.add(node)
         await self._docker("kill", "--signal", "KILL", node=node)
 
     async def stop(self, node: str) -> None:
-        """See Target."""
+        """Stops the node's container gracefully."""
         self._ended.add(node)
         await self._docker("stop", node=node)
 
     async def start(self, node: str) -> None:
-        """See Target."""
+        """Starts the node's container."""
         await self._docker("start", node=node)
         self._ended.discard(node)
 
     async def start_all(self) -> None:
-        """See Target."""
+        """Starts all containers that a fault has killed or stopped."""
         for node in sorted(self._ended):
             await self.start(node)
 
     async def pause(self, node: str) -> None:
-        """See Target."""
+        """Freezes the node's container."""
         await self._docker("pause", node=node)
 
     async def resume(self, node: str) -> None:
-        """See Target."""
+        """Unfreezes the node's container."""
         await self._docker("unpause", node=node)
 
     async def cut_off(self, node: str) -> None:
-        """See Target."""
+        """Disconnects the node's container from its network."""
         await self._docker("network", "disconnect", self._containers[node].network, node=node)
 
     async def connect(self, node: str) -> None:
-        """See Target: under the address by which the others know it."""
+        """Reconnects the node's container, at the IP address that its peers know."""
         container = self._containers[node]
         await self._docker("network", "connect", "--ip", container.ip, container.network, node=node)
 
     async def fallen(self) -> str | None:
-        """See Target."""
+        """Describes a container that exited although no fault stopped it, or returns None."""
         for node, container in self._containers.items():
             if node in self._ended:
                 continue
@@ -126,7 +126,7 @@ class ComposeTarget(Target):
 
 
 def _container(found: dict[str, Any]) -> tuple[str, _Container] | None:
-    """A node and its container, from what `docker inspect` says of it."""
+    """Returns a node's name and container from `docker inspect` output; None for a non-node."""
     settings = dict(line.partition("=")[::2] for line in found["Config"]["Env"])
     node = settings.get("KVSTORE_NODE_ID")
     if node is None:
@@ -139,7 +139,7 @@ def _container(found: dict[str, Any]) -> tuple[str, _Container] | None:
 
 
 def _compose_command() -> list[str]:
-    """How compose is called here; raises ConfigurationError where Docker does not answer."""
+    """Returns the compose command on this machine. Raises ConfigurationError without Docker."""
     advice = "leave --compose out for a cluster of processes"
     if shutil.which("docker") is None:
         raise ConfigurationError(f"there is no docker command here: install Docker, or {advice}")

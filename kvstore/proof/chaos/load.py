@@ -1,4 +1,4 @@
-"""The load: clients in this process, each with its sessions, asking at a steady rate."""
+"""The chaos load: clients in this process that run workloads at a steady rate."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from kvstore.security.tls import Tls
 _TIMEOUT_S = 3.0
 _READ_BACK_TIMEOUT_S = 30.0
 _NEAR_CACHE_BYTES = 1 << 20
-"""Of each second client."""
+"""Every second client has a near cache of this size."""
 
 
 class Load:
-    """Clients and what they ask of a cluster."""
+    """The clients of a chaos run and the workloads that they run."""
 
     def __init__(
         self,
@@ -39,9 +39,12 @@ class Load:
         tls: Tls | None = None,
         token_of: Callable[[int], str | Path | None] = lambda _number: None,
     ) -> None:
-        """`rate`: operations a second of all clients together, at most; 0: as many as there are
-        answers. `timeout_s`: after which a client gives an operation up. `token_of` has the token
-        that each client shows, by its number; 0 is for all others."""
+        """Prepares the load without starting it.
+
+        `rate` limits the operations per second of all clients together; 0 means no limit.
+        `timeout_s` is the timeout of each operation. `token_of` returns the token of a client by
+        its number; number 0 serves all other clients.
+        """
         self._endpoints = endpoints
         self._open_channel = open_channel
         self._recorder = recorder
@@ -58,7 +61,7 @@ class Load:
     def client(
         self, timeout_s: float | None = None, near_cache_bytes: int = 0, number: int = 0
     ) -> AsyncClient:
-        """One more client of the cluster, which the caller closes."""
+        """Returns a new client of the cluster, which the caller must close."""
         return AsyncClient(
             self._endpoints,
             timeout_s=timeout_s or self._timeout_s,
@@ -69,26 +72,26 @@ class Load:
         )
 
     def start(self) -> None:
-        """Begins."""
+        """Starts the clients."""
         self._tasks = [
             asyncio.create_task(self._ask(number)) for number in range(1, self._clients + 1)
         ]
 
     def check(self) -> None:
-        """Raises what ended a client that should go on: a mistake of the tool."""
+        """Raises any exception that ended a client early, which is a bug in this tool."""
         for task in self._tasks:
             if task.done() and not task.cancelled():
                 task.result()
 
     async def stop(self) -> None:
-        """Asks for nothing more; returns when everything under way has ended."""
+        """Stops the clients, and waits for their operations in flight."""
         self._stopping.set()
         await asyncio.gather(*self._tasks)
 
     async def read_back(self, timeout_s: float) -> bool:
-        """Reads everything, with clients that have seen nothing; whether all was answered in time.
+        """Reads everything back with a fresh client. Returns whether that succeeded in time.
 
-        What is under way when the time is over counts as not known.
+        Operations still in flight at the timeout have an unknown outcome.
         """
         try:
             async with self.client(_READ_BACK_TIMEOUT_S) as client, asyncio.timeout(timeout_s):
@@ -104,7 +107,7 @@ class Load:
         return True
 
     async def delete(self, prefix: bytes) -> None:
-        """Deletes all keys with `prefix`: those of this run. Raises KVStoreError."""
+        """Deletes this run's keys, which have `prefix`. Raises KVStoreError."""
         async with self.client(_READ_BACK_TIMEOUT_S) as client:
             await client.delete_range(prefix=prefix)
 
@@ -119,7 +122,7 @@ class Load:
                 except Violation as found:
                     self._recorder.event("violation", promise=found.invariant, detail=found.detail)
                 except KVStoreError:
-                    pass  # The history has it.
+                    pass  # Already recorded in the history.
                 if self._pause_s:
                     await self._pause(random.expovariate(1 / self._pause_s))
 

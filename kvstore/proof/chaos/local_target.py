@@ -1,4 +1,4 @@
-"""A cluster of processes of its own on this machine, and the network between its nodes."""
+"""A chaos target made of new local processes and the network between them."""
 
 from __future__ import annotations
 
@@ -27,10 +27,11 @@ from kvstore.security.login import NO_LOGIN, Login
 from kvstore.security.tls import Credentials, Tls
 
 _SETTINGS: Final[dict[str, object]] = {
-    # Logs turn over, so that nodes that were away long need snapshots; and fit on small disks.
+    # Small segments make logs roll over, so that nodes that were down for long need snapshots. Both
+    # settings also suit small disks.
     "commit_log_segment_bytes": 8 << 20,
     "disk_reserve_bytes": 16 << 20,
-    # The least that there is: no other fault lasts for so long.
+    # The minimum. No other fault lasts this long.
     "replace_after": SILENT_AFTER_S,
 }
 _DATA_FOLDER: Final = "data"
@@ -39,7 +40,7 @@ _POLL_S: Final = 0.2
 
 
 class LocalTarget(ProcessTarget):
-    """See the module."""
+    """A local cluster that the run starts itself, and may break in every way."""
 
     name = "local"
 
@@ -52,9 +53,10 @@ class LocalTarget(ProcessTarget):
         secure: bool = False,
         tell: Callable[[str], None] = lambda _sentence: None,
     ) -> None:
-        """With `secure`, its connections are encrypted, and its nodes ask who calls. `tell` is told
-        in a sentence what was found on the way. Raises ConfigurationError where there cannot be
-        such a network."""
+        """Raises ConfigurationError if the requested kind of network is unavailable.
+
+        `secure` turns on TLS and auth. `tell` receives notices for the user, one sentence each.
+        """
         super().__init__()
         self._folder = Path()
         self.nodes = tuple(f"n{number}" for number in range(1, nodes + 1))
@@ -70,30 +72,30 @@ class LocalTarget(ProcessTarget):
         self._client_ways: dict[str, str] = {}
         self._is_secure = secure
         self._credentials: Credentials | None = None
-        """Of clients that show no certificate."""
+        """The TLS credentials of clients that present no certificate."""
 
     @property
     def endpoints(self) -> str:
-        """See Target."""
+        """The addresses of all nodes."""
         return self.cluster.endpoints
 
     @property
     def open_channel(self) -> OpenChannel:
-        """See Target: where nodes go through a proxy, clients do, too."""
+        """Opens client channels, through the proxy if the nodes use one."""
         return self._channel
 
     @property
     def tls(self) -> Tls | None:
-        """See Target: those of an admin."""
+        """The TLS files of an admin, if the cluster is secure."""
         return self.cluster.tls
 
     @property
     def election_timeout_ms(self) -> int:
-        """See Target."""
+        """The nodes' maximum election timeout, which the environment may override."""
         return int(os.environ.get("KVSTORE_ELECTION_TIMEOUT_MS_MAX") or ELECTION_TIMEOUT_MS_DEFAULT)
 
     def refusal(self, part: Part) -> str | None:
-        """See Target."""
+        """Refuses faults that the chosen network or this machine cannot inject."""
         if part is Part.SPEED and not self._mesh.can_delay:
             return "iptables lose packets and do not delay them: use --network proxy"
         if part is Part.MEMBERS and not isinstance(self._mesh, ProxyMesh):
@@ -101,7 +103,7 @@ class LocalTarget(ProcessTarget):
         return disks_refusal() if part is Part.DISKS else None
 
     async def open(self, parts: frozenset[Part], folder: Path) -> None:
-        """See Target."""
+        """Starts the network and the cluster, with small disks and movable clocks if needed."""
         self._folder = folder
         await self._mesh.open()
         self._cluster = LocalCluster(
@@ -126,7 +128,7 @@ class LocalTarget(ProcessTarget):
         self._client_ways = {addresses[node]: way for node, way in to.items()}
 
     async def close(self) -> None:
-        """See Target."""
+        """Stops the cluster, and removes its data, disks, clock files and network."""
         try:
             if self._cluster is not None:
                 await in_thread(self._cluster.down)
@@ -137,7 +139,7 @@ class LocalTarget(ProcessTarget):
             await self._mesh.close()
 
     def end_now(self) -> None:
-        """See Target."""
+        """Kills the nodes, and removes their data, disks, clock files and network."""
         if self._cluster is not None:
             self._cluster.kill_all()
             shutil.rmtree(self._folder, ignore_errors=True)
@@ -146,35 +148,35 @@ class LocalTarget(ProcessTarget):
         self._mesh.end_now()
 
     async def rejoin(self, node: str) -> None:
-        """See Target."""
+        """Deletes the node's data, and restarts the node with the `rejoin` setting."""
         await in_thread(shutil.rmtree, self._folder / node / _DATA_FOLDER)
         await in_thread(self.cluster.start, node, rejoin=True, wait=False)
         self._ended.discard(node)
 
     async def renew_certificate(self, node: str) -> None:
-        """See Target."""
+        """Writes a new certificate for the node."""
         await in_thread(certificates.create, self._folder / CERTS, [node])
 
     async def add(self) -> str:
-        """See Target. Nothing is between the new node and the others."""
+        """Adds a node, which connects to its peers without the proxy. Returns its name."""
         return await in_thread(self.cluster.add)
 
     async def remove(self, node: str) -> None:
-        """See Target."""
+        """Drains and removes a node."""
         await in_thread(self.cluster.remove, node)
 
     async def drain(self, node: str) -> None:
-        """See Target."""
+        """Starts draining a node."""
         async with self.client(timeout_s=_EMPTIED_S_MAX) as client:
             await client.reshape("drain", node)
 
     async def undrain(self, node: str) -> None:
-        """See Target."""
+        """Lets a drained node hold replicas again."""
         async with self.client(timeout_s=_EMPTIED_S_MAX) as client:
             await client.reshape("undrain", node)
 
     async def emptied(self, node: str) -> None:
-        """See Target."""
+        """Waits until the node holds no replicas. Raises Unavailable on a timeout."""
         watch, left = DrainWatch(node), "nobody answers"
         async with self.client(timeout_s=_EMPTIED_S_MAX) as client:
             try:
@@ -188,40 +190,40 @@ class LocalTarget(ProcessTarget):
                 raise Unavailable(f"{_EMPTIED_S_MAX:.0f} s later, {left}") from None
 
     async def cut_off(self, node: str) -> None:
-        """See Target."""
+        """Cuts the node's links to all peers and clients."""
         await self._mesh.cut(self._around(node))
 
     async def connect(self, node: str) -> None:
-        """See Target."""
+        """Restores the node's links."""
         await self._mesh.clear(self._around(node))
 
     async def fill_disk(self, node: str) -> None:
-        """See Target."""
+        """Fills the node's small disk."""
         await in_thread(self._disks.fill, self._folder / node)
 
     async def make_room(self, node: str) -> None:
-        """See Target."""
+        """Frees the space that `fill_disk` took."""
         await in_thread(self._disks.make_room, self._folder / node)
 
     async def move_clocks(self, node: str, move: ClockMove) -> None:
-        """See Target."""
+        """Writes `move` to the node's clock file."""
         self._clocks.move(node, move)
 
     def _node_settings(self, *, moves_clocks: bool) -> dict[str, dict[str, str]]:
-        """Of each node: where it connects to the others, and where it has its clocks from."""
+        """Returns each node's own settings: its routes to its peers, and its clock file."""
         settings: dict[str, dict[str, str]] = {}
         for node in self.nodes:
             ways = ",".join(f"{to}={at}" for to, at in self._mesh.ways(node).items())
             settings[node] = {"peer_via": ways} if ways else {}
         if moves_clocks:
-            # Beside the cluster's folder, which has to be empty when the cluster is made.
+            # Next to the cluster's folder, which must be empty when the cluster is created.
             folder = self._folder.with_name(f"{self._folder.name}-clocks")
             for node, path in self._clocks.make(self.nodes, folder).items():
                 settings[node]["clock_file"] = str(path)
         return settings
 
     def _around(self, node: str) -> list[Pair]:
-        """All that it says and hears."""
+        """Returns all directions to and from `node`."""
         others = [other for other in (*self.nodes, CLIENTS) if other != node]
         return [pair for other in others for pair in both_ways(node, other)]
 

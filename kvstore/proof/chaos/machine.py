@@ -1,4 +1,4 @@
-"""Clocks and disks of their own for the nodes of a local cluster, so that these can fail."""
+"""Separate clocks and disks for the nodes of a local cluster, so that faults can break them."""
 
 from __future__ import annotations
 
@@ -22,22 +22,24 @@ _STUFFING: Final = "stuffing"
 
 
 class Clocks:
-    """Clocks that can be moved: each node follows a file of its own while it runs."""
+    """Movable clocks: each running node follows its own clock file."""
 
     def __init__(self) -> None:
         self._folder: Path | None = None
         self._writers: dict[str, ClockWriter] = {}
 
     def make(self, nodes: Iterable[str], folder: Path) -> dict[str, Path]:
-        """A file for each of `nodes`, whose clocks are the machine's for now, in `folder`, which is
-        made; raises OSError."""
+        """Creates `folder` with a clock file per node, set to the machine's time.
+
+        Raises OSError.
+        """
         folder.mkdir(parents=True)
         self._folder = folder
         self._writers = {node: ClockWriter(folder / node) for node in nodes}
         return {node: writer.path for node, writer in self._writers.items()}
 
     def move(self, node: str, move: ClockMove) -> None:
-        """Moves those of `node`; raises OSError."""
+        """Moves the clocks of `node`. Raises OSError."""
         self._writers[node].move(
             ahead_ns=round(move.ahead_s * _NS_PER_S),
             rate_ppm=round(move.rate * MILLION),
@@ -45,13 +47,13 @@ class Clocks:
         )
 
     def remove(self) -> None:
-        """Takes the files away; nodes that still run keep what they show."""
+        """Removes the clock files. Running nodes keep their last clock settings."""
         if self._folder is not None:
             shutil.rmtree(self._folder, ignore_errors=True)
 
 
 def disks_refusal() -> str | None:
-    """Why no such disk can be made here; None: one can."""
+    """Returns why small disks cannot be mounted here, or None if they can."""
     if os.geteuid() != 0:
         return "only root may mount the small file systems that are filled: run it as root"
     if shutil.which("mount") is None:
@@ -60,13 +62,13 @@ def disks_refusal() -> str | None:
 
 
 class SmallDisks:
-    """Disks that can be filled: small file systems in memory, which only root can mount."""
+    """Disks that can be filled: small tmpfs file systems, which only root can mount."""
 
     def __init__(self) -> None:
         self._folders: list[Path] = []
 
     def mount(self, folder: Path) -> None:
-        """Puts `folder`, as it is, on a disk of its own; raises ConfigurationError."""
+        """Moves `folder` and its contents onto a small disk. Raises ConfigurationError."""
         aside = folder.with_name(f"{folder.name}-aside")
         folder.rename(aside)
         folder.mkdir()
@@ -88,7 +90,7 @@ class SmallDisks:
         shutil.rmtree(aside)
 
     def fill(self, folder: Path) -> None:
-        """Takes all that is left there, to the last byte."""
+        """Allocates all free space on the disk at `folder`."""
         found = os.statvfs(folder)
         descriptor = os.open(folder / _STUFFING, os.O_RDWR | os.O_CREAT)
         try:
@@ -97,11 +99,11 @@ class SmallDisks:
             os.close(descriptor)
 
     def make_room(self, folder: Path) -> None:
-        """Gives it back."""
+        """Frees the space that `fill` took."""
         (folder / _STUFFING).unlink(missing_ok=True)
 
     def unmount(self) -> None:
-        """Takes all disks away, with what is on them."""
+        """Unmounts all disks, discarding their contents."""
         for folder in self._folders:
             with suppress(OSError):
                 subprocess.run(  # noqa: S603 - as above

@@ -1,4 +1,4 @@
-"""The network between the nodes, and between them and the clients, as faults see it."""
+"""The network between nodes and clients, as faults see it."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ from kvstore.local import Place
 from kvstore.proof.chaos.proxy import HOST, Direction, Link
 
 CLIENTS: Final = "clients"
-"""The name of the load among the nodes: it dials nodes, and no node dials it."""
+"""The mesh's name for the load. It connects to nodes, and no node connects to it."""
 
 Pair = tuple[str, str]
 """A direction: a sender and a receiver."""
 
 
 def both_ways(one: str, other: str) -> tuple[Pair, Pair]:
-    """Both directions between two of them."""
+    """Returns both directions between `one` and `other`."""
     return (one, other), (other, one)
 
 
 class Mesh(ABC):
-    """All directions between nodes on this machine, and between a node and the clients.
+    """Controls each direction between local nodes, and between a node and the clients.
 
-    Methods are awaited one at a time. They raise Unavailable when something could not be done.
+    Methods must be awaited one at a time, and raise Unavailable if they fail.
     """
 
     can_delay = True
@@ -35,57 +35,57 @@ class Mesh(ABC):
 
     @abstractmethod
     async def open(self) -> None:
-        """Makes it ready for nodes to be started; raises ConfigurationError and Unavailable."""
+        """Prepares the network before nodes start. Raises ConfigurationError or Unavailable."""
 
     @property
     def places(self) -> Mapping[str, Place]:
-        """Where nodes run, unless they simply run on this machine; known once it is open."""
+        """The nodes' namespaces and addresses, if they have their own. Known after `open`."""
         return {}
 
     def ways(self, dialler: str) -> dict[str, str]:
-        """The addresses to which `dialler` has to connect instead, by the names of the nodes."""
+        """Returns, by node, the address that `dialler` must use instead of the node's own."""
         return {}
 
     @abstractmethod
     async def cut(self, pairs: Sequence[Pair]) -> None:
-        """Lets nothing through in these directions."""
+        """Blocks all traffic in these directions."""
 
     @abstractmethod
     async def slow(self, pairs: Sequence[Pair], *, delay_s: float, bytes_per_s: float) -> None:
-        """Delays bytes in these directions, and lets so many through in a second."""
+        """Delays and throttles the traffic in these directions."""
 
     @abstractmethod
     async def reset(self, one: str, other: str) -> None:
-        """Breaks the connections between two of them; new ones can be made."""
+        """Resets the connections between `one` and `other`. New connections still succeed."""
 
     @abstractmethod
     async def clear(self, pairs: Sequence[Pair] | None = None) -> None:
-        """Lets everything through in these directions; None: in all."""
+        """Removes the faults from these directions, or from all if `pairs` is None."""
 
     @abstractmethod
     async def close(self) -> None:
-        """Takes the network away; all nodes have ended."""
+        """Tears down the network, after all nodes have exited."""
 
     def end_now(self) -> None:  # noqa: B027 - a proxy ends with the program
-        """As `close`, at once: the program is about to end."""
+        """Tears down the network synchronously, because the program is about to exit."""
 
 
 class ProxyMesh(Mesh):
-    """A proxy on the way from each node to each other one, and from the clients to each node.
+    """A proxy between each pair of nodes, and between the clients and each node.
 
-    It needs no rights. `--peer-via` tells each node to reach each other one by a port of its own.
-    So the sender of each byte is known, whoever opened the connection.
+    It needs no privileges. `--peer-via` gives each node a separate proxy port for each peer, so the
+    sender of every byte is known, whichever side opened the connection.
     """
 
     def __init__(self, nodes: Iterable[str], address_of: Callable[[str], str]) -> None:
-        """`address_of` says where a node listens, by its name."""
+        """`address_of` returns the address on which the named node listens."""
         self._nodes = tuple(nodes)
         self._address_of = address_of
         self.directions: Final[dict[Pair, Direction]] = {}
         self._links: dict[Pair, Link] = {}
 
     async def open(self) -> None:
-        """Listens everywhere; nothing is in the way of anything."""
+        """Opens a proxy port for every link, without any faults."""
         everyone = (*self._nodes, CLIENTS)
         self.directions.update({pair: Direction() for pair in permutations(everyone, 2)})
         for dialler, to in permutations(everyone, 2):
@@ -100,33 +100,33 @@ class ProxyMesh(Mesh):
             self._links[dialler, to] = link
 
     def ways(self, dialler: str) -> dict[str, str]:
-        """See Mesh."""
+        """Returns, by node, the proxy address that `dialler` must connect to."""
         return {
             to: f"{HOST}:{link.port}" for (who, to), link in self._links.items() if who == dialler
         }
 
     async def cut(self, pairs: Sequence[Pair]) -> None:
-        """See Mesh. The proxy holds the bytes, and delivers them when the way is mended."""
+        """Blocks these directions. The proxy buffers the bytes until they are cleared."""
         for pair in pairs:
             self.directions[pair].cut()
 
     async def slow(self, pairs: Sequence[Pair], *, delay_s: float, bytes_per_s: float) -> None:
-        """See Mesh."""
+        """Delays and throttles the traffic in these directions."""
         for pair in pairs:
             self.directions[pair].slow(delay_s=delay_s, bytes_per_s=bytes_per_s)
 
     async def reset(self, one: str, other: str) -> None:
-        """See Mesh."""
+        """Resets the connections between `one` and `other`, whichever side opened them."""
         for pair in both_ways(one, other):
             if pair in self._links:
                 self._links[pair].reset()
 
     async def clear(self, pairs: Sequence[Pair] | None = None) -> None:
-        """See Mesh."""
+        """Removes the faults from these directions, or from all if `pairs` is None."""
         for pair in self.directions if pairs is None else pairs:
             if not self.directions[pair].is_clear:
                 self.directions[pair].clear()
 
     async def close(self) -> None:
-        """See Mesh."""
+        """Closes all proxy ports and their connections."""
         await asyncio.gather(*(link.close() for link in self._links.values()))

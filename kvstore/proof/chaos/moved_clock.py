@@ -1,17 +1,17 @@
-"""Clocks of a node that follow a file: they jump, and run faster or slower than the machine's.
+"""Node clocks that follow a file, so that they can jump or run at a different rate.
 
-`kvstore chaos` writes such files for nodes of its own (the setting `clock_file`). Other nodes have
-the machine's clocks, and nothing of this. The event loop goes by the same clock, since a node's
-ticks, and with them its elections and heartbeats, are timers.
+`kvstore chaos` writes such files for the nodes that it starts (the `clock_file` setting). Other
+nodes use the machine's clocks and none of this code. The event loop follows the same clock, because
+a node's ticks, and so its elections and heartbeats, are timers.
 
 ```
 file     "KVCLOCK1" | state | u32 CRC-32 of the state
 state    u64 anchor | u64 at | u64 rate | i64 wall offset        little-endian, times in nanoseconds
 ```
 
-When the machine's monotonic clock is at `anchor`, the node's is at `at`. From there it advances by
-`rate` millionths of what the machine's does. The file is written in place while nodes read it. Half
-of a state does not fit its checksum; the reader then keeps the state before.
+When the machine's monotonic clock reads `anchor`, the node's reads `at`. From then on it advances
+at `rate` ppm of the machine's rate. The file is overwritten in place while nodes read it. A partly
+written state fails its checksum, and the reader then keeps the previous state.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _STATE_END: Final = len(_MAGIC) + _STATE.size
 BYTES: Final = _STATE_END + _CRC.size
 _TRIES: Final = 100
 _LOOK_EVERY_S: Final = 0.02
-"""By the machine's clock: a timer learns so late at most that the clock was moved."""
+"""In machine time: the longest that a timer takes to notice that the clock was moved."""
 _EARLY_S_MAX: Final = 0.001
 """uvloop rounds its timers to milliseconds."""
 
@@ -52,7 +52,7 @@ Ts = TypeVarTuple("Ts")
 
 @dataclass(frozen=True, slots=True)
 class ClockState:
-    """See the module."""
+    """The content of a clock file: how a node's clocks relate to the machine's."""
 
     anchor_ns: int = 0
     at_ns: int = 0
@@ -60,15 +60,15 @@ class ClockState:
     wall_offset_ns: int = 0
 
     def monotonic_ns(self, machine_ns: int) -> int:
-        """The time of the node's monotonic clock when the machine's shows `machine_ns`."""
+        """Returns the node's monotonic time when the machine's is `machine_ns`."""
         return self.at_ns + (machine_ns - self.anchor_ns) * self.rate_ppm // MILLION
 
     def moved(
         self, machine_ns: int, *, ahead_ns: int, rate_ppm: int, wall_offset_ns: int
     ) -> ClockState:
-        """The state from `machine_ns` on: `ahead_ns` ahead of the present one, and at another rate.
+        """Returns the state after jumping `ahead_ns` and changing the rate at `machine_ns`.
 
-        Raises ConfigurationError where the monotonic clock would go back or stand still.
+        Raises ConfigurationError for a backward jump or a rate that is out of range.
         """
         if ahead_ns < 0:
             raise ConfigurationError(f"ahead_ns is {ahead_ns}; a monotonic clock never goes back")
@@ -77,7 +77,7 @@ class ClockState:
         return ClockState(machine_ns, at_ns, rate_ppm, wall_offset_ns)
 
     def encode(self) -> bytes:
-        """As it stands in the file, with its checksum."""
+        """Returns the state as it is stored in the file, with its checksum."""
         state = _STATE.pack(self.anchor_ns, self.at_ns, self.rate_ppm, self.wall_offset_ns)
         return state + _CRC.pack(zlib.crc32(state))
 
@@ -90,7 +90,7 @@ def _check_rate(rate_ppm: int) -> None:
 
 
 def _decode(content: bytes) -> ClockState | None:
-    """None: it is half written, or damaged."""
+    """Parses a clock file. Returns None if it is partly written or damaged."""
     state, crc = content[len(_MAGIC) : _STATE_END], content[_STATE_END:]
     if _CRC.pack(zlib.crc32(state)) != crc:
         return None
@@ -99,7 +99,7 @@ def _decode(content: bytes) -> ClockState | None:
 
 
 class ClockWriter:
-    """Moves the clocks of those who read `path`, which is made. Raises OSError."""
+    """Creates the clock file `path`, and moves the clocks of its readers. Raises OSError."""
 
     def __init__(self, path: Path) -> None:
         self.path: Final = path
@@ -109,7 +109,7 @@ class ClockWriter:
     def move(
         self, *, ahead_ns: int = 0, rate_ppm: int = MILLION, wall_offset_ns: int = 0
     ) -> ClockState:
-        """From now on, as `ClockState.moved`; what it comes to."""
+        """Applies `ClockState.moved` at the current time, writes the new state and returns it."""
         self._state = self._state.moved(
             time.monotonic_ns(), ahead_ns=ahead_ns, rate_ppm=rate_ppm, wall_offset_ns=wall_offset_ns
         )
@@ -122,9 +122,9 @@ class ClockWriter:
 
 
 class MovedClock:
-    """See Clock. Follows the file at `path`.
+    """Implements `Clock` by following the clock file at `path`.
 
-    Raises ConfigurationError where there is none, or it is no clock file.
+    Raises ConfigurationError if the file is missing or is not a clock file.
     """
 
     __slots__ = ("_content", "_last_ns", "_map", "_state")
@@ -150,7 +150,7 @@ class MovedClock:
 
     @property
     def state(self) -> ClockState:
-        """The present state of the clock; the one before while the file is being written."""
+        """The clock's current state, or the previous one while the file is being written."""
         content = self._map[:]
         if content != self._content:
             found = _decode(content)
@@ -159,19 +159,19 @@ class MovedClock:
         return self._state
 
     def monotonic_s(self) -> float:
-        """See Clock."""
-        # A state is of a moment before it could be read: by then the one before may have shown a
-        # little more.
+        """Returns the moved monotonic time, which never goes back."""
+        # A state is anchored slightly before it becomes readable, and the previous state may have
+        # shown a later time meanwhile.
         now_ns = self.state.monotonic_ns(time.monotonic_ns())
         self._last_ns = now_ns = max(now_ns, self._last_ns)
         return now_ns / 1e9
 
     def boot_us(self) -> int:
-        """See Clock. Leases rest on how fast clocks go, so this one is left alone."""
+        """Returns the machine's boot time, which is never moved because leases depend on it."""
         return int(boot_time() * 1_000_000)
 
     def wall_ms(self) -> int:
-        """See Clock."""
+        """Returns the machine's wall clock time plus the injected offset."""
         return (time.time_ns() + self.state.wall_offset_ns) // 1_000_000
 
     def _first(self, path: Path) -> ClockState:
@@ -191,9 +191,9 @@ class MovedClock:
 
 
 class MovedLoop(uvloop.Loop):
-    """uvloop's loop, with time and timers by a MovedClock.
+    """A uvloop event loop whose time and timers follow a MovedClock.
 
-    A timer is due when that clock reaches its time, and at once if the clock jumps past it.
+    A timer fires when that clock reaches its time, or at once if the clock jumps past it.
     """
 
     def __init__(self, clock: MovedClock) -> None:
@@ -201,11 +201,11 @@ class MovedLoop(uvloop.Loop):
         self._clock = clock
         self._armed_by = clock.state
         self._pending: dict[int, tuple[asyncio.TimerHandle, asyncio.Handle]] = {}
-        """Timers with what runs them, by identity: two may be equal."""
+        """Each timer and the uvloop handle that fires it, by id, since two timers may be equal."""
         super().call_later(_LOOK_EVERY_S, self._look)
 
     def time(self) -> float:
-        """See AbstractEventLoop: the moved clock's."""
+        """Returns the time of the moved clock."""
         return self._clock.monotonic_s()
 
     def call_later(
@@ -215,7 +215,7 @@ class MovedLoop(uvloop.Loop):
         *args: *Ts,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
-        """See AbstractEventLoop."""
+        """Schedules `callback` to run after `delay` seconds on the moved clock."""
         return self.call_at(self.time() + delay, callback, *args, context=context)
 
     def call_at(
@@ -225,13 +225,13 @@ class MovedLoop(uvloop.Loop):
         *args: *Ts,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
-        """See AbstractEventLoop."""
+        """Schedules `callback` for the time `when` on the moved clock."""
         timer = asyncio.TimerHandle(when, callback, args, self, context)
         self._arm(timer)
         return timer
 
     def _timer_handle_cancelled(self, timer: asyncio.TimerHandle) -> None:
-        """Called by a timer that is cancelled."""
+        """Disarms a timer. asyncio calls this when the timer is cancelled."""
         _, armed = self._pending.pop(id(timer), (timer, None))
         if armed is not None:
             armed.cancel()
@@ -243,13 +243,13 @@ class MovedLoop(uvloop.Loop):
     def _fire(self, timer: asyncio.TimerHandle) -> None:
         self._pending.pop(id(timer), None)
         if timer.when() - self.time() > _EARLY_S_MAX:
-            # The clock has been slowed down since.
+            # The clock has slowed down since the timer was armed.
             self._arm(timer)
         else:
             timer._run()
 
     def _look(self) -> None:
-        """Has all timers follow where the clock was moved."""
+        """Rearms all timers if the clock was moved, and schedules the next check."""
         state = self._clock.state
         if state != self._armed_by:
             self._armed_by = state

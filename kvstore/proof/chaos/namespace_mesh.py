@@ -1,7 +1,7 @@
-"""The mesh of network namespaces: each node in one of its own, and what is said is broken by rules.
+"""A mesh with each node in its own network namespace, and faults injected by iptables.
 
-What is cut is lost, and not held as by the proxy: of a direction that is cut the acknowledgements
-are lost, too, so what goes the other way comes to a halt after the first bytes.
+A cut drops packets, while the proxy buffers them. TCP acknowledgements in the cut direction are
+dropped too, so the opposite direction stalls after its first bytes.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from kvstore.proof.chaos.namespace_plan import (
 )
 
 _RESET_S: Final = 0.2
-"""How long connections are reset: as long as a heartbeat or so is sure to be sent on each."""
+"""How long connections are reset: long enough for a heartbeat to be sent on each."""
 
 
 def check_namespaces() -> None:
-    """Raises ConfigurationError where there can be no network namespaces."""
+    """Raises ConfigurationError if network namespaces are unavailable."""
     lacking = commands.missing()
     if lacking is not None:
         raise ConfigurationError(
@@ -42,25 +42,30 @@ def check_namespaces() -> None:
 
 
 class NamespaceMesh(Mesh):
-    """See the module. One at a time in a process: its pid is in all names."""
+    """Implements `Mesh` with network namespaces and iptables.
+
+    A process can have only one at a time, because all names are derived from its pid.
+    """
 
     can_delay = False
 
     def __init__(self, nodes: Iterable[str], tell: Callable[[str], None]) -> None:
-        """`tell` is told, in a sentence, what was left by runs that were killed. Raises
-        ConfigurationError where there can be no network namespaces."""
+        """Raises ConfigurationError if network namespaces are unavailable.
+
+        `tell` receives a notice for each killed run whose leftovers are removed.
+        """
         check_namespaces()
         self._nodes = tuple(nodes)
         self._tell = tell
         self._made: NetworkPlan | None = None
         self._on: list[Rule] = []
         self._lock = Lock()
-        """Held while anything is changed: `end_now` is called while a thread may be at work."""
+        """Held during every change, because `end_now` may run while a thread is working."""
         self._ended = False
 
     @property
     def places(self) -> Mapping[str, Place]:
-        """See Mesh."""
+        """Each node's address, and the command prefix that enters its namespace."""
         plan = self._plan
         return {
             node: Place(plan.address(node), commands.entering(plan.namespace(node)))
@@ -68,19 +73,19 @@ class NamespaceMesh(Mesh):
         }
 
     async def open(self) -> None:
-        """See Mesh. Removes, first, what is left of runs that are gone; tries each rule."""
+        """Removes the leftovers of dead runs, builds the network, and tests each kind of rule."""
         await in_thread(self._open)
 
     async def cut(self, pairs: Sequence[Pair]) -> None:
-        """See Mesh."""
+        """Drops all packets in these directions."""
         await in_thread(self._add, self._plan.cutting(pairs))
 
     async def slow(self, pairs: Sequence[Pair], *, delay_s: float, bytes_per_s: float) -> None:
-        """See Mesh: `can_delay` says so."""
+        """Raises InvariantViolation: iptables cannot delay packets, as `can_delay` says."""
         raise InvariantViolation("asked to slow links, which iptables cannot")
 
     async def reset(self, one: str, other: str) -> None:
-        """See Mesh: those on which something is said within a moment, and those that are made."""
+        """Resets the pair's connections that are used or opened within the next moment."""
         rules = self._plan.resetting(one, other)
         try:
             await in_thread(self._add, rules)
@@ -89,15 +94,15 @@ class NamespaceMesh(Mesh):
             await in_thread(self._remove, rules)
 
     async def clear(self, pairs: Sequence[Pair] | None = None) -> None:
-        """See Mesh."""
+        """Removes the cuts from these directions, or all rules if `pairs` is None."""
         await in_thread(self._remove, None if pairs is None else self._plan.cutting(pairs))
 
     async def close(self) -> None:
-        """See Mesh."""
+        """Tears down the network in a thread."""
         await in_thread(self.end_now)
 
     def end_now(self) -> None:
-        """See Mesh; ends nodes that are still there."""
+        """Kills any remaining nodes and tears down the network."""
         with self._lock:
             self._ended = True
             if self._made is not None:
@@ -113,7 +118,7 @@ class NamespaceMesh(Mesh):
 
     def _open(self) -> None:
         pid = os.getpid()
-        # This process has made none so far: what has its pid is of another one.
+        # This process has created nothing yet, so anything with its pid is from an earlier run.
         left = [each for each in _all_remains() if each.pid == pid or not commands.runs(each.pid)]
         _remove_all(left)
         for each in left:
@@ -124,7 +129,7 @@ class NamespaceMesh(Mesh):
         plan = NetworkPlan(pid, self._nodes, free_subnet(commands.routes(), pid))
         with self._lock:
             self._check_going()
-            self._made = plan  # Before any of it is there: `close` removes what there is.
+            self._made = plan  # Set first, so that `close` can remove a partial network.
         for command in plan.making():
             self._run(command)
         for rules in (
@@ -135,13 +140,13 @@ class NamespaceMesh(Mesh):
             self._remove(rules)
 
     def _add(self, rules: Sequence[Rule]) -> None:
-        """Of which none is in force twice."""
+        """Adds the rules that are not yet in force."""
         for alike in grouped(rule for rule in dict.fromkeys(rules) if rule not in self._on):
             self._run(self._plan.adding(alike))
             self._on += alike
 
     def _remove(self, rules: Sequence[Rule] | None) -> None:
-        """Those that are in force; None: all."""
+        """Removes those of `rules` that are in force, or all rules if None."""
         for alike in grouped(rule for rule in self._on if rules is None or rule in rules):
             self._run(self._plan.removing(alike))
             self._on = [rule for rule in self._on if rule not in alike]
@@ -161,8 +166,7 @@ def _all_remains() -> list[Remains]:
 
 
 def _remove_all(found: Sequence[Remains]) -> None:
-    """Removes it, as far as it can be; raises Unavailable, in the end, for the first thing that
-    could not."""
+    """Removes as much as possible, then raises Unavailable for the first failure, if any."""
     first: Unavailable | None = None
     for each in found:
         for namespace in each.namespaces:

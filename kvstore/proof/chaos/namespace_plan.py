@@ -1,13 +1,13 @@
-"""Which commands make a network of namespaces, break it and take it away: decided, not run.
+"""Plans the commands that build, break and remove a network of namespaces. Runs nothing.
 
 ```
 tool's own namespace          kvchaos-PID-hub         kvchaos-PID-n1, -n2, ...
 kvchaos-PID, .254  --veth--   bridge "hub"  --veth--  eth0, .1, .2, ...
 ```
 
-The bridge has a namespace of its own: rules that a machine has for what it forwards (those of
-Docker, say) would meet what goes over a bridge beside them. Of the machine's own namespace only
-one link and its route are needed, and everything is known by its name.
+The bridge has its own namespace, because the machine's forwarding rules (Docker's, for example)
+would otherwise apply to its traffic. The machine's namespace gets only one link and its route.
+Everything can be found again by its name.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from kvstore.proof.chaos.mesh import CLIENTS, Pair
 Command = tuple[str, ...]
 
 _PREFIX: Final = "kvchaos-"
-"""With a pid of seven digits a link's name has the 15 characters that it may have."""
+"""With a seven-digit pid, a link name reaches its limit of 15 characters."""
 _HUB: Final = "hub"
 _SUBNET_BITS: Final = 24
 _ROUTE_BITS_MIN: Final = 8
-"""A wider route is a default by another name (VPNs have 0.0.0.0/1), and collides with nothing."""
+"""A wider route is in effect a default route (VPNs use 0.0.0.0/1), and is no conflict."""
 _BLOCKS: Final = tuple(map(IPv4Network, ("10.215.0.0/16", "172.31.0.0/16", "192.168.0.0/16")))
 _HOST_OF_CLIENTS: Final = 254
 _LOCK_WAIT_S: Final = 5
 _DROP: Final = ("-j", "DROP")
 _RESET: Final = (
-    # Not in answer to a reset, which would be thrown away and not heard.
+    # Skip RST packets: rejecting one would drop it before it takes effect.
     *("-p", "tcp", "!", "--tcp-flags", "RST", "RST"),
     *("-j", "REJECT", "--reject-with", "tcp-reset"),
 )
@@ -41,7 +41,7 @@ _RESET: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """One rule of iptables in the namespace of a node."""
+    """One iptables rule in a node's namespace."""
 
     node: str
     match: tuple[str, str]
@@ -52,7 +52,7 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class NetworkPlan:
-    """One network: names by the pid of the run, addresses from `subnet`, a /24."""
+    """One network, with names derived from the run's `pid` and addresses from the /24 `subnet`."""
 
     pid: int
     nodes: tuple[str, ...]
@@ -60,20 +60,20 @@ class NetworkPlan:
 
     @property
     def link(self) -> str:
-        """The tool's own end of the way to the hub."""
+        """The name of the tool's end of the link to the hub."""
         return f"{_PREFIX}{self.pid}"
 
     def namespace(self, name: str) -> str:
-        """That of a node, or of the hub."""
+        """Returns the namespace of a node or of the hub."""
         return f"{_PREFIX}{self.pid}-{name}"
 
     def address(self, name: str) -> str:
-        """That of a node, or of the clients."""
+        """Returns the IP address of a node or of the clients."""
         number = _HOST_OF_CLIENTS if name == CLIENTS else 1 + self.nodes.index(name)
         return str(self.subnet[number])
 
     def making(self) -> Iterator[Command]:
-        """Makes all of it; nothing is in the way of anything."""
+        """Yields the commands that build the network, without any faults."""
         hub = self.namespace(_HUB)
         yield ("ip", "netns", "add", hub)
         yield ("ip", "-n", hub, "link", "add", _HUB, "type", "bridge")
@@ -92,22 +92,27 @@ class NetworkPlan:
         yield ("ip", "link", "set", self.link, "up")
 
     def cutting(self, pairs: Iterable[Pair]) -> list[Rule]:
-        """What is said in these directions is thrown away, where it comes in; what the clients are
-        told, where it goes out: the tool's own namespace has no rules."""
+        """Returns the rules that drop packets in these directions.
+
+        Packets are dropped at the receiver. Those for the clients are dropped at the sender, so
+        that the tool's own namespace needs no rules.
+        """
         return [self._rule(pair, _DROP) for pair in pairs]
 
     def resetting(self, one: str, other: str) -> list[Rule]:
-        """Who says something to the other, on a connection or to make one, is told that there is
-        none; at one of the two nodes, since the other's kernel says the rest."""
+        """Returns the rule that answers packets between the two sides with a TCP reset.
+
+        One rule on one node is enough, because the other side's kernel does the rest.
+        """
         pair = (one, other) if other != CLIENTS else (other, one)
         return [self._rule(pair, _RESET)]
 
     def adding(self, alike: Sequence[Rule]) -> Command:
-        """Puts rules in force that differ only in whom they mean: all, or, on failure, none."""
+        """Returns a command that adds, all or nothing, rules that differ only in their address."""
         return self._iptables("-A", alike)
 
     def removing(self, alike: Sequence[Rule]) -> Command:
-        """The exact inverse."""
+        """Returns the command that undoes `adding`."""
         return self._iptables("-D", alike)
 
     def _rule(self, pair: Pair, action: tuple[str, ...]) -> Rule:
@@ -134,7 +139,7 @@ def _veth(one: Command, other: Command) -> Command:
 
 
 def grouped(rules: Iterable[Rule]) -> list[list[Rule]]:
-    """Those together that differ only in whom they mean: one command does for them."""
+    """Groups the rules that differ only in their address, and so can share one command."""
     groups: dict[tuple[object, ...], list[Rule]] = {}
     for rule in rules:
         groups.setdefault((rule.node, rule.match, rule.action), []).append(rule)
@@ -150,7 +155,10 @@ class Remains:
     links: tuple[str, ...]
 
     def removing(self) -> list[Command]:
-        """Takes it away; with a namespace goes what is in it, once no process is."""
+        """Returns the commands that remove the remains.
+
+        A namespace and its links disappear once no process is left in it.
+        """
         return [
             *(("ip", "link", "delete", link) for link in self.links),
             *(("ip", "netns", "delete", namespace) for namespace in self.namespaces),
@@ -158,7 +166,7 @@ class Remains:
 
 
 def remains(namespaces: Iterable[str], links: Iterable[str]) -> list[Remains]:
-    """All that has such names among those of the machine, by run."""
+    """Returns the namespaces and links that belong to chaos runs, grouped by run."""
     found: dict[int, tuple[list[str], list[str]]] = {}
     for index, names in enumerate((namespaces, links)):
         for name in names:
@@ -169,15 +177,18 @@ def remains(namespaces: Iterable[str], links: Iterable[str]) -> list[Remains]:
 
 
 def _pid_of(name: str) -> int | None:
-    """Of the run that `name` is by; None: it is by none."""
+    """Returns the pid of the run that `name` belongs to, or None if it is not one of ours."""
     pid = name.removeprefix(_PREFIX).partition("-")[0]
     is_ours = name.startswith(_PREFIX) and pid.isascii() and pid.isdecimal()
     return int(pid) if is_ours else None
 
 
 def free_subnet(routes: Iterable[Mapping[str, Any]], pid: int) -> IPv4Network:
-    """A private /24 that overlaps with no route, as `ip -j route` tells them; another one for
-    another `pid` as a rule, for runs that begin at the same time. Raises ConfigurationError."""
+    """Returns a private /24 that overlaps none of `routes`, as `ip -j route` lists them.
+
+    Different pids usually get different subnets, so that runs can start at the same time. Raises
+    ConfigurationError if none is free.
+    """
     taken = [network for route in routes if (network := _network_of(route)) is not None]
     for block in _BLOCKS:
         subnets = list(block.subnets(new_prefix=_SUBNET_BITS))
@@ -192,7 +203,7 @@ def free_subnet(routes: Iterable[Mapping[str, Any]], pid: int) -> IPv4Network:
 
 
 def _network_of(route: Mapping[str, Any]) -> IPv4Network | None:
-    """Where it goes; None: by default, anywhere."""
+    """Returns the destination of a route, or None for a default route."""
     to = str(route.get("dst", "default"))
     if to == "default":
         return None

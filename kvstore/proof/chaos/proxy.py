@@ -1,10 +1,10 @@
-"""The fault proxy: all that nodes say to each other goes through it, so that it can be held up.
+"""The fault proxy, through which all traffic between nodes passes.
 
-It needs no rights. Each node is told to reach each other one by a port of its own (`--peer-via`),
-so that the bytes from one node to another are known, whoever opened the connection, and each
-direction between two nodes can be cut, delayed, throttled or broken by itself.
+It needs no privileges. Each node reaches each peer through a separate port (`--peer-via`), so the
+sender of every byte is known, whichever side opened the connection. Each direction between two
+nodes can be cut, delayed, throttled or reset separately.
 
-Bounded: a connection holds so much in each direction, and beyond that its sender has to wait.
+Each connection buffers a bounded amount per direction, and then makes its sender wait.
 """
 
 from __future__ import annotations
@@ -22,17 +22,17 @@ _NEVER_S: Final = float("-inf")
 HOST: Final = "127.0.0.1"
 _CHUNK_BYTES: Final = 16 << 10
 _CHUNKS_MAX: Final = 64
-"""Of a connection and direction: with the streams' own buffers some 1.2 MiB."""
+"""Per connection and direction. With the streams' own buffers, this is about 1.2 MiB."""
 _CONNECTIONS_MAX: Final = 64
-"""Of a link; who opens more is turned away."""
+"""Per link. Further connections are refused."""
 _RESET: Final = struct.pack("ii", 1, 0)
-"""Linger for no time: the connection ends by RST."""
+"""A linger time of zero, which closes the connection with RST."""
 
 
 class Direction:
-    """Bytes one way, of all connections: let through, held, late or few at a time.
+    """One direction of all connections between two sides: clear, cut, delayed or throttled.
 
-    What is held is not lost: it arrives when the way is mended, as TCP would send it again.
+    A cut loses no bytes. They arrive once it is cleared, as if TCP had retransmitted them.
     """
 
     __slots__ = ("_bytes_per_s", "_changed", "_delay_s", "_free_at_s", "_is_cut", "_loop")
@@ -47,36 +47,36 @@ class Direction:
 
     @property
     def is_clear(self) -> bool:
-        """Whether bytes go through as they come."""
+        """Whether bytes pass without any fault."""
         return not (self._is_cut or self._delay_s or self._bytes_per_s)
 
     def cut(self) -> None:
-        """Holds everything."""
+        """Holds back all bytes."""
         self._is_cut = True
         self._tell()
 
     def slow(self, *, delay_s: float = 0.0, bytes_per_s: float = 0.0) -> None:
-        """Delays what comes from now on, and lets so much through; 0: as much as comes."""
+        """Delays bytes by `delay_s`, and limits their rate unless `bytes_per_s` is 0."""
         self._delay_s = delay_s
         self._bytes_per_s = bytes_per_s
         self._tell()
 
     def clear(self) -> None:
-        """Lets everything through, what was held first."""
+        """Removes all faults. Bytes that were held back go first."""
         self._is_cut = False
         self._delay_s = self._bytes_per_s = 0.0
         self._free_at_s = _NEVER_S
         self._tell()
 
     async def admit(self, size: int, read_at_s: float) -> None:
-        """Returns when `size` bytes that came at `read_at_s` (of the loop's clock) may go on."""
+        """Waits until `size` bytes that were read at loop time `read_at_s` may pass."""
         while (wait_s := self._wait_s(read_at_s)) is None or wait_s > 0:
             await asyncio.wait((self._changed,), timeout=wait_s)
         if self._bytes_per_s:
             self._free_at_s = self._loop.time() + size / self._bytes_per_s
 
     def _wait_s(self, read_at_s: float) -> float | None:
-        """None: until something changes."""
+        """Returns how long to wait, or None to wait until the faults change."""
         if self._is_cut:
             return None
         if self.is_clear:
@@ -89,7 +89,7 @@ class Direction:
 
 
 class _Connection:
-    """One connection that was opened by the dialler of a link."""
+    """One proxied connection of a link."""
 
     def __init__(
         self,
@@ -104,8 +104,7 @@ class _Connection:
         self._over = asyncio.Event()
 
     async def carry(self, address: str) -> None:
-        """Connects to `address` and carries bytes both ways until one side has ended, and the other
-        was told."""
+        """Connects to `address`, and relays bytes until one side's close has reached the other."""
         loop = asyncio.get_running_loop()
         host, _, port = address.rpartition(":")
         try:
@@ -129,7 +128,7 @@ class _Connection:
             await self._end()
 
     def reset(self) -> None:
-        """Breaks the connection for both sides."""
+        """Resets the connection on both sides."""
         self._over.set()
 
     async def _until_over(self, wait: Coroutine[Any, Any, None]) -> None:
@@ -164,11 +163,11 @@ class _Connection:
             read_at_s, chunk = await queue.get()
             await direction.admit(len(chunk), read_at_s)
             if not chunk:
-                # The sender's end has arrived; what the receiver sends has nobody to go to.
+                # The sender's close has arrived, so the receiver has nobody left to send to.
                 self._over.set()
                 return
             if writer.transport.is_closing():
-                return  # The receiver is gone; its end goes the other way, by its own direction.
+                return  # The receiver is gone. Its close travels in the other direction.
             try:
                 writer.write(chunk)
                 await writer.drain()
@@ -184,7 +183,7 @@ class _Connection:
 
 
 def _break(writer: asyncio.StreamWriter) -> None:
-    """Ends a connection by RST, whatever is on its way; one that has ended already stays so."""
+    """Closes a connection with RST, discarding unsent data, unless it is already closed."""
     if not writer.transport.is_closing():
         with contextlib.suppress(OSError):
             sock = writer.get_extra_info("socket")
@@ -193,7 +192,7 @@ def _break(writer: asyncio.StreamWriter) -> None:
 
 
 async def _take(reader: asyncio.StreamReader, queue: asyncio.Queue[tuple[float, bytes]]) -> None:
-    """Queues what comes, with its time; an end, of whatever kind, as no bytes."""
+    """Queues incoming chunks with their times. EOF or an error becomes an empty chunk."""
     loop = asyncio.get_running_loop()
     while True:
         try:
@@ -206,17 +205,17 @@ async def _take(reader: asyncio.StreamReader, queue: asyncio.Queue[tuple[float, 
 
 
 class Link:
-    """The way on which one node opens connections to another: a port, and what came in by it."""
+    """The proxy port through which one node connects to another, and its connections."""
 
     def __init__(self, address: Callable[[], str], forward: Direction, backward: Direction) -> None:
-        """`address` is asked at each connection where the other one listens."""
+        """`address` is called for each new connection, and returns the target's address."""
         self._address = address
         self._forward = forward
         self._backward = backward
         self._connections: dict[_Connection, asyncio.Task[None]] = {}
         self._server: asyncio.Server | None = None
         self.port = 0
-        """Where it listens, once it is open."""
+        """The listening port, set by `open`."""
 
     async def open(self) -> None:
         """Listens on a free port."""
@@ -225,17 +224,17 @@ class Link:
 
     @property
     def connections(self) -> int:
-        """How many there are now."""
+        """The number of open connections."""
         return len(self._connections)
 
     def reset(self) -> int:
-        """Breaks all connections; how many there were."""
+        """Resets all connections, and returns their number."""
         for connection in self._connections:
             connection.reset()
         return len(self._connections)
 
     async def close(self) -> None:
-        """Takes no more, and breaks those that there are."""
+        """Stops listening and resets all connections."""
         if self._server is not None:
             self._server.close()
         self.reset()

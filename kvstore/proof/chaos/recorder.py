@@ -1,6 +1,6 @@
-"""Writes down a run as it goes on: operations as a history, all else as events.
+"""Records a run as it happens: operations in history.jsonl, everything else in events.jsonl.
 
-Memory is bounded by what is under way; history.jsonl and events.jsonl grow line by line.
+Both files grow line by line, so only operations in flight take memory.
 """
 
 from __future__ import annotations
@@ -23,29 +23,31 @@ _SHUT_OUT: Final = (PermissionDenied.__name__, Unauthenticated.__name__)
 
 
 class Recorder(Journal):
-    """The two files of one run, in `folder`. Raises OSError."""
+    """Writes the history and the events of one run into `folder`. Raises OSError."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(time.monotonic_ns)
         self._history = (folder / HISTORY_FILE).open("w", encoding="utf-8", newline="\n")
         self._events = (folder / EVENTS_FILE).open("w", encoding="utf-8", newline="\n")
         self.endings: Final[Counter[Ending]] = Counter()
-        """Operations by how they ended."""
+        """The number of operations, by outcome."""
         self.reads: Final[Counter[str]] = Counter()
-        """That were answered, by level of consistency."""
+        """The number of successful reads, by consistency level."""
         self.errors: Final[Counter[str]] = Counter()
-        """By the names of their classes."""
+        """The number of errors, by class name."""
         self._told: Counter[str] = Counter()
         self._told_ns = self.now_ns()
 
     @property
     def operations(self) -> int:
-        """That have ended."""
+        """The number of operations that have ended."""
         return self.endings.total()
 
     def begin(self, operation: Operation, ttl_s: float | None) -> None:
-        """See Journal. A key with a lifetime may end at any time from now on, as clocks may jump:
-        that is a delete of which nobody hears the outcome."""
+        """Records the expiry of a write with a TTL as a delete of unknown outcome.
+
+        Clocks may jump, so the key may expire at any time from now on.
+        """
         if ttl_s is not None:
             end = Operation(
                 operation.client,
@@ -57,11 +59,11 @@ class Recorder(Journal):
             self._write(end)
 
     def end(self, operation: Operation, answer: Answer, error: str | None) -> None:
-        """See Journal."""
+        """Counts the operation and writes it to the history."""
         self.endings[operation.outcome] += 1
         if operation.is_read and operation.is_ok:
             self.reads[operation.level] += 1
-        # The fence of a lock is there to refuse writes.
+        # Fenced is not counted as an error: fences exist to refuse writes.
         if error is not None and error != Fenced.__name__:
             self.errors[error] += 1
         if error in _SHUT_OUT:
@@ -74,12 +76,12 @@ class Recorder(Journal):
             self._history.write(line + "\n")
 
     def event(self, event: str, at_ns: int | None = None, **fields: object) -> None:
-        """Something happened to the cluster, now or at `at_ns`."""
+        """Records a cluster event that happened now or at `at_ns`."""
         record = {"at_ns": self.now_ns() if at_ns is None else at_ns, "event": event, **fields}
         self._events.write(json.dumps(record, ensure_ascii=False) + "\n")
 
     def tell_errors(self) -> None:
-        """Writes down how many errors there were of each kind since this was last called."""
+        """Records the number of errors of each kind since the last call."""
         for kind, count in self.errors.items():
             since = count - self._told[kind]
             if since:
@@ -88,11 +90,11 @@ class Recorder(Journal):
         self._told_ns = self.now_ns()
 
     def flush(self) -> None:
-        """Lets others read all that was recorded."""
+        """Flushes both files, so that other processes can read them."""
         self._history.flush()
         self._events.flush()
 
     def close(self) -> None:
-        """Nothing more comes."""
+        """Closes both files."""
         self._history.close()
         self._events.close()

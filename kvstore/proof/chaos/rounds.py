@@ -1,4 +1,4 @@
-"""Rounds: a fault is drawn, begun, left for a while, healed, and recovered from."""
+"""Chaos rounds: each draws a fault, injects it for a while, heals it and awaits recovery."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ _CALM_S: Final = (0.5, 2.0)
 _CONNECTIONS: Final = (Part.PLUGS, Part.LINKS, Part.SPEED)
 
 WaitUntil = Callable[[float], Awaitable[None]]
-"""Sleeps so many seconds, less where the run is to end."""
+"""Sleeps for the given seconds, or less if the run is ending."""
 
 
 def schedule(
     seed: int, kinds: Sequence[type[Fault]], nodes: Sequence[str], election_timeout_s: float
 ) -> Iterator[Round]:
-    """Rounds without end. Each kind comes once before any comes again.
+    """Yields rounds forever. Each kind occurs once before any kind repeats.
 
-    The same arguments give the same rounds, in every release. How far a run comes, and which node a
-    fault finds leading, depends on the cluster.
+    The same arguments give the same rounds in every release. How many rounds a run completes, and
+    which node is leading when a fault begins, depends on the cluster.
     """
     random = Random(f"chaos {seed}")
     number = 0
@@ -51,37 +51,37 @@ def schedule(
 
 @dataclass(slots=True)
 class Summary:
-    """The figures of a run. Recoveries are in milliseconds."""
+    """The figures of a run. Recovery times are in milliseconds."""
 
     operations: int = 0
     done: int = 0
     refused: int = 0
-    """That certainly had no effect."""
+    """Operations that certainly had no effect."""
     unknown: int = 0
     reads: Counter[str] = field(default_factory=Counter)
-    """That were answered, by level of consistency."""
+    """Successful reads, by consistency level."""
     faults: Counter[str] = field(default_factory=Counter)
-    """By kind."""
+    """Injected faults, by kind."""
     errors: Counter[str] = field(default_factory=Counter)
     since_begin_ms: list[float] = field(default_factory=list)
-    """From a fault's beginning until all partitions took writes again, while it lasted."""
+    """The times from a fault's start until all partitions took writes again, during the fault."""
     since_end_ms: list[float] = field(default_factory=list)
-    """From its end."""
+    """The times from a fault's end until all partitions took writes again."""
     election_timeout_ms: int = 0
     permissions_checked: int = 0
-    """How often a user was let in or refused as it had to be."""
+    """How often a user was rightly allowed or refused."""
     leader_changes: int = 0
     needless_elections: int = 0
-    """Held while no fault was on."""
+    """Elections held while no fault was active."""
     interrupted: bool = False
     trouble: str | None = None
-    """Why the run ended early, or is worth less than it seems; None: nothing happened."""
+    """Why the run ended early or proves less than it seems to; None if all went well."""
     read_back: bool = False
-    """Everything was read back."""
+    """Whether everything was read back."""
 
 
 def quantile(values: Sequence[float], fraction: float) -> float | None:
-    """The smallest value that is not below so many of them; None of none."""
+    """Returns the quantile of `values` at `fraction`, or None if there are no values."""
     if not values:
         return None
     ordered = sorted(values)
@@ -89,7 +89,7 @@ def quantile(values: Sequence[float], fraction: float) -> float | None:
 
 
 class Rounds:
-    """Makes the faults of one run; nothing else harms the cluster."""
+    """Injects and heals the faults of one run. Nothing else harms the cluster."""
 
     def __init__(
         self,
@@ -106,15 +106,15 @@ class Rounds:
         self._summary = summary
         self._fault: Fault | None = None
         self._has_begun = False
-        """The fault was recorded: it did not fail to begin."""
+        """Whether the current fault began successfully and was recorded."""
         self.states: Final = dict.fromkeys(target.nodes, NodeState.RUNNING)
         self.connected_since_s = 0.0
-        """Since when no fault has kept nodes from hearing each other."""
+        """The time since which no fault has disturbed the network."""
         self.now: str = ""
-        """The fault that is on, for people; empty: none is."""
+        """A description of the active fault, or empty if there is none."""
 
     async def run(self, round_: Round, wait: WaitUntil) -> None:
-        """A whole round; raises KVStoreError when the cluster does not come back."""
+        """Runs one round. Raises KVStoreError if the cluster does not recover."""
         scene = Scene(self._target, round_, self._watcher.leading, self.whole, self._note)
         fault, name = round_.kind(scene), round_.kind.name
         self.now = f"{name} begins"
@@ -142,7 +142,7 @@ class Rounds:
         await self.heal(round_.number)
 
     async def heal(self, number: int = 0) -> None:
-        """Undoes the fault that is on, if one is, and waits until the cluster is whole again."""
+        """Undoes the active fault, if any, and waits until the cluster has recovered."""
         fault, self._fault = self._fault, None
         if fault is None:
             return
@@ -160,8 +160,10 @@ class Rounds:
         self.now = ""
 
     async def whole(self) -> None:
-        """Until all partitions have taken a write since this was called, and all nodes serve and
-        have what was committed before it; raises Unavailable when that takes too long."""
+        """Waits until every partition has taken a new write, and every node has caught up.
+
+        Raises Unavailable if that takes too long.
+        """
         watch = self._prober.watch()
         wholeness = Wholeness(self._target.nodes)
         deadline_s = time.monotonic() + RECOVERY_S_MAX
@@ -176,7 +178,7 @@ class Rounds:
         self._watcher.is_calm = self._fault is None
 
     async def check(self) -> None:
-        """Raises Unavailable when a node has ended by itself."""
+        """Raises Unavailable if a node has exited although no fault stopped it."""
         fallen = await self._target.fallen()
         if fallen is not None:
             raise Unavailable(fallen)

@@ -1,4 +1,4 @@
-"""A whole run: the cluster is made ready, loaded, broken, healed, read back and left as it was."""
+"""A whole chaos run: prepare the cluster, load it, break it, heal it, read back and clean up."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _READ_BACK_S: Final = 120.0
 _READ_BACK_INTERRUPTED_S: Final = 15.0
 _TELL_EVERY_S: Final = 1.0
 _NEEDLESS_MAX: Final = 2
-"""Elections for each partition while no fault is on: a busy machine may cause one."""
+"""The elections tolerated per partition while no fault is active; a busy machine causes some."""
 _LOGS_FOLDER: Final = "logs"
 _CLUSTER_FOLDER: Final = "cluster"
 _TOKENS_FOLDER: Final = "tokens"
@@ -40,25 +40,25 @@ class Plan:
     """The options of a run."""
 
     command: tuple[str, ...]
-    """The command line that repeats it."""
+    """The command line that repeats the run."""
     version: str
     seed: int
     workloads: tuple[str, ...]
     kinds: tuple[type[Fault], ...]
     clients: int
     rate: float
-    """Operations a second, at most; 0: as many as there are answers."""
+    """The most operations per second; 0 means no limit."""
     duration_s: float
     prefix: bytes
-    """Begins all keys."""
+    """The prefix of all keys."""
     folder: Path
-    """For what the run leaves; it is there."""
+    """The existing folder that receives the run's files."""
     has_users: bool = False
-    """The cluster is secure, and its users and tokens change meanwhile."""
+    """Whether the cluster is secure, with users and tokens that change during the run."""
 
 
 class Run:
-    """One run; its attributes can be looked at while it goes on."""
+    """One chaos run. Its attributes can be read while it is running, to show progress."""
 
     def __init__(self, plan: Plan, target: Target) -> None:
         self.plan: Final = plan
@@ -69,32 +69,34 @@ class Run:
         self.rounds: Rounds | None = None
         self.watcher: Watcher | None = None
         self.users: RunUsers | None = None
-        """None: nodes do not ask who calls."""
+        """None if auth is off."""
         self.began_s: float | None = None
-        """When the faults began, of the monotonic clock."""
+        """The monotonic time at which the faults began."""
         self._started_ns = self.recorder.now_ns()
         self._stop = asyncio.Event()
 
     def stop(self) -> None:
-        """Ends the run early: what is broken is healed, and what was recorded is kept."""
+        """Ends the run early. The active fault is healed, and the recordings are kept."""
         self.summary.interrupted = True
         self._stop.set()
 
     @property
     def is_stopping(self) -> bool:
-        """Whether it was asked to end early."""
+        """Whether the run was asked to end early."""
         return self.summary.interrupted
 
     @property
     def left_s(self) -> float:
-        """Until the last fault is healed, roughly."""
+        """The approximate time until the last fault is healed."""
         if self.began_s is None:
             return self.plan.duration_s
         return max(0.0, self.began_s + self.plan.duration_s - time.monotonic())
 
     async def run(self) -> Summary:
-        """All of it. A cluster that does not come back is said in the summary; raises
-        ConfigurationError and OSError where the run could not begin."""
+        """Performs the run. The summary reports a cluster that does not recover.
+
+        Raises ConfigurationError or OSError if the run cannot begin.
+        """
         self._write_plan()
         parts = frozenset(kind.breaks for kind in self.plan.kinds)
         try:
@@ -130,7 +132,7 @@ class Run:
                 tls=target.tls,
                 token_of=(lambda _number: target.token) if users is None else users.token_of,
             )
-            # Those who only watch are not cut off by a fault.
+            # The observer bypasses network faults.
             observer = await stack.enter_async_context(target.client())
             watcher = self.watcher = Watcher(observer, self.recorder)
             partitions = len((await observer.cluster_map(timeout_s=30.0)).partitions)
@@ -179,7 +181,7 @@ class Run:
         return users
 
     async def _break(self, rounds: Rounds, load: Load) -> None:
-        """The faults, until the time is over; the last one may be left to be healed."""
+        """Injects faults until the time is up. The last one may still need healing."""
         self.phase = "waiting for a whole cluster"
         await rounds.whole()
         self.phase = "running"
@@ -196,14 +198,14 @@ class Run:
         await rounds.check()
 
     async def _survived(self, work: Awaitable[None]) -> None:
-        """Does `work`; what the cluster makes of it is said in the summary, the first thing."""
+        """Awaits `work`, and records its KVStoreError in the summary if it is the first trouble."""
         try:
             await work
         except KVStoreError as problem:
             self.summary.trouble = self.summary.trouble or str(problem)
 
     async def _wait(self, wait_s: float) -> None:
-        """Until then, or until the run is asked to end, or its time is over."""
+        """Sleeps for `wait_s`, or until the run is stopped or its time is up."""
         with suppress(TimeoutError):
             async with asyncio.timeout(min(wait_s, self.left_s)):
                 await self._stop.wait()
@@ -269,7 +271,7 @@ async def _in_background(work: Coroutine[Any, Any, None]) -> AsyncIterator[None]
 
 
 def fresh_folder(parent: Path, seed: int) -> Path:
-    """A new folder in `parent` that is named by the seed; raises OSError."""
+    """Creates a new folder in `parent`, named after the seed. Raises OSError."""
     for number in range(1, 1000):
         folder = parent / (f"chaos-{seed}" if number == 1 else f"chaos-{seed}-{number}")
         with suppress(FileExistsError):

@@ -1,4 +1,4 @@
-"""Clusters of processes on this machine, and one that runs already and belongs to others."""
+"""Chaos targets made of local processes, and clusters that are already running."""
 
 from __future__ import annotations
 
@@ -25,47 +25,47 @@ class ProcessTarget(Target):
         super().__init__()
         self._cluster: LocalCluster | None = None
         self._ended: set[str] = set()
-        """Nodes that a fault has ended."""
+        """The nodes that a fault has killed or stopped."""
 
     @property
     def cluster(self) -> LocalCluster:
-        """The processes."""
+        """The local cluster that manages the processes."""
         if self._cluster is None:
             raise InvariantViolation("the cluster is used before it is open")
         return self._cluster
 
     async def kill(self, node: str) -> None:
-        """See Target."""
+        """Sends SIGKILL to the node."""
         self._ended.add(node)
         await in_thread(self.cluster.kill, node)
 
     async def stop(self, node: str) -> None:
-        """See Target."""
+        """Stops the node gracefully, and waits until it has exited."""
         self._ended.add(node)
         await in_thread(self.cluster.stop, node)
 
     async def start(self, node: str) -> None:
-        """See Target."""
+        """Starts the node, without waiting until it serves."""
         await in_thread(self.cluster.start, node, wait=False)
         self._ended.discard(node)
 
     async def start_all(self) -> None:
-        """See Target."""
+        """Starts all nodes that a fault has killed or stopped."""
         for node in sorted(self._ended):
             if self.cluster.process_state(node) is ProcessState.DOWN:
                 await self.start(node)
         self._ended.clear()
 
     async def pause(self, node: str) -> None:
-        """See Target."""
+        """Sends SIGSTOP to the node."""
         await in_thread(self.cluster.pause, node)
 
     async def resume(self, node: str) -> None:
-        """See Target."""
+        """Sends SIGCONT to the node."""
         await in_thread(self.cluster.resume, node)
 
     async def fallen(self) -> str | None:
-        """See Target."""
+        """Describes a node that exited although no fault stopped it, or returns None."""
         if self._cluster is None:
             return None
         for node in self.nodes:
@@ -75,15 +75,17 @@ class ProcessTarget(Target):
         return None
 
     def logs(self) -> Sequence[Path]:
-        """See Target."""
+        """Returns the nodes' log files."""
         if self._cluster is None:
             return ()
         return [self._cluster.log_file(node) for node in self.nodes]
 
 
 class RunningTarget(ProcessTarget):
-    """A cluster that runs already, and belongs to others: loaded and read back, and harmed only by
-    leave. Its processes are known if `kvstore local` runs it."""
+    """Someone else's running cluster, which gets faults only with explicit permission.
+
+    Its processes are known only if `kvstore local` runs it.
+    """
 
     name = "running"
     is_shared = True
@@ -97,9 +99,11 @@ class RunningTarget(ProcessTarget):
         tls: Tls | None = None,
         token: str | Path | None = None,
     ) -> None:
-        """`owned`: who runs this says that it may be harmed. `data_dir`: the folder of the
-        `kvstore local` cluster that it is. `tls` and `token` are for all clients. Raises
-        ConfigurationError where it is another one."""
+        """Raises ConfigurationError if `endpoints` do not belong to the cluster in `data_dir`.
+
+        `owned` means that the user allows faults. `data_dir` is the cluster's `kvstore local`
+        folder. `tls` and `token` apply to all clients.
+        """
         super().__init__()
         self._tls, self._token = tls, token
         self._endpoints = endpoints
@@ -117,21 +121,21 @@ class RunningTarget(ProcessTarget):
 
     @property
     def endpoints(self) -> str:
-        """See Target."""
+        """The endpoints that the user gave."""
         return self._endpoints
 
     @property
     def tls(self) -> Tls | None:
-        """See Target."""
+        """The TLS files that the user gave."""
         return self._tls
 
     @property
     def token(self) -> str | Path | None:
-        """See Target."""
+        """The token that the user gave."""
         return self._token
 
     def refusal(self, part: Part) -> str | None:
-        """See Target."""
+        """Allows only process faults, and only on an owned cluster whose folder is known."""
         if not self._owned:
             return (
                 f"the cluster at {self._endpoints} is not this run's own, and is harmed only with "
@@ -151,15 +155,15 @@ class RunningTarget(ProcessTarget):
         return None
 
     async def open(self, parts: frozenset[Part], folder: Path) -> None:
-        """See Target; raises Unavailable when nobody answers."""
+        """Fetches the names of the nodes. Raises Unavailable if no node responds."""
         async with self.client(timeout_s=_OPEN_TIMEOUT_S) as client:
             self.nodes = tuple([str(n.node_id) for n in (await client.cluster_map()).nodes])
 
     async def close(self) -> None:
-        """See Target: nothing of it is this run's own."""
+        """Does nothing, because the cluster does not belong to this run."""
 
     def end_now(self) -> None:
-        """See Target: what is paused goes on. What was killed is left down, and can be seen so."""
+        """Resumes paused nodes. Killed nodes stay down, which is easy to notice."""
         if self._cluster is not None:
             for node in self.nodes:
                 with suppress(ConfigurationError):

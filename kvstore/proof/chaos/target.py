@@ -1,4 +1,4 @@
-"""The cluster that a run is about, whatever it is made of: what can be done to it."""
+"""The interface to the cluster under test: everything that faults can do to it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kvstore.proof.chaos.mesh import Mesh
 from kvstore.security.tls import Tls
 
 ELECTION_TIMEOUT_MS_DEFAULT: Final = 1200
-"""The longest that a node waits, unless it is told otherwise (`--election-timeout-ms`)."""
+"""The default maximum election timeout of nodes (`--election-timeout-ms`)."""
 
 
 @unique
@@ -25,9 +25,9 @@ class Part(Enum):
 
     PROCESSES = auto()
     PLUGS = auto()
-    """The connection of a node to everybody."""
+    """A node's connection to all other nodes and to the clients."""
     LINKS = auto()
-    """The connections between two nodes, each direction by itself."""
+    """The connections between two nodes, each direction separately."""
     SPEED = auto()
     """The delay and throughput of links."""
     DISKS = auto()
@@ -39,7 +39,7 @@ class Part(Enum):
 
 @unique
 class NodeState(Enum):
-    """The state in which a fault has put a node; the values stand in events.jsonl."""
+    """The state in which a fault has put a node. The values appear in events.jsonl."""
 
     RUNNING = "running"
     DOWN = "down"
@@ -48,17 +48,17 @@ class NodeState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class ClockMove:
-    """How the clocks of a node are moved, at once and until the next move."""
+    """A change of a node's clocks, which takes effect at once and lasts until the next one."""
 
     ahead_s: float = 0.0
-    """How far its monotonic clock jumps; that clock never goes back."""
+    """How far the monotonic clock jumps ahead. It never goes back."""
     rate: float = 1.0
-    """Its seconds in a second."""
+    """The node's seconds per real second."""
     wall_s: float = 0.0
-    """How far its wall clock is from the machine's; below 0: behind it."""
+    """The offset of the wall clock from the machine's; negative means behind."""
 
     def text(self) -> str:
-        """For people."""
+        """Returns a readable description."""
         parts = [f"{self.ahead_s:.1f} s ahead"] if self.ahead_s else []
         parts += [f"at {self.rate:.2f} of its rate"] if self.rate != 1.0 else []
         parts += [f"wall clock {self.wall_s:+.0f} s"] if self.wall_s else []
@@ -66,86 +66,89 @@ class ClockMove:
 
 
 class Target(ABC):
-    """A cluster. Faults break only the parts that `refusal` allows.
+    """The cluster under test. Faults break only the parts that `refusal` allows.
 
-    Methods are awaited one at a time. They raise ConfigurationError and Unavailable.
+    Methods must be awaited one at a time, and raise ConfigurationError or Unavailable.
     """
 
     name: ClassVar[str]
-    """ "local", "compose" or "running"."""
+    """The kind of target: "local", "compose" or "running"."""
     is_shared: ClassVar[bool] = False
-    """Others may have data in it: the run touches nothing but its own keys."""
+    """Whether others may have data in the cluster, so that the run must touch only its own keys."""
 
     def __init__(self) -> None:
         self.nodes: tuple[str, ...] = ()
-        """The nodes' names; known once it is open."""
+        """The names of the nodes, known after `open`."""
         self.mesh: Mesh | None = None
-        """The network between the nodes; None: it cannot be broken."""
+        """The network between the nodes, or None if it cannot be broken."""
 
     @property
     @abstractmethod
     def endpoints(self) -> str:
-        """Where clients begin."""
+        """The addresses that clients connect to first."""
 
     @property
     def open_channel(self) -> OpenChannel:
-        """How clients connect."""
+        """The function with which clients open channels."""
         return DirectChannel
 
     @property
     def tls(self) -> Tls | None:
-        """What clients need to connect, and show of themselves. None: nothing is encrypted."""
+        """The TLS files of clients, or None if connections are not encrypted."""
         return None
 
     @property
     def token(self) -> str | Path | None:
-        """Says who the clients are; None: they show nothing more."""
+        """The token with which clients authenticate, if any."""
         return None
 
     def client(self, **settings: Any) -> AsyncClient:
-        """A client that no fault cuts off: that of who manages the cluster."""
+        """Returns an admin client that bypasses network faults."""
         return AsyncClient(self.endpoints, tls=self.tls, token=self.token, **settings)
 
     @property
     def election_timeout_ms(self) -> int:
-        """The longest time that a node waits for its leader."""
+        """The maximum election timeout of the nodes."""
         return ELECTION_TIMEOUT_MS_DEFAULT
 
     @abstractmethod
     def refusal(self, part: Part) -> str | None:
-        """Why this part cannot be broken here, in a clause; None: it can."""
+        """Returns a clause that says why `part` cannot be broken here, or None if it can."""
 
     @abstractmethod
     async def open(self, parts: frozenset[Part], folder: Path) -> None:
-        """Makes `parts` ready to be broken. A cluster of its own is started, with its data in
-        `folder`, which is made here and removed by `close`."""
+        """Prepares `parts` for faults.
+
+        A target that owns its cluster starts it, with its data in `folder`. The folder is created
+        here and removed by `close`.
+        """
 
     @abstractmethod
     async def close(self) -> None:
-        """Ends what `open` began, and leaves nothing behind."""
+        """Undoes `open`, and leaves nothing behind."""
 
     @abstractmethod
     def end_now(self) -> None:
-        """As `close`, at once and without waiting: the program is about to end."""
+        """Cleans up synchronously and without waiting, because the program is about to exit."""
 
     async def kill(self, node: str) -> None:
-        """Ends a node without warning."""
+        """Kills a node without warning."""
         self._cannot(f"kill {node}")
 
     async def stop(self, node: str) -> None:
-        """Asks a node to end, and waits until it has."""
+        """Stops a node gracefully, and waits until it has exited."""
         self._cannot(f"stop {node}")
 
     async def start(self, node: str) -> None:
-        """Starts a node that is down; its status shows whether it serves."""
+        """Starts a node that is down, without waiting until it serves."""
         self._cannot(f"start {node}")
 
     async def start_all(self) -> None:
-        """Starts all nodes that were ended; as above."""
+        """Starts all nodes that were killed or stopped, without waiting until they serve."""
         self._cannot("start all nodes")
 
     async def rejoin(self, node: str) -> None:
-        """Deletes the data of a node that is down, and lets it take its place anew."""
+        """Deletes the data of a node that is down, and lets it rejoin as a new incarnation."""
         self._cannot(f"wipe {node}")
 
     async def pause(self, node: str) -> None:
@@ -153,59 +156,59 @@ class Target(ABC):
         self._cannot(f"pause {node}")
 
     async def resume(self, node: str) -> None:
-        """Lets it go on."""
+        """Resumes a frozen node."""
         self._cannot(f"resume {node}")
 
     async def cut_off(self, node: str) -> None:
-        """Takes a node from the network."""
+        """Disconnects a node from the network."""
         self._cannot(f"cut off {node}")
 
     async def connect(self, node: str) -> None:
-        """Puts it back."""
+        """Reconnects a node to the network."""
         self._cannot(f"connect {node}")
 
     async def fill_disk(self, node: str) -> None:
-        """Takes all room on a node's disk."""
+        """Uses up all free space on a node's disk."""
         self._cannot(f"fill the disk of {node}")
 
     async def make_room(self, node: str) -> None:
-        """Gives it back."""
+        """Frees the space that `fill_disk` took."""
         self._cannot(f"empty the disk of {node}")
 
     async def move_clocks(self, node: str, move: ClockMove) -> None:
-        """Moves the clocks of a node, from where they are."""
+        """Moves the clocks of a node, relative to their current time."""
         self._cannot(f"move the clocks of {node}")
 
     async def renew_certificate(self, node: str) -> None:
-        """Puts a new one in the place of that which a node uses."""
+        """Replaces a node's certificate with a new one."""
         self._cannot(f"renew the certificate of {node}")
 
     async def add(self) -> str:
-        """Lets a new node join; returns its name when it serves."""
+        """Adds a new node, and returns its name once it serves."""
         self._cannot("add a node")
 
     async def remove(self, node: str) -> None:
-        """Has others take over what a node holds, and the cluster do without it."""
+        """Moves a node's replicas to other nodes, and removes it from the cluster."""
         self._cannot(f"remove {node}")
 
     async def drain(self, node: str) -> None:
-        """Has a node give all that it holds to others."""
+        """Starts moving all of a node's replicas to other nodes."""
         self._cannot(f"drain {node}")
 
     async def undrain(self, node: str) -> None:
-        """Takes that back."""
+        """Lets a drained node hold replicas again."""
         self._cannot(f"undrain {node}")
 
     async def emptied(self, node: str) -> None:
-        """Returns when a node holds nothing; raises Unavailable when that takes too long."""
+        """Waits until a node holds no replicas. Raises Unavailable on a timeout."""
         self._cannot(f"wait until {node} holds nothing")
 
     async def fallen(self) -> str | None:
-        """Describes a node that has ended though no fault ended it; None: there is none."""
+        """Describes a node that exited although no fault stopped it, or returns None."""
         return None
 
     def logs(self) -> Sequence[Path]:
-        """The files in which nodes keep their logs, if there are any."""
+        """Returns the nodes' log files, if there are any."""
         return ()
 
     def _cannot(self, what: str) -> NoReturn:

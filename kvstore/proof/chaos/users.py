@@ -1,8 +1,8 @@
-"""The users of a secure cluster: the clients of the load, and visitors who come and go.
+"""The users of a secure cluster: the load's clients, and visitors whose permissions change.
 
-Each client has a token in a file, which is replaced now and then, as programs are told to do. That
-must not disturb anybody. Nodes get new certificates, too. Meanwhile, visitors lose their rights and
-get them back, and check each time whether all nodes know.
+Each client reads its token from a file, which is rotated in the documented way. Rotation must not
+disturb any client. Node certificates are renewed too. Meanwhile, visitors lose and regain their
+permissions, and check each time that all nodes enforce the change.
 """
 
 from __future__ import annotations
@@ -30,19 +30,19 @@ _CHANGE_EVERY_S: Final = (0.5, 3.0)
 _TOKEN_EVERY_S: Final = (0.2, 2.0)
 _CERTIFICATE_EVERY_S: Final = (5.0, 15.0)
 _OLD_TOKEN_S: Final = 1.0
-"""Clients look at their files more often than that."""
+"""How long an old token stays valid. Clients reread their token files more often than this."""
 _LATE_S: Final = 3.0
-"""Machines that are busy take their time. Simulation allows no more than the docs do."""
+"""A generous limit, because real machines may be busy. Simulation checks the documented one."""
 _TIMEOUT_S: Final = 3.0
 
 
 class RunUsers:
-    """See the module."""
+    """Creates the users of a run, and keeps changing tokens, certificates and permissions."""
 
     def __init__(
         self, target: Target, recorder: Recorder, folder: Path, *, clients: int, seed: int
     ) -> None:
-        """`folder` is for the tokens, and is made."""
+        """`folder` will be created to hold the token files."""
         self._target = target
         self._recorder = recorder
         self._folder = folder
@@ -50,19 +50,19 @@ class RunUsers:
         self._random = Random(f"chaos {seed} users")
         self._visitors = [Visitor(f"visitor-{number}") for number in range(1, _VISITORS + 1)]
         self.connected_since_s: Callable[[], float] = lambda: 0.0
-        """Since when no fault has kept nodes from hearing each other, on the loop's clock."""
+        """Returns the loop time since which no fault has disturbed the network."""
 
     def token_of(self, number: int) -> Path:
-        """The file of a client of the load; 0: of all others."""
+        """Returns the token file of a load client. Number 0 serves all other clients."""
         return self._folder / self._names[number]
 
     @property
     def checks(self) -> int:
-        """How often a visitor was let in or shut out as it had to be."""
+        """How often a visitor was rightly allowed or refused."""
         return sum(sum(visitor.checked.values()) for visitor in self._visitors)
 
     async def open(self) -> None:
-        """Makes all users."""
+        """Creates all users."""
         self._folder.mkdir(mode=0o700)
         async with self._target.client(timeout_s=_TIMEOUT_S) as client:
             users = Users(client)
@@ -75,7 +75,7 @@ class RunUsers:
                 await insist(partial(introduce, users, visitor))
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Runs the changes and the visitors until it is cancelled."""
         async with (
             self._target.client(timeout_s=_TIMEOUT_S) as client,
             asyncio.TaskGroup() as group,
@@ -102,7 +102,7 @@ class RunUsers:
         await insist(partial(self._replace_token, users, name))
 
     async def _replace_token(self, users: Users, name: str) -> None:
-        """As programs are told to do it. May be done again, wherever it was broken off."""
+        """Rotates a token in the documented way. Safe to repeat after any interruption."""
         file = self._folder / name
         shown = hash_of(file.read_text(encoding="ascii").strip())
         found, _roles = await users.list()

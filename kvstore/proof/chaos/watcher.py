@@ -1,4 +1,4 @@
-"""How a cluster fares while it is broken: who leads, and when its writes go through again."""
+"""Observes a cluster under faults: which nodes lead, and when writes succeed again."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ _WATCHES_MAX: Final = 3
 
 
 class Watcher:
-    """Asks all nodes now and then who leads what, and writes down what changes.
+    """Polls the nodes for their leaders, and records the changes.
 
-    While no fault is on and the cluster is whole, nobody has a reason to elect another leader. Only
-    the node that a partition prefers may be given back the lead.
+    A recovered cluster without an active fault has no reason to hold an election, except to return
+    leadership to a partition's preferred node.
     """
 
     def __init__(self, client: AsyncClient, recorder: Recorder) -> None:
@@ -36,24 +36,24 @@ class Watcher:
         self._recorder = recorder
         self._places: list[str | None] = []
         self._groups: Sequence[GroupStatus] = ()
-        """The partitions as they were when the cluster was last looked at in calm."""
+        """The status of the partitions at the last poll, if the cluster was calm."""
         self.is_calm = False
-        """Whether no fault is on, and the cluster has recovered from the last one."""
+        """Whether no fault is active, and the cluster has recovered from the last one."""
         self.needless = 0
-        """Elections in calm."""
+        """The number of elections while the cluster was calm."""
         self.leads: dict[str, int] = {}
-        """How many partitions each node leads, as far as was heard last."""
+        """How many partitions each node led at the last poll."""
         self.changes = 0
-        """Of the leader of a partition, so far."""
+        """The number of leader changes so far, over all partitions."""
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Polls until it is cancelled."""
         while True:
             await self.look()
             await asyncio.sleep(_LOOK_EVERY_S)
 
     async def look(self) -> ClusterStatus | None:
-        """Asks once; None: nobody answered."""
+        """Polls once, and returns the status, or None if no node responded."""
         try:
             status = await self._client.status(timeout_s=_LOOK_TIMEOUT_S)
         except KVStoreError:
@@ -77,14 +77,14 @@ class Watcher:
         return status
 
     async def leading(self) -> str | None:
-        """The node that leads most partitions now; None: nobody says that it leads."""
+        """Returns the node that now leads the most partitions, or None if there is no leader."""
         await self.look()
         led = {node: count for node, count in self.leads.items() if count}
         return max(led, key=lambda node: led[node], default=None)
 
 
 def needless_elections(before: Sequence[GroupStatus], now: Sequence[GroupStatus]) -> int:
-    """Partitions with a new term, but for those that went to the node that they prefer."""
+    """Counts the partitions with a new term, except those that returned to their preferred node."""
     count = 0
     for old, new in zip(before, now, strict=False):
         has_new_term = None not in (old.term, new.term) and old.term != new.term
@@ -95,14 +95,14 @@ def needless_elections(before: Sequence[GroupStatus], now: Sequence[GroupStatus]
 
 
 class Wholeness:
-    """Whether nothing is missing in a cluster, as of the moment at which this was made."""
+    """Checks whether a cluster has fully recovered, as of the time this object was created."""
 
     def __init__(self, nodes: Iterable[str]) -> None:
         self._nodes = tuple(nodes)
         self._targets: dict[str, dict[int, int]] = {node: {} for node in self._nodes}
 
     def missing(self, status: ClusterStatus | None) -> str:
-        """Names something that is missing, for people; empty: nothing is."""
+        """Describes something that has not yet recovered, or returns "" if everything has."""
         if status is None:
             return "no node answers"
         for node in status.nodes:
@@ -122,7 +122,7 @@ class Wholeness:
 
 
 class Watch:
-    """A wait for the writes of all partitions."""
+    """Waits until every partition has acknowledged a write that began after `since_ns`."""
 
     __slots__ = ("_waiting", "done", "since_ns")
 
@@ -130,10 +130,10 @@ class Watch:
         self.since_ns: Final = since_ns
         self._waiting = set(range(partitions))
         self.done: Final[asyncio.Future[float]] = asyncio.get_running_loop().create_future()
-        """After how many milliseconds."""
+        """Resolves to the elapsed time in milliseconds."""
 
     def on_written(self, partition: int, invoked_ns: int) -> None:
-        """A write was acknowledged."""
+        """Records an acknowledged write."""
         if invoked_ns >= self.since_ns:
             self._waiting.discard(partition)
             if not self._waiting and not self.done.done():
@@ -141,14 +141,14 @@ class Watch:
 
 
 class Prober:
-    """Writes one key of each partition again and again, whatever happens.
+    """Writes one key per partition continuously, to measure recovery times.
 
-    The recovery from something is the time from that moment until each partition has acknowledged
-    a write that began after it.
+    The recovery time after an event lasts until every partition has acknowledged a write that began
+    after the event.
     """
 
     def __init__(self, client: AsyncClient, keys: list[bytes]) -> None:
-        """`keys` is one for each partition."""
+        """`keys` holds one key per partition."""
         self._loop = asyncio.get_running_loop()
         self._client = client
         self._keys = keys
@@ -157,21 +157,21 @@ class Prober:
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        """Begins to write."""
+        """Starts writing."""
         self._tasks = [
             asyncio.create_task(self._write(partition, key))
             for partition, key in enumerate(self._keys)
         ]
 
     def watch(self) -> Watch:
-        """Begins to wait, from now on."""
+        """Starts measuring a recovery time from now."""
         watch = Watch(len(self._keys), time.monotonic_ns())
         self._watches = [each for each in self._watches if not each.done.done()][-_WATCHES_MAX:]
         self._watches.append(watch)
         return watch
 
     async def close(self) -> None:
-        """Writes no more; returns when nothing is under way."""
+        """Stops writing, and waits for the writes in flight."""
         self._stopping = True
         await asyncio.gather(*self._tasks)
 
@@ -185,12 +185,12 @@ class Prober:
                 continue
             for watch in self._watches:
                 watch.on_written(partition, invoked_ns)
-            # All at the same moment: together they travel in few calls, and weigh little.
+            # Align the writes in time, so that they are batched into few calls.
             await asyncio.sleep(_WRITE_EVERY_S - self._loop.time() % _WRITE_EVERY_S)
 
 
 def probe_keys(prefix: bytes, partitions: int) -> list[bytes]:
-    """A key for each partition."""
+    """Returns one key for each partition."""
     found: dict[int, bytes] = {}
     number = 0
     while len(found) < partitions:

@@ -172,9 +172,7 @@ class _Judge:
     def _judge_transactions(
         self, transactions: list[Operation], objects: dict[bytes, list[Operation]]
     ) -> None:
-        """Judges the transactions with all other operations on their keys, which leave
-        `objects`.
-        """
+        """Judges the transactions, and takes the operations on their keys out of `objects`."""
         if not transactions:
             return
         promise = Promise.TRANSACTIONS

@@ -113,9 +113,7 @@ class _Element:
         return stays
 
     def remove_without_return(self, read: Operation) -> Operation | None:
-        """Returns a remove that precedes `read` and that no add can have undone by then, or
-        None.
-        """
+        """Returns a remove that precedes `read` and that no add can have undone, or None."""
         if self._removed is None:
             adds, self._removed = _Ends(self.adds), _Ends(self.removes)
             until_ns = [adds.first_begun_ns(each.invoked_ns) for each in self._removed.sorted]

@@ -1,4 +1,5 @@
-"""The report of a chaos run: what was done to a cluster, what its clients saw, and the verdict.
+"""The report of a chaos run: the faults, what the clients saw, and the verdict.
 
-Reads the directory that a run leaves (docs/format-chaos-run.md), and knows nothing of clusters.
+It reads the directory that a run leaves (docs/format-chaos-run.md), and knows nothing about
+clusters. Begin with `report.py`.
 """

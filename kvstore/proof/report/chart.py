@@ -1,4 +1,4 @@
-"""Parts of charts: one time axis that all share, areas, lines and bars above each other."""
+"""Building blocks of charts: a shared time axis, and stacked panels of areas, lines and bars."""
 
 from __future__ import annotations
 
@@ -14,22 +14,22 @@ LEFT: Final = 116.0
 RIGHT: Final = 14.0
 
 Point = tuple[float, float]
-"""A second of the run, and a value."""
+"""A time in seconds since the start of the run, and a value."""
 
 
 @dataclass(frozen=True, slots=True)
 class Axis:
-    """The time of the run, from 0 to `length_s`, on the paper."""
+    """Maps the time of the run, from 0 to `length_s`, to x coordinates."""
 
     length_s: float
 
     def x(self, second: float) -> float:
-        """Where `second` is; what lies outside of the run is at its edge."""
+        """Returns the x coordinate of `second`, clamped to the run."""
         share = min(1.0, max(0.0, second / self.length_s)) if self.length_s > 0 else 0.0
         return LEFT + share * (WIDTH - LEFT - RIGHT)
 
     def ticks(self) -> list[float]:
-        """Round seconds, some eight of them."""
+        """Returns about eight round times for the tick marks."""
         steps = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21600, 86400)
         step = next((s for s in steps if self.length_s / s <= 9), 7 * 86400)
         return [float(n * step) for n in range(int(self.length_s // step) + 1)]
@@ -37,16 +37,16 @@ class Axis:
 
 @dataclass(frozen=True, slots=True)
 class Panel:
-    """A strip of the paper with values from 0, or 10 to the power of `low`, to `top`."""
+    """A horizontal strip of the chart, with values from 0 (or 10 to the power `low`) to `top`."""
 
     y: float
     height: float
     top: float
     low: int | None = None
-    """None: a scale from 0; else one of powers of ten from this one on."""
+    """The lowest exponent of a log scale, or None for a linear scale from 0."""
 
     def y_of(self, value: float) -> float:
-        """Where `value` is."""
+        """Returns the y coordinate of `value`."""
         if self.low is None:
             share = value / self.top if self.top else 0.0
         else:
@@ -55,14 +55,14 @@ class Panel:
         return self.y + self.height * (1 - min(1.0, max(0.0, share)))
 
     def grid(self) -> list[float]:
-        """The values that get a line."""
+        """Returns the values that get a grid line."""
         if self.low is None:
             return [self.top * share for share in (0.5, 1.0)] if self.top else []
         return [10.0**power for power in range(self.low, math.floor(math.log10(self.top)) + 1)]
 
 
 def round_up(value: float) -> float:
-    """The next of 1, 2, 2.5, 5 times a power of ten."""
+    """Rounds up to 1, 2, 2.5 or 5 times a power of ten."""
     if value <= 0:
         return 1.0
     power = 10.0 ** math.floor(math.log10(value))
@@ -70,7 +70,7 @@ def round_up(value: float) -> float:
 
 
 def short(value: float) -> str:
-    """`value` in few characters."""
+    """Formats `value` compactly, such as 1.5k."""
     for size, unit in ((1e9, "G"), (1e6, "M"), (1e3, "k")):
         if value >= size:
             return f"{value / size:.3g}{unit}"
@@ -78,7 +78,7 @@ def short(value: float) -> str:
 
 
 def clock(second: float) -> str:
-    """A time of the run, such as 45 s or 12:30."""
+    """Formats a time in the run, such as 45 s or 12:30."""
     whole = round(second)
     if whole < 120:
         return f"{whole} s"
@@ -89,7 +89,7 @@ def clock(second: float) -> str:
 
 
 def frame(axis: Axis, panel: Panel, name: str, unit: str) -> str:
-    """A panel's name, grid and scale."""
+    """Draws a panel's name, grid and scale."""
     parts = [tag("text", escaped(name), class_="name", x=0, y=panel.y + 11)]
     if unit:
         parts.append(tag("text", escaped(unit), class_="quiet", x=0, y=panel.y + 26))
@@ -106,7 +106,7 @@ def frame(axis: Axis, panel: Panel, name: str, unit: str) -> str:
 
 
 def area(axis: Axis, panel: Panel, points: Sequence[Point], class_: str) -> str:
-    """The room under a line; empty of nothing."""
+    """Draws the area under a line. Returns "" if there are no points."""
     if not points:
         return ""
     base = panel.y + panel.height
@@ -118,7 +118,7 @@ def area(axis: Axis, panel: Panel, points: Sequence[Point], class_: str) -> str:
 def line(
     axis: Axis, panel: Panel, points: Sequence[tuple[float, float | None]], class_: str
 ) -> str:
-    """A line that is broken where there is no value; a value alone is a dot."""
+    """Draws a line with gaps where values are None. An isolated value becomes a dot."""
     parts = []
     run: list[Point] = []
     for second, value in [*points, (0.0, None)]:
@@ -139,7 +139,7 @@ def _path(axis: Axis, panel: Panel, points: Iterable[Point]) -> str:
 
 
 def bar(axis: Axis, begin_s: float, end_s: float, y: float, height: float, **told: str) -> str:
-    """A rectangle from one second to another; `told` are its class_ and its title."""
+    """Draws a rectangle between two times. `told` may hold its `class_` and `title`."""
     x = axis.x(begin_s)
     width = max(1.5, axis.x(end_s) - x)
     title = told.pop("title", "")

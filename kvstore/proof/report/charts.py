@@ -1,4 +1,4 @@
-"""The chart of a run: faults, throughput, latency, errors, leaders and nodes over one time."""
+"""The chart of a run: faults, throughput, latency, errors, leaders and nodes on one time axis."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class _Paper:
 
 
 def run_chart(run: RunInfo, series: Series, events: Events) -> str:
-    """All of it as one SVG, to stand in a page with the report's style."""
+    """Returns the whole chart as one SVG, which relies on the report's style sheet."""
     paper = _Paper(Axis(max(run.length_s, 1e-9)), [])
     _faults(paper, run, events.faults)
     first_panel_y = paper.y
@@ -77,7 +77,7 @@ def _seconds(run: RunInfo, fault: Fault) -> tuple[float, float]:
 
 
 def _faults(paper: _Paper, run: RunInfo, faults: list[Fault]) -> None:
-    """A lane a kind."""
+    """Draws the faults, with one row per kind."""
     kinds = sorted({fault.kind for fault in faults})
     lanes = {kind: place for place, kind in enumerate(kinds[:_LANES_MAX])}
     for kind, lane in lanes.items():
@@ -111,7 +111,7 @@ def _told(run: RunInfo, fault: Fault) -> str:
 
 
 def _bands(axis: Axis, run: RunInfo, faults: list[Fault], top: float, bottom: float) -> str:
-    """The times of all faults, behind everything."""
+    """Draws a background band for the duration of each fault."""
     drawn = [_seconds(run, fault) for fault in faults[:FAULTS_DRAWN_MAX]]
     return tag(
         "g",
@@ -120,7 +120,7 @@ def _bands(axis: Axis, run: RunInfo, faults: list[Fault], top: float, bottom: fl
 
 
 def _points(series: Series, value: str) -> list[tuple[float, float | None]]:
-    """A figure of each bucket, at its middle."""
+    """Returns the attribute `value` of each bucket, at the bucket's midpoint."""
     return [
         ((place + 0.5) * series.width_s, getattr(bucket, value))
         for place, bucket in enumerate(series.buckets)
@@ -180,7 +180,7 @@ def _errors(paper: _Paper, series: Series) -> None:
 
 
 def _leaders(paper: _Paper, run: RunInfo, leaders: list[Leaders]) -> None:
-    """How many partitions each node led, on top of each other, and the moments of changes."""
+    """Draws a stacked area of the partitions that each node led, and marks the changes."""
     every = max(1, -(-len(leaders) // BUCKETS_MAX))
     shown = [*leaders[::every], *([leaders[-1]] if (len(leaders) - 1) % every else [])]
     nodes = sorted({*run.nodes, *(node for each in leaders for node in each.counts)})
@@ -204,7 +204,7 @@ def _leaders(paper: _Paper, run: RunInfo, leaders: list[Leaders]) -> None:
 
 
 def _changes(axis: Axis, run: RunInfo, leaders: list[Leaders], panel: Panel) -> list[str]:
-    """A mark for each moment at which partitions had changed their leaders."""
+    """Draws a mark at each time when partitions had changed their leader."""
     changed = [each for each in leaders if each.changes]
     every = max(1, -(-len(changed) // BUCKETS_MAX))
     marks = []
@@ -230,7 +230,7 @@ def _legend(nodes: list[str], y: float) -> str:
 
 
 def _nodes(paper: _Paper, run: RunInfo, events: Events) -> None:
-    """When each node was down or paused."""
+    """Draws the times when each node was down or paused."""
     names = sorted({*run.nodes, *(each.node for each in events.states)})[:_NODES_DRAWN_MAX]
     since: dict[str, tuple[str, float]] = dict.fromkeys(names, ("running", 0.0))
     lanes = {name: paper.y + place * _LANE for place, name in enumerate(names)}
@@ -267,7 +267,7 @@ def _time(axis: Axis, y: float) -> str:
 
 
 def _pointers(axis: Axis, series: Series, top: float, bottom: float) -> str:
-    """Nothing to see: says the figures of a moment to who points at it."""
+    """Draws invisible rectangles whose tooltips give the figures of each bucket."""
     parts = []
     for place, bucket in enumerate(series.buckets):
         begin_s = place * series.width_s

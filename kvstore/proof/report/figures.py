@@ -13,14 +13,14 @@ from kvstore.proof.judge.operation import Ending, Operation
 from kvstore.proof.report.run import NS_PER_S, Events, Fault, RunInfo
 
 BUCKETS_MAX: Final = 900
-"""Points that a chart has at most: longer runs get wider buckets of whole seconds."""
+"""The most points in a chart. Longer runs get wider buckets, of whole seconds."""
 
 _SECONDS_MIN: Final = 0.1
-"""Less than that is no rate."""
+"""The shortest bucket length that gives a meaningful rate."""
 
 
 def percentile(ordered: Sequence[float], share: float) -> float | None:
-    """By nearest rank, of values in order; None of none."""
+    """Returns the nearest-rank percentile of sorted values, or None if there are none."""
     if not ordered:
         return None
     return ordered[max(0, math.ceil(share * len(ordered)) - 1)]
@@ -28,30 +28,30 @@ def percentile(ordered: Sequence[float], share: float) -> float | None:
 
 @dataclass(slots=True)
 class Bucket:
-    """The operations that ended in some seconds."""
+    """The operations that ended in one interval."""
 
     seconds: float
-    """How many; the last one may be short."""
+    """The length of the interval. The last bucket may be shorter."""
     reads: int = 0
     writes: int = 0
-    """Of both those that succeeded."""
+    """`reads` and `writes` count only successful operations."""
     failed: int = 0
     unknown: int = 0
-    """By their beginning: they have no end."""
+    """Counted by start time, because these operations have no end."""
     p50_ms: float | None = None
-    """From invocation to return, of those that succeeded."""
+    """The median latency of the successful operations."""
     p99_ms: float | None = None
     errors: int = 0
 
     @property
     def ok_per_s(self) -> float:
-        """Successful operations a second."""
+        """Successful operations per second."""
         return (self.reads + self.writes) / self.seconds
 
 
 @dataclass(slots=True)
 class Series:
-    """Buckets of `width_s` seconds from the start of the run on."""
+    """Consecutive buckets of `width_s` seconds, from the start of the run."""
 
     width_s: int
     buckets: list[Bucket] = field(default_factory=list)
@@ -59,7 +59,7 @@ class Series:
 
 @dataclass(frozen=True, slots=True)
 class Latency:
-    """Of all that succeeded, in milliseconds."""
+    """The latency of all successful operations, in milliseconds."""
 
     p50_ms: float | None
     p99_ms: float | None
@@ -69,7 +69,10 @@ class Latency:
 def series_of(
     run: RunInfo, operations: Iterable[Operation], events: Events
 ) -> tuple[Series, Latency]:
-    """The run by time. What lies outside of it counts in the first or the last bucket."""
+    """Returns the time series and the overall latency of a run.
+
+    Anything outside the run counts in the first or last bucket.
+    """
     seconds = max(1, math.ceil(run.length_s))
     width_s = math.ceil(seconds / BUCKETS_MAX)
     count = math.ceil(seconds / width_s)
@@ -112,12 +115,12 @@ def series_of(
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """How soon writes of all partitions went on, over some faults; times in milliseconds."""
+    """How soon all partitions took writes again after a set of faults, in milliseconds."""
 
     kind: str
     faults: int
     recovered: int
-    """After their end, or, where that was not measured, after their beginning."""
+    """The number of faults with a measured recovery, from their end or from their start."""
     begin_p50_ms: float | None
     begin_p99_ms: float | None
     end_p50_ms: float | None
@@ -126,7 +129,7 @@ class Recovery:
 
 
 def recoveries_of(faults: Sequence[Fault]) -> list[Recovery]:
-    """Of each kind of fault, in order of their names; then of all together where that is more."""
+    """Returns the recovery of each kind of fault by name, plus a total if there are several."""
     kinds = sorted({fault.kind for fault in faults})
     found = [_recovery(kind, [each for each in faults if each.kind == kind]) for kind in kinds]
     return [*found, _recovery("all", faults)] if len(kinds) > 1 else found
@@ -149,7 +152,7 @@ def _recovery(kind: str, faults: Sequence[Fault]) -> Recovery:
 
 
 def errors_by_kind(events: Events) -> dict[str, int]:
-    """How often clients met each error; the most frequent first."""
+    """Returns how often clients got each error, most frequent first."""
     totals: dict[str, int] = {}
     for error in events.errors:
         totals[error.kind] = totals.get(error.kind, 0) + error.count
@@ -157,24 +160,24 @@ def errors_by_kind(events: Events) -> dict[str, int]:
 
 
 def reads_by_level(operations: Iterable[Operation]) -> dict[str, int]:
-    """How many reads of each level of consistency were answered; the most frequent first."""
+    """Returns the number of successful reads per consistency level, most frequent first."""
     levels = Counter([each.level for each in operations if each.is_read and each.is_ok])
     return dict(sorted(levels.items(), key=lambda item: (-item[1], item[0])))
 
 
 def leader_changes(events: Events) -> int:
-    """Partitions that changed their leader, added up over the run."""
+    """Returns the total number of leader changes in the run."""
     return sum([each.changes for each in events.leaders])
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """All that the page shows of a run."""
+    """Everything that the page shows about a run."""
 
     run: RunInfo
     events: Events
     series: Series
     latency: Latency
     reads: dict[str, int]
-    """That were answered, by level of consistency."""
+    """Successful reads, by consistency level."""
     judgement: Judgement

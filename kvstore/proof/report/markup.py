@@ -1,4 +1,4 @@
-"""HTML and SVG as text: escaped elements, tables, and figures as people read them."""
+"""HTML and SVG as text: escaped elements, tables, and readable numbers."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ _VERDICTS: Final = frozenset(ruling.value for ruling in Ruling)
 
 
 def escaped(text: object) -> str:
-    """`text` as it may stand between tags and in attributes; what XML cannot hold is U+FFFD."""
+    """Escapes `text` for content and attributes. Characters invalid in XML become U+FFFD."""
     return html.escape(_NOT_IN_XML.sub("\ufffd", str(text)))
 
 
 def tag(name: str, *content: str, **attributes: object) -> str:
-    """An element. `content` is markup: what comes from outside is `escaped` before.
+    """Returns an element. `content` is markup, so untrusted text must be `escaped` first.
 
-    Attributes are escaped here. An underscore in their names stands for a hyphen, one at the end
-    says nothing, and those that are None are left out; numbers are rounded to a tenth.
+    Attributes are escaped here. In their names, underscores become hyphens and a trailing
+    underscore is dropped. Attributes that are None are omitted, and floats are rounded to a tenth.
     """
     parts = [name]
     for key, value in attributes.items():
@@ -38,7 +38,7 @@ def tag(name: str, *content: str, **attributes: object) -> str:
 
 
 def titled(name: str, title: str, *content: str, **attributes: object) -> str:
-    """An element that says `title` when it is pointed at."""
+    """Returns an element with `title` as its tooltip."""
     return tag(name, tag("title", escaped(title)), *content, **attributes)
 
 
@@ -49,8 +49,10 @@ def table(
     class_: str | None = None,
     last: str | None = None,
 ) -> str:
-    """Columns whose names begin with # hold numbers. Cells that are a verdict are coloured; `last`
-    is the class of the last row."""
+    """Returns an HTML table. Columns whose names begin with # hold numbers.
+
+    Cells that hold a verdict are coloured. `last` is the CSS class of the last row.
+    """
     numbers = [name.startswith("#") for name in columns]
     head = [
         tag("th", escaped(name.lstrip("#")), class_="number" if is_number else None, scope="col")
@@ -76,17 +78,17 @@ def _cell_class(cell: str, class_: str | None) -> str | None:
 
 
 def clipped(text: str, most: int = _TEXT_MAX) -> str:
-    """`text`, or its beginning."""
+    """Truncates `text` to at most `most` characters."""
     return text if len(text) <= most else text[: most - 1] + "…"
 
 
 def count(number: int, noun: str) -> str:
-    """Such as 1 fault and 2,000 faults."""
+    """Formats a count with its noun, such as "1 fault" or "2,000 faults"."""
     return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"
 
 
 def duration(seconds: float) -> str:
-    """A length of time for people."""
+    """Formats a duration, such as "45 s" or "3 min 20 s"."""
     if seconds < 120:
         return f"{seconds:.0f} s"
     minutes, rest = divmod(round(seconds), 60)
@@ -96,17 +98,17 @@ def duration(seconds: float) -> str:
 
 
 def milliseconds(value: float | None) -> str:
-    """A number of milliseconds for people."""
+    """Formats milliseconds, switching to seconds from 1,000 on."""
     if value is None:
         return "–"
     return f"{value / 1000:.2f} s" if value >= 1000 else f"{value:.3g} ms"
 
 
 def timeouts(run: RunInfo, value_ms: float | None) -> str:
-    """A time as a multiple of the run's election timeout."""
+    """Formats a time as a multiple of the run's election timeout."""
     return "–" if value_ms is None else f"{value_ms / run.election_timeout_ms:.1f}×"
 
 
 def both(run: RunInfo, value_ms: float | None) -> str:
-    """A time in milliseconds and in election timeouts."""
+    """Formats a time in both milliseconds and election timeouts."""
     return "–" if value_ms is None else f"{milliseconds(value_ms)} ({timeouts(run, value_ms)})"

@@ -1,4 +1,4 @@
-"""The top of the page: the verdict, the figures that matter, and what shows a broken promise."""
+"""The top of the page: the verdict, the key figures, and the counterexamples."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _HEADLINES: Final = {
 
 
 def header(found: Found) -> str:
-    """The verdict in large, with the figures that matter."""
+    """Renders the verdict as the headline, with the key figures."""
     run, judgement = found.run, found.judgement
     verdict = judgement.verdict
     kinds = sorted({fault.kind for fault in found.events.faults})
@@ -107,7 +107,7 @@ def _figures(found: Found) -> str:
 
 
 def counterexamples(judgement: Judgement) -> str:
-    """The operations that show a broken promise; nothing where none is broken."""
+    """Renders the operations that prove broken promises, or "" if there are none."""
     if not judgement.findings:
         return ""
     shown = judgement.findings[:_FINDINGS_MAX]
@@ -151,7 +151,7 @@ def _counterexample(number: int, finding: Finding) -> str:
 
 
 def open_questions(judgement: Judgement) -> str:
-    """Objects that were not decided, and assumptions."""
+    """Renders the undecided objects and the judge's assumptions."""
     if not judgement.undecided and not judgement.notes:
         return ""
     lines = [f"undecided: {each.text()}" for each in judgement.undecided[:_LISTED_MAX]]

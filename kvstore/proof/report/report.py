@@ -1,4 +1,4 @@
-"""Judges a chaos run and writes what people and scripts see of it."""
+"""Judges a chaos run, and writes its HTML report and its JSON verdict."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _NO_LIMITS: Final = Limits()
 _STYLE_FILE: Final = Path(__file__).with_name("style.css")
 
 _FORMAT: Final = 1
-"""Of verdict.json (docs/format-chaos-run.md)."""
+"""The format version of verdict.json (docs/format-chaos-run.md)."""
 
 
 def write_report(
@@ -40,11 +40,10 @@ def write_report(
     bank_total: int | None = None,
     progress: Progress | None = None,
 ) -> Judgement:
-    """Judges the run in `directory`, and writes report.html and verdict.json beside it; old ones
-    are replaced, each whole or not at all.
+    """Judges the run in `directory`, and atomically replaces its report.html and verdict.json.
 
-    `bank_total` goes before what run.json says. Raises ConfigurationError for a run that cannot be
-    read or judged, and OSError.
+    `bank_total` overrides the value in run.json. Raises OSError, or ConfigurationError for a run
+    that cannot be read or judged.
     """
     run, events = read_run(directory), read_events(directory)
     history = History.read(directory / HISTORY_NAME)
@@ -66,8 +65,10 @@ def write_report(
 
 
 def _without_end(run: RunInfo, history: History) -> RunInfo:
-    """`run` as long as its history: what run.json says of a run that was killed is from its
-    beginning. Says so in `history`, as operations that were under way stand nowhere."""
+    """Extends a killed run to the end of its history, since its run.json dates from the start.
+
+    Also marks `history` as incomplete, because operations in flight were never recorded.
+    """
     last_ns = max([each.returned_ns or each.invoked_ns for each in history.operations], default=0)
     if not run.interrupted or last_ns <= run.ended_ns:
         return run
@@ -76,14 +77,14 @@ def _without_end(run: RunInfo, history: History) -> RunInfo:
 
 
 def _replace(path: Path, content: str) -> None:
-    """Readers see the old content or the new one, whole."""
+    """Replaces the file atomically, so that readers never see partial content."""
     unfinished = path.with_name(path.name + ".new")
     unfinished.write_text(content, encoding="utf-8", errors="replace", newline="\n")
     os.replace(unfinished, path)
 
 
 def verdict_record(found: Found) -> dict[str, object]:
-    """The object in verdict.json."""
+    """Returns the object in verdict.json."""
     run, events, latency, buckets = found.run, found.events, found.latency, found.series.buckets
     ok = sum([bucket.reads + bucket.writes for bucket in buckets])
     return {
@@ -122,7 +123,7 @@ def verdict_record(found: Found) -> dict[str, object]:
 
 
 def report_page(found: Found) -> str:
-    """The page."""
+    """Renders the whole HTML page."""
     title = f"kvstore chaos: {found.judgement.verdict.value}, seed {found.run.seed}"
     sections = [
         header(found),

@@ -21,7 +21,7 @@ HISTORY_NAME: Final = "history.jsonl"
 
 _FORMAT: Final = 1
 _BYTES_MAX: Final = 1 << 20
-"""Of run.json."""
+"""The maximum size of run.json."""
 _STATES: Final = ("running", "down", "paused")
 NS_PER_S: Final = 1_000_000_000
 
@@ -31,7 +31,7 @@ class RunInfo:
     """The content of run.json."""
 
     command: tuple[str, ...]
-    """Repeats the run."""
+    """The command line that repeats the run."""
     version: str
     seed: int
     target: str
@@ -39,28 +39,28 @@ class RunInfo:
     faults: tuple[str, ...]
     clients: int
     duration_s: float
-    """Asked for; it may have been interrupted earlier."""
+    """The requested duration. The run may have been interrupted earlier."""
     election_timeout_ms: int
     nodes: tuple[str, ...]
     started_ns: int
     ended_ns: int
     interrupted: bool
     bank_total: int | None
-    """The sum of the accounts of each bank, if that is told."""
+    """The total of each bank's accounts, if known."""
 
     @property
     def length_s(self) -> float:
-        """How long it was."""
+        """The actual duration of the run."""
         return (self.ended_ns - self.started_ns) / NS_PER_S
 
     def second_of(self, at_ns: int) -> float:
-        """`at_ns` in seconds since the start."""
+        """Converts `at_ns` to seconds since the start of the run."""
         return (at_ns - self.started_ns) / NS_PER_S
 
 
 @dataclass(slots=True)
 class Fault:
-    """Something that was done to the cluster."""
+    """A fault that was injected into the cluster."""
 
     id: int
     kind: str
@@ -68,36 +68,35 @@ class Fault:
     detail: str
     begin_ns: int
     end_ns: int | None = None
-    """None: it had not ended when the run did."""
+    """None if the fault was still active when the run ended."""
     after_begin_ms: float | None = None
-    """Until writes of all partitions had resumed; None: not seen."""
+    """The time until all partitions took writes again, or None if that was not observed."""
     after_end_ms: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Leaders:
-    """Which node led how many partitions from then on."""
+    """How many partitions each node led from `at_ns` on."""
 
     at_ns: int
     counts: dict[str, int]
     changes: int
-    """Partitions that had changed their leader since the last time; where that is not told, so many
-    as must have."""
+    """The leader changes since the previous event or, if not recorded, a lower bound."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeState:
-    """The state of a node's process from then on."""
+    """The state of a node's process from `at_ns` on."""
 
     at_ns: int
     node: str
     state: str
-    """running, down or paused."""
+    """One of running, down and paused."""
 
 
 @dataclass(frozen=True, slots=True)
 class Errors:
-    """How often clients met an error in the second from then on."""
+    """How often clients got one kind of error in the second from `at_ns` on."""
 
     at_ns: int
     kind: str
@@ -106,18 +105,18 @@ class Errors:
 
 @dataclass(slots=True)
 class Events:
-    """The content of events.jsonl, each kind by time."""
+    """The content of events.jsonl, with each kind of event sorted by time."""
 
     faults: list[Fault] = field(default_factory=list)
     leaders: list[Leaders] = field(default_factory=list)
     states: list[NodeState] = field(default_factory=list)
     errors: list[Errors] = field(default_factory=list)
     violations: list[Finding] = field(default_factory=list)
-    """Answers that break a promise by themselves, whatever the history is."""
+    """Single responses that break a promise, whatever the rest of the history is."""
 
 
 def read_run(directory: Path) -> RunInfo:
-    """Reads run.json; raises ConfigurationError that names file, field and value, and OSError."""
+    """Reads run.json. Raises OSError, or ConfigurationError naming the file, field and value."""
     path = directory / RUN_NAME
     if not path.exists():
         raise ConfigurationError(
@@ -161,7 +160,7 @@ def _run_info(record: Record) -> RunInfo:
 
 
 def read_events(directory: Path) -> Events:
-    """Reads events.jsonl; one that is not there has none. Raises as `read_run` does."""
+    """Reads events.jsonl, if it exists. Raises OSError or ConfigurationError."""
     path = directory / EVENTS_NAME
     if not path.exists():
         return Events()
@@ -170,8 +169,10 @@ def read_events(directory: Path) -> Events:
 
 
 def parse_events(lines: Iterable[str | bytes], name: str, *, may_be_torn: bool = False) -> Events:
-    """Reads lines of JSON. Blank ones, and events that this version does not know, are passed
-    over; so is, with `may_be_torn`, a last line without an end that is no event."""
+    """Parses JSON lines, ignoring blank lines and unknown kinds of event.
+
+    With `may_be_torn`, an invalid last line without a line ending is ignored too.
+    """
     reader = _Reader()
     for number, line in enumerate(lines, 1):
         if line.isspace():
@@ -186,7 +187,7 @@ def parse_events(lines: Iterable[str | bytes], name: str, *, may_be_torn: bool =
 
 
 class _Reader:
-    """Puts the events of faults together."""
+    """Collects events, and joins those that belong to the same fault."""
 
     def __init__(self) -> None:
         self._events = Events()
@@ -250,7 +251,7 @@ class _Reader:
             fault.after_end_ms = after_ms
 
     def finish(self) -> Events:
-        """All of them by time."""
+        """Returns all events, sorted by time."""
         events = self._events
         events.faults.sort(key=lambda each: each.begin_ns)
         events.leaders.sort(key=lambda each: each.at_ns)

@@ -1,4 +1,4 @@
-"""The rest of the page: the run over time, recovery, promises, errors, and how to run it again."""
+"""The rest of the page: timeline, recovery, promises, errors, and how to repeat the run."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _KEYS: Final = (
 
 
 def timeline(found: Found) -> str:
-    """The run over time."""
+    """Renders the chart of the run over time."""
     keys = [
         tag("span", f'<i style="background:var(--{colour})"></i>', escaped(name))
         for colour, name in _KEYS
@@ -46,7 +46,7 @@ def timeline(found: Found) -> str:
 
 
 def recovery(found: Found) -> str:
-    """How soon writes went on, by kind of fault and for each."""
+    """Renders the recovery times, by kind of fault and for each fault."""
     run, faults = found.run, found.events.faults
     if not faults:
         return ""
@@ -106,7 +106,7 @@ def _fault_row(run: RunInfo, fault: Fault) -> tuple[str, ...]:
 
 
 def promises(judgement: Judgement) -> str:
-    """The promises that were judged, each with its figures."""
+    """Renders the promises that were judged, with their figures."""
     columns = ("promise", "verdict", "#objects", "#operations", "#violations", "#undecided")
     rows = [
         (
@@ -130,7 +130,7 @@ def promises(judgement: Judgement) -> str:
 
 
 def errors(found: Found) -> str:
-    """The errors that clients met, by kind."""
+    """Renders the errors that clients got, by kind."""
     counts = errors_by_kind(found.events)
     parts = [tag("h2", "Errors that clients met")]
     if not counts:
@@ -156,7 +156,7 @@ def errors(found: Found) -> str:
 
 
 def repeat(run: RunInfo) -> str:
-    """The command that repeats the run, and its settings."""
+    """Renders the command that repeats the run, and its settings."""
     rows = [
         ("seed", str(run.seed)),
         ("version", run.version),

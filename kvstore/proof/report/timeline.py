@@ -1,7 +1,7 @@
-"""Operations as a drawing: a row a client, a bar an operation, as one SVG without anything else.
+"""Draws operations as a standalone SVG, with a row per client and a bar per operation.
 
-Time runs in order but not to scale: between two moments at which something began or ended there is
-room for both to be told apart, and each bar has room for its label.
+Time is in order but not to scale: all starts and ends are far enough apart to be distinguished, and
+each bar has space for its label.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from kvstore.proof.judge.operation import Ending, Operation
 from kvstore.proof.report.markup import escaped, tag, titled
 
 OPERATIONS_MAX: Final = 60
-"""More cannot be read; the first ones are drawn."""
+"""Only this many operations are drawn, because more would be unreadable."""
 
 _LEFT: Final = 84.0
 _TOP: Final = 58.0
 _ROW: Final = 46.0
 _BAR: Final = 14.0
 _CHARACTER: Final = 6.7
-"""The width of one in the labels' font."""
+"""The width of one character in the labels' font."""
 _LABEL_CHARACTERS_MAX: Final = 44
 _GAP_MIN: Final = 24.0
 _GAP_MAX: Final = 110.0
 _TIME_ROOM: Final = 90.0
-"""For the last moment's time."""
+"""The space for the last time label."""
 
 _STYLE: Final = """
 .kv-timeline{--kv-back:#ffffff;--kv-ink:#1b2430;--kv-soft:#67717f;--kv-line:#e3e7ec;
@@ -58,10 +58,10 @@ def timeline_svg(
     until_ns: int | None = None,
     name: str = "timeline",
 ) -> str:
-    """A drawing of `operations`; what returned after `until_ns` is drawn as not yet answered, and
-    what returned then is marked.
+    """Returns an SVG drawing of `operations`.
 
-    `name` tells the drawings of one page apart.
+    Operations that returned after `until_ns` are drawn as pending, and those that returned exactly
+    then are highlighted. `name` must be unique among the drawings on one page.
     """
     by_time = sorted(operations, key=lambda each: each.invoked_ns)
     left_out = len(by_time) - OPERATIONS_MAX
@@ -91,14 +91,14 @@ class _Timeline:
         self._right = max([*room, (self._x[-1] if self._x else _LEFT) + _TIME_ROOM])
 
     def _end_ns(self, operation: Operation) -> int | None:
-        """When it ended, as far as that counts here."""
+        """Returns the end time, or None if the operation is drawn as pending."""
         end_ns, until_ns = operation.returned_ns, self._until_ns
         if end_ns is not None and until_ns is not None and end_ns > until_ns:
             return None
         return end_ns
 
     def _make_rows(self, operations: list[Operation]) -> list[_Row]:
-        """One for each client, and more for one that does several things at once."""
+        """Assigns a row to each client, and extra rows for its concurrent operations."""
         rows: list[_Row] = []
         for client in sorted({each.client for each in operations}):
             own: list[_Row] = []
@@ -118,7 +118,7 @@ class _Timeline:
         return end_ns is not None and end_ns <= operation.invoked_ns
 
     def _make_room(self) -> list[float]:
-        """The x of each moment."""
+        """Returns the x coordinate of each moment."""
         steps = [max(1, later - earlier) for earlier, later in pairwise(self._moments)]
         shortest = min(steps, default=1)
         gaps = [min(_GAP_MAX, _GAP_MIN + 16 * math.log10(step / shortest)) for step in steps]
@@ -148,10 +148,10 @@ class _Timeline:
     def _label_width(self, operation: Operation) -> float:
         return len(self._label(operation)) * _CHARACTER + 12
 
-    # What is drawn
+    # Drawing
 
     def draw(self, title: str, left_out: int) -> str:
-        """The whole SVG."""
+        """Returns the whole SVG."""
         height = _TOP + _ROW * len(self._rows) + 28
         legend = "from invocation to return, in order but not to scale; what fades has no answer"
         if left_out:
@@ -176,7 +176,7 @@ class _Timeline:
         )
 
     def _gradients(self) -> str:
-        """For bars without an end."""
+        """Defines the gradients that fade out the bars of pending operations."""
         stops = [
             tag(
                 "linearGradient",
@@ -189,7 +189,7 @@ class _Timeline:
         return tag("defs", *stops)
 
     def _axis(self, bottom: float) -> list[str]:
-        """A line at each moment, and its time where there is room for it."""
+        """Draws a line at each moment, labelled with its time where there is space."""
         parts = []
         free_from = 0.0
         for moment, x in zip(self._moments, self._x, strict=True):
@@ -241,7 +241,7 @@ def _class_of(operation: Operation) -> str:
 
 
 def _in_full(operation: Operation) -> str:
-    """All that is known of it, for who points at it."""
+    """Returns the tooltip of an operation, with all of its details."""
     returned_ns = operation.returned_ns
     told = "never answered" if returned_ns is None else f"returned at {returned_ns} ns"
     parts = [

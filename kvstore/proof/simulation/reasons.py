@@ -101,9 +101,7 @@ class Leadership:
         )
 
     def _supports(self, voter: SimulatedNode, leader: SimulatedNode, since_ns: int) -> bool:
-        """Returns whether `voter` is running, is connected to the leader, and has a responsive
-        disk.
-        """
+        """Returns whether `voter` runs, reaches the leader, and has a responsive disk."""
         network = self._cluster.network
         return (
             voter.is_up

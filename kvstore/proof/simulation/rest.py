@@ -76,9 +76,7 @@ class Rest:
         yield from self._strays(cluster_map, there)
 
     def _may_wait(self, cluster_map: ClusterMap, there: set[str]) -> bool:
-        """Returns whether too few nodes are up, a partition is lost, or several nodes are
-        silent.
-        """
+        """Returns whether too few nodes are up, a partition is lost, or several are silent."""
         active = [node for node in cluster_map.nodes if not node.is_draining]
         missed = [
             node

@@ -79,9 +79,7 @@ class Soundness:
         )
 
     def may_drain(self, name: str) -> bool:
-        """Returns whether the remaining nodes keep a majority, even if all damage so far is
-        found.
-        """
+        """Returns whether the other nodes keep a majority, even if all damage is detected."""
         unsound = self.unsound()
         return not self.rebuilding or _is_majority_left(self._staying_names - {name}, unsound)
 
@@ -127,9 +125,7 @@ class Soundness:
         )
 
     def can_be_rebuilt(self, name: str) -> bool:
-        """Returns whether all partitions of the node have a majority, so that it must be
-        rebuilt.
-        """
+        """Returns whether the node must be rebuilt, as all its partitions have a majority."""
         cluster_map = self._cluster.newest_map()
         info = None if cluster_map is None else cluster_map.node(NodeId(name))
         if cluster_map is None or info is None or self._cluster.machines[name].state is State.LOST:
@@ -170,9 +166,7 @@ class Soundness:
         return True
 
     def _is_rebuilt(self, node: SimulatedNode) -> bool:
-        """Returns whether the leaders count a new incarnation of `node` as a voter in its
-        groups.
-        """
+        """Returns whether a new incarnation of `node` votes in its groups, per their leaders."""
         cluster_map = self._cluster.newest_map()
         info = None if cluster_map is None else cluster_map.node(NodeId(node.name))
         if info is None or cluster_map is None or not node.is_up or node.is_rotten:
@@ -239,9 +233,7 @@ class Soundness:
         return served
 
     def moving(self, healthy: Iterable[str]) -> list[PartitionId]:
-        """Returns the partitions still moving, although all nodes involved are healthy and
-        sound.
-        """
+        """Returns the partitions still moving, although all nodes involved are sound."""
         cluster_map = self._cluster.newest_map()
         if cluster_map is None:
             return []

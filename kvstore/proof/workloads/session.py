@@ -61,9 +61,7 @@ class Journal(ABC):
         self._last_ns = 0
 
     def now_ns(self) -> int:
-        """Returns the current time, strictly increasing so that the order of events is
-        preserved.
-        """
+        """Returns the current time, strictly increasing so that events keep their order."""
         self._last_ns = max(self._last_ns + 1, self._clock_ns())
         return self._last_ns
 

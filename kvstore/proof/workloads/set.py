@@ -22,9 +22,7 @@ class Sets(Workload):
     def __init__(self, prefix: bytes) -> None:
         super().__init__(prefix)
         self._removable: list[tuple[bytes, bytes]] = []
-        """The (set, element) pairs that were certainly added, and that nobody has tried to
-        remove.
-        """
+        """The (set, element) pairs that were certainly added, with no removal attempted."""
 
     async def step(self, session: Session, random: Random) -> None:
         """Reads a set, or adds or removes one element."""

@@ -27,9 +27,7 @@ class Tokens(Workload):
     objects = 2
 
     async def step(self, session: Session, random: Random) -> None:
-        """Hands the session to another client and back, or checks that a forged token is
-        refused.
-        """
+        """Hands the session to another client and back, or tries a forged token."""
         key = self.draw_object(random)
         if random.random() < 0.2:
             await _forge(session, random)

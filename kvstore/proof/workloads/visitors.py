@@ -147,7 +147,7 @@ async def visit(
     if may and told:
         raise Violation(INVARIANT, f"{visitor.name} may use its keys, and is refused {ago}: {told}")
     if not may and not told:
-        # A node that is cut off keeps serving session reads, with the permissions it knows.
+        # A node that is cut off keeps serving session reads of old data, and may serve writes too.
         if level is not Consistency.LINEARIZABLE or not reaches(receipts[-1].node, since_s):
             return
         detail = f"{visitor.name} was shut out, and {receipts[-1].node} serves it {ago}"

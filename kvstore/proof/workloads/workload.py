@@ -54,9 +54,7 @@ class Workload(ABC):
 
     @staticmethod
     async def at_once(random: Random, operate: Callable[[], Awaitable[None]]) -> None:
-        """Runs `operate`, usually several times at once: transactions must overlap to prove
-        much.
-        """
+        """Runs `operate`, usually several times at once, so that transactions overlap."""
 
         async def ended() -> KVStoreError | None:
             try:

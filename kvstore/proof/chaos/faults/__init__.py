@@ -1,4 +1,7 @@
-"""The faults, a small class each, and how people choose among them."""
+"""The chaos faults, one small class each, and their selection by name.
+
+Begin with `fault.py`, the base class.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from kvstore.spelling.values import split_list
 
 
 def kinds_named(text: str) -> tuple[type[Fault], ...]:
-    """The kinds in "kill,pause"; "none" for none. Raises ConfigurationError for an unknown one."""
+    """Parses a list such as "kill,pause", or "none". Raises ConfigurationError if unknown."""
     if text == "none":
         return ()
     names = dict.fromkeys(split_list(text))
@@ -29,9 +32,9 @@ def kinds_named(text: str) -> tuple[type[Fault], ...]:
 
 
 def chosen_kinds(target: Target, asked: Sequence[type[Fault]] | None) -> tuple[type[Fault], ...]:
-    """The kinds to make: those asked for, or, None, all that `target` allows.
+    """Returns the kinds to inject: `asked` or, if that is None, all that `target` allows.
 
-    Raises ConfigurationError for the first one asked for that cannot be made there.
+    Raises ConfigurationError for the first requested kind that `target` does not allow.
     """
     if asked is None:
         return tuple([kind for kind in FAULTS.values() if _refusal(target, kind) is None])

@@ -1,4 +1,4 @@
-"""The base of all faults."""
+"""The base class of all chaos faults."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ class Round:
     number: int
     kind: type[Fault]
     nodes: tuple[str, ...]
-    """In an order that was drawn: faults take as many as they need, from the first on."""
+    """All nodes in random order. A fault takes as many as it needs from the front."""
     hold_s: float
-    """How long it stays."""
+    """How long the fault lasts."""
     calm_s: float
-    """How long the cluster is left alone before it."""
+    """How long the cluster is left alone before the fault."""
     strength: float
-    """0 to 1: how hard it strikes, where that varies."""
+    """The intensity from 0 to 1, for faults that have one."""
 
 
 @dataclass(frozen=True, slots=True)
 class Begun:
-    """The nodes that a fault met, and what it did to them."""
+    """The nodes that a fault hit, and a description of what it did."""
 
     targets: tuple[str, ...]
     detail: str
@@ -39,16 +39,16 @@ class Begun:
 
 @dataclass(frozen=True, slots=True)
 class Scene:
-    """Where a fault happens, and what was drawn for it."""
+    """The cluster on which a fault acts, and the round that was drawn for it."""
 
     target: Target
     round: Round
     leading: Callable[[], Awaitable[str | None]]
-    """Gives the node that leads most partitions now; None: nobody says that it leads."""
+    """Returns the node that leads the most partitions, or None if there is no leader."""
     whole: Callable[[], Awaitable[None]]
-    """Returns when all nodes serve and have what they missed; raises Unavailable."""
+    """Waits until all nodes serve and have caught up. Raises Unavailable on a timeout."""
     note: Callable[[str, NodeState], None]
-    """Takes down the state of a node."""
+    """Records the state of a node."""
 
     @property
     def mesh(self) -> Mesh:
@@ -60,16 +60,16 @@ class Scene:
 
 
 class Fault(ABC):
-    """One fault: begun once, then healed once, even when it was begun only in part.
+    """One fault. It is begun once and healed once, even if `begin` failed halfway.
 
-    A subclass with a `name` is known by it to `--faults` and to events.jsonl.
+    A subclass that defines `name` is registered under it for `--faults` and events.jsonl.
     """
 
     name: ClassVar[str]
     breaks: ClassVar[Part]
     nodes_min: ClassVar[int] = 1
     hold_s: ClassVar[tuple[float, float]] = (1.5, 5.0)
-    """The shortest and the longest time that it stays."""
+    """The minimum and maximum duration."""
     is_over_once_begun: ClassVar[bool] = False
 
     def __init_subclass__(cls) -> None:
@@ -83,17 +83,17 @@ class Fault(ABC):
 
     @classmethod
     def draw_hold_s(cls, random: Random, election_timeout_s: float) -> float:
-        """How long one of them stays."""
+        """Draws the duration of one fault of this kind."""
         return random.uniform(*cls.hold_s)
 
     @abstractmethod
     async def begin(self) -> Begun:
-        """Returns when it is on."""
+        """Injects the fault, and returns once it is in effect."""
 
     @abstractmethod
     async def heal(self) -> None:
-        """Undoes it; the cluster may need longer to be whole again."""
+        """Undoes the fault. The cluster may need longer to recover."""
 
 
 FAULTS: Final[dict[str, type[Fault]]] = {}
-"""By name, as far as their modules are imported."""
+"""The kinds of fault by name, from all modules imported so far."""

@@ -1,4 +1,4 @@
-"""Disks fill up, and clocks go wrong."""
+"""Faults of machines: full disks and wrong clocks."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kvstore.proof.chaos.target import ClockMove, Part
 
 
 class DiskFull(Fault):
-    """The disk of a node has no room."""
+    """A node's disk is full."""
 
     name = "disk-full"
     breaks = Part.DISKS
@@ -18,21 +18,21 @@ class DiskFull(Fault):
     _victim: str | None = None
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Fills the disk of one node."""
         self._victim = victim = self.round.nodes[0]
         await self.target.fill_disk(victim)
         return Begun((victim,), "not a byte is left")
 
     async def heal(self) -> None:
-        """See Fault."""
+        """Frees the space again."""
         if self._victim is not None:
             await self.target.make_room(self._victim)
 
 
 class MovedClocks(Fault):
-    """The clocks of one node, or of all, jump or run at another rate.
+    """The clocks of one or all nodes jump or run at a different rate.
 
-    `heal` sets their rate and the wall clock right. The monotonic clock stays ahead.
+    `heal` restores the rate and the wall clock. The monotonic clock stays ahead.
     """
 
     name = "clock"
@@ -40,7 +40,7 @@ class MovedClocks(Fault):
     _victims: tuple[str, ...] = ()
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Moves the clocks of one node, or sometimes of all."""
         random = Random(self.round.strength)
         nodes = self.round.nodes
         self._victims = victims = nodes if random.random() < 0.3 else nodes[:1]
@@ -52,20 +52,23 @@ class MovedClocks(Fault):
         return Begun(victims, "; ".join(told))
 
     async def heal(self) -> None:
-        """See Fault."""
+        """Restores the clock rates and the wall clocks."""
         for node in self._victims:
             await self.target.move_clocks(node, ClockMove())
 
 
 def draw_move(random: Random, election_timeout_s: float) -> ClockMove:
-    """A jump of the monotonic clock, by two election timeouts to five minutes, or another rate,
-    half as fast to twice as fast. Half of the time the wall clock jumps, too, up to a day."""
+    """Draws a jump of the monotonic clock or a new rate, and half the time a wall clock jump.
+
+    Monotonic jumps range from two election timeouts to five minutes, rates from 0.5 to 2, and wall
+    clock jumps up to about a day.
+    """
     ahead_s, rate, wall_s = 0.0, 1.0, 0.0
     if random.random() < 0.5:
         ahead_s = _log_uniform(random, 2.0 * election_timeout_s, 300.0)
     else:
-        # No promise of a node rests on the rates of two clocks: leases for reads, which would need
-        # that, are off (cluster/raft/lease.py).
+        # No guarantee depends on relative clock rates, because lease reads, which would, are off
+        # (cluster/raft/lease.py).
         rate = 2.0 ** random.uniform(-1.0, 1.0)
     if random.random() < 0.5:
         wall_s = random.choice((-1, 1)) * _log_uniform(random, 1.0, 100_000.0)

@@ -1,4 +1,4 @@
-"""Nodes do not hear each other, or hear each other late, little or with interruptions."""
+"""Network faults: partitions, slow links and broken connections."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ _RESET_EVERY_S: Final = (0.05, 0.5)
 
 
 class _Cut(Fault):
-    """Cuts some directions between nodes."""
+    """The base of faults that cut or slow some directions between nodes."""
 
     breaks = Part.LINKS
     nodes_min = 2
 
     async def heal(self) -> None:
-        """See Fault."""
+        """Restores all directions."""
         await self.scene.mesh.clear()
 
 
 class Partition(_Cut):
-    """A majority and a minority do not hear each other. Clients reach both."""
+    """The network splits into a majority and a minority. Clients reach both."""
 
     name = "partition"
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Cuts all links between a minority and the other nodes."""
         nodes = self.round.nodes
         count = max(1, round(self.round.strength * ((len(nodes) - 1) // 2)))
         few, many = nodes[:count], nodes[count:]
@@ -44,12 +44,12 @@ class Partition(_Cut):
 
 
 class OneWay(_Cut):
-    """One node hears another, or all others, and is not heard by them."""
+    """One node receives from one or all others, but its own traffic does not reach them."""
 
     name = "one-way"
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Cuts one node's outgoing direction to one or all peers."""
         mute, *others = self.round.nodes
         deaf = others if self.round.strength < 0.5 else others[:1]
         await self.scene.mesh.cut([(mute, other) for other in deaf])
@@ -57,7 +57,7 @@ class OneWay(_Cut):
 
 
 class Isolate(Fault):
-    """One node hears nobody and is heard by nobody, clients included."""
+    """One node is cut off from all other nodes and from the clients."""
 
     name = "isolate"
     breaks = Part.PLUGS
@@ -65,25 +65,25 @@ class Isolate(Fault):
     _victim: str | None = None
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Disconnects one node."""
         self._victim = victim = self.round.nodes[0]
         await self.target.cut_off(victim)
         return Begun((victim,), "from the other nodes and from the clients")
 
     async def heal(self) -> None:
-        """See Fault."""
+        """Reconnects the node."""
         if self._victim is not None:
             await self.target.connect(self._victim)
 
 
 class Bridge(_Cut):
-    """Two halves do not hear each other; one node hears both."""
+    """Two halves of the cluster cannot reach each other, but one node reaches both."""
 
     name = "bridge"
     nodes_min = 3
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Cuts the links between the two halves."""
         bridge, *others = self.round.nodes
         one, other = others[: len(others) // 2], others[len(others) // 2 :]
         pairs = [pair for sided in product(one, other) for pair in both_ways(*sided)]
@@ -93,13 +93,13 @@ class Bridge(_Cut):
 
 
 class Slow(_Cut):
-    """All that a node says and hears is late, and only a little of it comes through."""
+    """All traffic between one node and its peers is delayed and throttled."""
 
     name = "slow"
     breaks = Part.SPEED
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Slows one node's links, according to the round's strength."""
         victim, *others = self.round.nodes
         strength = self.round.strength
         delay_s = _DELAY_S[0] + strength * (_DELAY_S[1] - _DELAY_S[0])
@@ -111,7 +111,7 @@ class Slow(_Cut):
 
 
 class Drop(Fault):
-    """Connections between nodes break, again and again."""
+    """Connections between nodes, and from clients, are reset repeatedly."""
 
     name = "drop"
     breaks = Part.LINKS
@@ -119,7 +119,7 @@ class Drop(Fault):
     _task: asyncio.Task[None] | None = None
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Starts resetting the connections of random pairs."""
         random = Random(self.round.strength)
         longest_s = _RESET_EVERY_S[1] * max(0.2, self.round.strength)
         self._task = asyncio.create_task(self._reset(random, longest_s))
@@ -127,7 +127,7 @@ class Drop(Fault):
         return Begun(self.round.nodes, detail)
 
     async def heal(self) -> None:
-        """See Fault."""
+        """Stops resetting connections."""
         if self._task is not None:
             self._task.cancel()
             with contextlib.suppress(asyncio.CancelledError):

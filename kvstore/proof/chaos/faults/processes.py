@@ -1,4 +1,4 @@
-"""Nodes die, freeze, restart or lose their data."""
+"""Faults of processes: nodes are killed, paused, restarted or wiped."""
 
 from __future__ import annotations
 
@@ -11,64 +11,64 @@ from kvstore.proof.chaos.target import NodeState, Part
 
 _SHORT_PAUSE: Final = (0.1, 0.4)
 _LONG_PAUSE: Final = (1.5, 4.0)
-"""In longest election timeouts."""
+"""In multiples of the maximum election timeout."""
 
 
 class _OneNode(Fault):
-    """Meets one node."""
+    """The base of faults that hit one node."""
 
     breaks = Part.PROCESSES
     _victim: str | None = None
 
     async def choose(self) -> str:
-        """Whom it meets."""
+        """Returns the node to hit."""
         return self.round.nodes[0]
 
     async def _bring_back(self, bring: Callable[[str], Awaitable[None]]) -> None:
-        """Has its victim run again, if there is one."""
+        """Brings the victim back with `bring`, if there is a victim."""
         if self._victim is not None:
             await bring(self._victim)
             self.scene.note(self._victim, NodeState.RUNNING)
 
 
 class _LeadingNode(_OneNode):
-    """Meets the node that leads most partitions."""
+    """The base of faults that hit the node that leads the most partitions."""
 
     async def choose(self) -> str:
-        """The first that was drawn where nobody leads."""
+        """Returns the leading node, or the first drawn node if there is no leader."""
         return await self.scene.leading() or self.round.nodes[0]
 
 
 class Kill(_OneNode):
-    """A node dies (SIGKILL) and is started again."""
+    """A node is killed (SIGKILL) and restarted."""
 
     name = "kill"
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Kills the node."""
         self._victim = victim = await self.choose()
         await self.target.kill(victim)
         self.scene.note(victim, NodeState.DOWN)
         return Begun((victim,), "SIGKILL")
 
     async def heal(self) -> None:
-        """See Fault."""
+        """Restarts the node."""
         await self._bring_back(self.target.start)
 
 
 class Pause(_OneNode):
-    """A node freezes (SIGSTOP), for less or for more than an election timeout."""
+    """A node is paused (SIGSTOP), for less or more than an election timeout."""
 
     name = "pause"
 
     @classmethod
     def draw_hold_s(cls, random: Random, election_timeout_s: float) -> float:
-        """See Fault."""
+        """Draws a pause that is clearly shorter or clearly longer than an election timeout."""
         timeouts = _SHORT_PAUSE if random.random() < 0.3 else _LONG_PAUSE
         return random.uniform(*timeouts) * election_timeout_s
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Pauses the node."""
         self._victim = victim = await self.choose()
         await self.target.pause(victim)
         self.scene.note(victim, NodeState.PAUSED)
@@ -76,52 +76,52 @@ class Pause(_OneNode):
         return Begun((victim,), f"for {timeouts:.2f} election timeouts")
 
     async def heal(self) -> None:
-        """See Fault."""
+        """Resumes the node."""
         await self._bring_back(self.target.resume)
 
 
 class LeaderKill(_LeadingNode, Kill):
-    """The same to the leader."""
+    """The node that leads the most partitions is killed and restarted."""
 
     name = "leader-kill"
 
 
 class LeaderPause(_LeadingNode, Pause):
-    """The same to the leader."""
+    """The node that leads the most partitions is paused."""
 
     name = "leader-pause"
 
 
 class RestartAll(Fault):
-    """All nodes die at once."""
+    """All nodes are killed at once."""
 
     name = "restart-all"
     breaks = Part.PROCESSES
     hold_s = (0.0, 1.0)
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Kills all nodes."""
         for node in self.round.nodes:
             await self.target.kill(node)
             self.scene.note(node, NodeState.DOWN)
         return Begun(self.round.nodes, "SIGKILL of all")
 
     async def heal(self) -> None:
-        """See Fault."""
+        """Starts all nodes that are down."""
         await self.target.start_all()
         for node in self.round.nodes:
             self.scene.note(node, NodeState.RUNNING)
 
 
 class RollingRestart(RestartAll):
-    """One node after the other is asked to end (SIGTERM), and started again."""
+    """The nodes are stopped (SIGTERM) and restarted one at a time."""
 
     name = "rolling-restart"
     hold_s = (0.0, 0.0)
     is_over_once_begun = True
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Restarts each node, and waits for the cluster to recover before the next."""
         for node in self.round.nodes:
             await self.target.stop(node)
             self.scene.note(node, NodeState.DOWN)
@@ -132,7 +132,7 @@ class RollingRestart(RestartAll):
 
 
 class Wipe(Kill):
-    """A node dies and loses its data; it takes its place anew."""
+    """A node is killed, loses its data, and rejoins as a new incarnation."""
 
     name = "wipe"
     breaks = Part.DATA
@@ -140,10 +140,10 @@ class Wipe(Kill):
     hold_s = (0.0, 2.0)
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Kills the node. Its data is deleted in `heal`."""
         begun = await super().begin()
         return Begun(begun.targets, "SIGKILL, and its data are deleted")
 
     async def heal(self) -> None:
-        """See Fault."""
+        """Deletes the node's data and lets it rejoin."""
         await self._bring_back(self.target.rejoin)

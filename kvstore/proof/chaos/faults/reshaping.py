@@ -1,7 +1,7 @@
-"""Nodes come and go, and a dead one is replaced.
+"""Membership faults: nodes join, are drained, or die and are replaced.
 
-Each of these lets a new node join first, which leaves in the end: else three nodes could not do
-without one of them.
+Each fault first adds a new node, which leaves at the end. Otherwise a cluster of three could not
+spare a node.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from kvstore.proof.chaos.target import NodeState, Part
 
 
 class Join(Fault):
-    """A new node joins, and gets its share of the data; later it is drained and removed."""
+    """A new node joins and gets its share of the data. Later it is drained and removed."""
 
     name = "join"
     breaks = Part.MEMBERS
@@ -19,11 +19,11 @@ class Join(Fault):
     _new: str | None = None
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Adds a node."""
         return Begun((await self._add(),), "it joins")
 
     async def heal(self) -> None:
-        """See Fault."""
+        """Drains and removes the new node."""
         if self._new is not None:
             await self.target.remove(self._new)
 
@@ -40,7 +40,7 @@ class Drain(Join):
     _victim: str | None = None
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Adds a node, drains an old one, and waits until that is empty."""
         new = await self._add()
         self._victim = victim = self.round.nodes[0]
         await self.target.drain(victim)
@@ -48,21 +48,21 @@ class Drain(Join):
         return Begun((victim, new), "one is drained, and the other has joined for it")
 
     async def heal(self) -> None:
-        """See Fault."""
+        """Undrains the old node and removes the new one."""
         if self._victim is not None:
             await self.target.undrain(self._victim)
         await super().heal()
 
 
 class Replace(Join):
-    """A node dies, and others take over what it held. Then it returns."""
+    """A node dies and other nodes take over its replicas. Then it returns."""
 
     name = "replace"
     hold_s = (0.0, 1.0)
     _victim: str | None = None
 
     async def begin(self) -> Begun:
-        """See Fault."""
+        """Adds a node, kills an old one, and waits until its replicas have moved."""
         new = await self._add()
         self._victim = victim = self.round.nodes[0]
         await self.target.kill(victim)
@@ -71,9 +71,9 @@ class Replace(Join):
         return Begun((victim, new), "one died and was replaced, for the other had joined")
 
     async def heal(self) -> None:
-        """See Fault."""
+        """Restarts the old node and removes the new one."""
         if self._victim is not None:
             await self.target.start(self._victim)
             self.scene.note(self._victim, NodeState.RUNNING)
-            await self.scene.whole()  # it has to be heard again: the other's data go there
+            await self.scene.whole()  # the new node's data can move only to a reachable node
         await super().heal()

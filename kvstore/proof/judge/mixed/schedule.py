@@ -60,9 +60,7 @@ class Schedule:
         self._moments: list[Moment] = []
 
     def add(self, operation: Operation | None = None, label: str = "") -> Moment:
-        """Adds a moment, which lies between the start and the end of `operation` if one is
-        given.
-        """
+        """Adds a moment, between the start and the end of `operation` if one is given."""
         moment = Moment(operation, label)
         if operation is not None:
             moment.start_ns = moment.earliest_ns = operation.invoked_ns

@@ -150,9 +150,7 @@ class Graph:
     def _shortest_of(
         self, edges: Edges, end_for: Callable[[int], IsEnd], length_min: int
     ) -> list[Link]:
-        """Returns the shortest path from any start to a node that `end_for(start)` accepts, or
-        [].
-        """
+        """Returns the shortest path from any start to a node that `end_for` accepts, or []."""
         best: list[Link] = []
         visits = 0
         for start in edges:

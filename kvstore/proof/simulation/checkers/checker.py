@@ -88,9 +88,7 @@ class Checker:
         """Called when a client learns that `value`, which is unique, was put under `key`."""
 
     def at_end(self, cluster: Cluster) -> None:
-        """Called when the cluster is at rest: no faults, no requests, everything written and
-        sent.
-        """
+        """Called when the cluster is at rest: no faults, requests, or pending writes."""
 
 
 class View(NamedTuple):

@@ -68,6 +68,7 @@ class OneVotePerTerm(Checker):
     """Checks that a replica votes for one candidate per term (dissertation 3.4).
 
     Votes are checked in the messages that a node sends, and on its disk when it starts or crashes.
+    A vote that was never sent and did not survive on disk binds nobody.
     """
 
     def __init__(self) -> None:

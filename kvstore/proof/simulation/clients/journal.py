@@ -100,9 +100,7 @@ class RunJournal(Journal):
         self._note("invoke", operation, operation.input)
 
     def end(self, operation: Operation, answer: Answer, error: str | None) -> None:
-        """Records the end of an operation, reports a put to the checkers, and checks the
-        receipt.
-        """
+        """Records the end of an operation, reports puts to checkers, and checks the receipt."""
         del self._under_way[id(operation)]
         self._note("return", operation, answer.output, operation.outcome.value)
         if not operation.is_ok:

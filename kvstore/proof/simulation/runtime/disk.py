@@ -250,9 +250,7 @@ class MemoryFileSystem:
         self._faults.append(_Fault(operation, after, error))
 
     def fail_all_after(self, operations: int) -> None:
-        """Lets `operations` more modifying or syncing calls succeed, then fails all until
-        `crash`.
-        """
+        """Allows `operations` more modifying or syncing calls, then fails all until `crash`."""
         self._fail_all_after = self.operations + operations
 
     def crash(self, random: Random | None = None) -> None:

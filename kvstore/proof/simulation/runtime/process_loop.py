@@ -83,9 +83,7 @@ class ProcessLoop:
         self.kernel.hasten(self, int(ahead_s / self.rate * NS_PER_S))
 
     def bury(self) -> None:
-        """Closes the leftover coroutines, so that none runs or warns when it is garbage
-        collected.
-        """
+        """Closes leftover coroutines, so that none runs or warns during garbage collection."""
         self._prune()
         self.kill()
         _enter(self)
