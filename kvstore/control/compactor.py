@@ -1,4 +1,4 @@
-"""Keeps the commit log from growing for ever.
+"""Log compaction: keeps the commit log from growing forever.
 
 ```
  engine.flush ──▶ logs compacted in memory, their bounds appended ──▶ release of segments
@@ -6,9 +6,9 @@
                   persisted
 ```
 
-Each step begins when the one before is done. When the flush ends, all that was applied at its
-beginning is on stable storage. The bounds that say so are there before the segments go. A crash in
-between leaves more than is needed.
+Each step starts when the previous one has finished. After the flush, everything that was applied
+before it is durable. The new log bounds are persisted before any segment is released, so a crash
+in between only leaves more log than is needed.
 
 ```
  segment      released │    kept_segments    │ active
@@ -18,13 +18,13 @@ between leaves more than is needed.
                          the followers of a group that is led here have it, too
 ```
 
-Whole segments go, so they are the unit: a group keeps what stands in the last few, however much or
-little it is. A group without work lets go of its last entry when the others have moved on. A
-replica that does not lead does not know what the others have. It keeps the same few segments, in
-case it comes to lead (dissertation 5.1, 5.3).
+Retention is counted in segments, because only whole segments are released: a group keeps its
+entries in the last few, however many or few they are. An idle group drops its last entry once
+other groups have moved the log on. A follower does not know what its peers have, but keeps the same
+few segments in case it becomes leader (Raft dissertation, 5.1, 5.3).
 
-A start after a crash applies every entry again that the engine had not flushed. A segment may hold
-over 100,000 small entries, so the compactor also begins early to keep that replay short.
+A restart after a crash replays every entry that the engine had not flushed. A segment may hold
+over 100,000 small entries, so the compactor also starts early to keep that replay short.
 """
 
 from __future__ import annotations
@@ -45,49 +45,59 @@ from kvstore.system.environment import Worker
 
 @dataclass(frozen=True, slots=True)
 class CompactionPolicy:
-    """See the module. Raises ValueError where a value is too low."""
+    """When to compact, and how much log to keep. Raises ValueError if a value is too low."""
 
     kept_segments: int = 1
-    """So many segments before the active one are kept. There are at most two more, unless a group
-    needs older ones, or a segment fills before the engine's flush ends."""
+    """The number of segments kept before the active one. There are at most two more, unless a group
+    needs older ones, or a segment fills before the engine's flush ends.
+    """
     lagging_segments: int = 8
-    """A leader keeps so many segments for followers that lag; on a disk that is short of space,
-    `kept_segments`. A follower that lacks older entries gets a snapshot."""
+    """The number of segments that a leader keeps for lagging followers, unless disk space is short.
+    A follower that needs older entries gets a snapshot.
+    """
     retry_ticks: int = 200
-    """If something holds segments back, the compactor looks again after so many ticks. It looks at
-    once when there is a new segment."""
+    """Ticks between retries while something holds segments back. A new segment triggers one at
+    once.
+    """
     replay_entries: int = 10_000
-    """So many entries since the last flush are worth an early one."""
+    """This many entries since the last flush justify an early flush."""
     pause_ticks: int = 20
-    """An early flush begins when the node has applied nothing for so long."""
+    """An early flush starts once the node has applied nothing for this many ticks."""
     busy_ticks: int = 1200
-    """Without such a pause, it begins so long after the last flush. Each flush leaves a table that
-    the engine has to merge with older ones, so a busy node must not make many small ones."""
+    """Without such a pause, an early flush starts this long after the last flush. Each flush leaves
+    a table that the engine must merge, so a busy node must not write many small ones.
+    """
 
     def __post_init__(self) -> None:
         if self.kept_segments < 0 or self.retry_ticks < 1:
             raise ValueError(f"{self} keeps less than nothing or never waits")
 
     def lowest_kept(self, active: int) -> int:
-        """The lowest segment that is kept for followers that are a little behind."""
+        """Returns the lowest segment kept for followers that lag slightly."""
         return active - self.kept_segments
 
     def lowest_waited_for(self, active: int, *, is_short: bool = False) -> int:
-        """The lowest segment kept for followers that are far behind, or when space `is_short`."""
+        """Returns the lowest segment kept for far-behind followers, unless space `is_short`."""
         if is_short:
             return self.lowest_kept(active)
         return active - max(self.lagging_segments, self.kept_segments)
 
     def is_due(self, *, active: int, released: int, last_active: int, waited_ticks: int) -> bool:
-        """Whether to begin. The segments before `released` are let go already. The last compaction
-        began `waited_ticks` ago, when the active segment was `last_active`."""
+        """Whether a regular compaction is due.
+
+        The segments before `released` are already released. The last compaction began
+        `waited_ticks` ago, when the active segment was `last_active`.
+        """
         if self.lowest_kept(active) <= released:
             return False
         return active > last_active or waited_ticks >= self.retry_ticks
 
     def is_replay_long(self, *, entries: int, idle_ticks: int, waited_ticks: int) -> bool:
-        """Whether to begin early. The last compaction began `waited_ticks` ago. The node has
-        applied `entries` since then, and the last of them `idle_ticks` ago."""
+        """Whether to compact early, to keep the replay after a crash short.
+
+        The last compaction began `waited_ticks` ago. Since then the node has applied `entries`, the
+        last of them `idle_ticks` ago.
+        """
         is_cheap = idle_ticks >= self.pause_ticks or waited_ticks >= self.busy_ticks
         return is_cheap and entries >= self.replay_entries
 
@@ -95,11 +105,11 @@ class CompactionPolicy:
 def compact_through(
     durable: Index, last_old: Index, last_lost: Index, peers: Iterable[PeerStatus]
 ) -> Index:
-    """The last entry that one group's log need not hold any more.
+    """Returns the index through which one group's log can be compacted.
 
-    The state is on stable storage up to `durable`. `last_old` is the last entry before the segments
-    that are kept, `last_lost` the last before those that a leader keeps for followers that lag.
-    `peers` are those of a leader: each gets the entries it lacks, or those after a snapshot.
+    The state is durable up to `durable`. `last_old` is the last entry before the kept segments, and
+    `last_lost` the last before those that a leader keeps for lagging followers. On a leader, the
+    log keeps the entries that each of `peers` lacks, or those after its snapshot.
     """
     through = min(durable, last_old)
     for peer in peers:
@@ -111,13 +121,16 @@ def compact_through(
 
 
 def lowest_needed(active: int, firsts: Iterable[int | None]) -> int:
-    """The lowest segment that is needed, given the first segment of each log. None: nothing of that
-    log is on disk yet, and it will come to the active segment or a later one."""
+    """Returns the lowest segment still needed, given the first segment of each log.
+
+    None stands for a log with nothing on disk yet, which will go to the active segment or a later
+    one.
+    """
     return min((first for first in firsts if first is not None), default=active)
 
 
 class Compactor:
-    """See the module. Works by ticks."""
+    """Flushes the engine, compacts the Raft logs, and releases old commit log segments."""
 
     def __init__(
         self,
@@ -130,8 +143,11 @@ class Compactor:
         flush_worker: Worker,
         unclaimed: Callable[[], int | None],
     ) -> None:
-        """`flush` is the engine's. `unclaimed` returns the first segment with entries of groups
-        that the host does not have yet; None: there are none."""
+        """`flush` flushes the engine.
+
+        `unclaimed` returns the first segment with entries of groups that the host does not run, or
+        None if there are none.
+        """
         self._host = host
         self._policy = policy
         self._log = log
@@ -151,9 +167,9 @@ class Compactor:
         self._entries_flushed = 0
 
     def tick(self) -> None:
-        """To be called after the host's own tick."""
+        """Starts a compaction if one is due. Call this after the host's tick."""
         if self._is_busy or self._host.is_stopped or not self._host.space.has_room_to_flush:
-            # On a full disk a flush fails, and the engine takes nothing more until there is room.
+            # On a full disk a flush fails, and the engine then refuses writes until space is freed.
             return
         self._waited_ticks += 1
         applied = self._host.applies.entries_applied
@@ -176,8 +192,10 @@ class Compactor:
         )
 
     def hasten(self) -> None:
-        """Begins as soon as it can, since room runs short. Released segments give room back, and
-        what the engine writes to its tables now needs none after a restart."""
+        """Requests a compaction as soon as possible, because disk space is running out.
+
+        Released segments free space, and data that is flushed now needs no space after a restart.
+        """
         self._is_hastened = True
 
     def _begin(self, active: int) -> None:
@@ -193,7 +211,7 @@ class Compactor:
 
     def _on_flushed(self, outcome: BaseException | None) -> None:
         if isinstance(outcome, ResourceExhausted):
-            # A full disk: the log is not needed less for it. There may be room later.
+            # The disk is full, so the log is still needed. Try again later.
             self._is_busy = False
         elif self._check(outcome):
             with self._host.guard:
@@ -218,11 +236,11 @@ class Compactor:
         pipeline.flush()
 
     def _release(self) -> None:
-        """The bounds are persisted."""
+        """Releases the segments that no log needs, now that the new bounds are persisted."""
         if self._host.is_stopped:
             return
         if self._host.installer.installing:
-            # Their logs are empty in memory, and on disk they are not.
+            # The logs of those groups are empty in memory, but not yet on disk.
             self._is_busy = False
             return
         firsts = [replica.log.first_segment for replica in self._host.replicas.values()]
@@ -244,11 +262,13 @@ class Compactor:
 
     @property
     def _is_short(self) -> bool:
-        """Puts are refused then. So a new segment, which would remove old ones, may never come."""
+        """Whether space is short. Puts are then refused, so no new segment may come to remove old
+        ones.
+        """
         return self._host.space.space is not Space.ENOUGH
 
     def _check(self, outcome: BaseException | None) -> bool:
-        """Whether to go on; a failure stops the node."""
+        """Stops the node if `outcome` is a failure; returns whether the host is still running."""
         if isinstance(outcome, BaseException):
             self._host.fail(outcome)
         return not self._host.is_stopped

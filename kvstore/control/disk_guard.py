@@ -1,10 +1,10 @@
-"""Looks after the disk: whether it has room, whether it answers, and who should lead instead.
+"""Monitors the disk for lack of space and for hangs, and gives up leadership if either occurs.
 
-A node whose disk is short of space refuses puts, and one whose disk does not answer could not
-take any. In both cases other nodes should lead its groups. So it hands them over to voters that can
-(`cluster/disk_watch.py`), and tells its peers, which then hand nothing to it. While its disk hangs
-it wins no election, since it asks for no vote before its own is persisted. The log thread measures
-the disk, so that a disk that hangs does not hold the event loop.
+A node that is short of space refuses puts, and a node with a hung disk cannot persist them. In both
+cases other nodes should lead its groups. So it transfers them to healthy voters
+(cluster/disk_watch.py), and tells its peers not to transfer any to it. While its disk hangs it wins
+no election, because it requests no votes before its own is persisted. Free space is measured in the
+log thread, so that a hung disk does not block the event loop.
 """
 
 from __future__ import annotations
@@ -34,20 +34,21 @@ from kvstore.system.environment import Worker
 from kvstore.system.file_errors import Trouble, trouble_of
 
 _LOOK_TICKS: Final = 20
-"""How often the room is looked at."""
+"""Ticks between measurements of free space."""
 _HASTEN_TICKS: Final = 100
-"""So often a node that is short of space flushes its engine. The log can then release segments, and
-the engine can ask to be opened anew."""
+"""Ticks between engine flushes while space is short. A flush lets the log release segments, and
+lets the engine ask to be reopened.
+"""
 _DECLARE_TICKS: Final = 5
-"""So often the node tells its peers that it is unfit to lead. They believe it for longer."""
+"""Ticks between announcements that this node is unfit to lead. Each stays valid for longer."""
 _ENGINE_REFUSED_TICKS: Final = 20
-"""An engine that refuses entries for so long is out of room. Before, it may only be slow."""
+"""An engine that refuses entries for this long is out of space. Until then, it may only be slow."""
 
 _log = structlog.get_logger("kvstore.node")
 
 
 class DiskGuard:
-    """See the module. Works by ticks."""
+    """Tracks the disk's space and responsiveness, and hands off leadership while it is unfit."""
 
     def __init__(
         self,
@@ -58,7 +59,7 @@ class DiskGuard:
         free_bytes: Callable[[], int],
         hasten: Callable[[], None],
     ) -> None:
-        """`free_bytes` measures the disk in the log thread; `hasten` is the compactor's."""
+        """`free_bytes` runs in the log thread. `hasten` requests an early compaction."""
         self._hasten = hasten
         self._host = host
         self._log = log
@@ -72,7 +73,7 @@ class DiskGuard:
 
     @property
     def unfit_reason(self) -> str:
-        """The reason why this node should not lead; empty where nothing is wrong with its disk."""
+        """Why this node should not lead; empty if its disk is healthy."""
         if self._watch.state is DiskState.STUCK:
             return "a write to the commit log does not return: the disk does not answer"
         if self._host.space.space is not Space.ENOUGH:
@@ -83,11 +84,11 @@ class DiskGuard:
 
     @property
     def is_stuck(self) -> bool:
-        """Whether the disk does not answer."""
+        """Whether the disk hangs."""
         return self._watch.state is DiskState.STUCK
 
     def tick(self) -> None:
-        """To be called after the host's own tick."""
+        """Checks the disk, and acts on its state. Call this after the host's tick."""
         host = self._host
         if host.is_stopped:
             return
@@ -103,7 +104,7 @@ class DiskGuard:
         if self.unfit_reason:
             if host.ticks % _DECLARE_TICKS == 0:
                 host.declare_unfit(takes_entries=not self.is_stuck)
-            # A transfer is given up after so long; the next voter may take it.
+            # A transfer times out after this long; then try the next voter.
             if host.ticks % (host.config.election_ticks_min + 1) == 0:
                 self._tries += 1
                 for replica in list(host.replicas.values()):
@@ -130,7 +131,7 @@ class DiskGuard:
         self._host.space.measured(free_bytes, log_has_room=log_has_room)
 
     def _note_changes(self) -> None:
-        """Logs changes, and refuses waiting writes once there is no room for them."""
+        """Logs state changes, and refuses waiting writes when space runs out."""
         (had, was), now = self._were, (self._host.space.space, self._watch.state)
         self._were = now
         space, state = now
@@ -164,6 +165,6 @@ class DiskGuard:
         )
 
     def _is_there(self, peer: MemberId) -> bool:
-        """Whether `peer` was heard lately, and says that it can store entries."""
+        """Whether `peer` was heard from recently and can store entries."""
         within_ticks = self._host.config.election_ticks_min
         return self._host.contacts.may_store(replica_of(peer), within_ticks)

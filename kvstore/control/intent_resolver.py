@@ -1,11 +1,11 @@
-"""Ends what transactions over several partitions have left open, as when a client has died.
+"""Cleans up after multi-partition transactions, for example when their client has died.
 
-Whoever leads a partition looks after the transactions that hold its keys: it asks their homes how
-they ended, and does here what follows from that. If a home has not decided after the transaction's
-time, it is told to abort it. Whoever leads a home forgets how a transaction ended when nobody needs
-to know it any more.
+The leader of a partition asks the primary partition (`home`) of each lingering intent for the
+transaction's status, and resolves the intent accordingly. If the transaction is still undecided
+after its timeout, the primary is told to abort it. The leader of a primary partition deletes a
+transaction's status once no partition needs it.
 
-Clients do all of that themselves, right after the commit. So here is nothing to do as a rule.
+Clients do all this themselves right after a commit, so there is usually nothing to do here.
 """
 
 from __future__ import annotations
@@ -38,12 +38,11 @@ from kvstore.replica.requests import Answer, Status
 from kvstore.storage.state.intents import Intent
 
 SOON_MS = 500
-"""A hold that is older was not ended by its client."""
+"""An intent older than this is assumed to be abandoned by its client."""
 ABORTS_KEPT_MS = 60_000
-"""After that, nobody is on the way with a step of an aborted transaction, or he has to begin anew.
-"""
+"""How long an abort is remembered. A client whose step arrives even later must start over."""
 _ASK_S: Final = 1.0
-"""The time that other partitions have to answer."""
+"""The timeout of requests to other partitions."""
 _LOOK_TICKS: Final = 4
 _TASKS_MAX: Final = 256
 
@@ -54,23 +53,23 @@ _NOT_NOW: Final = Answer(
 
 
 class IntentResolver:
-    """See the module."""
+    """Resolves abandoned intents and deletes unneeded transaction statuses, on their leaders."""
 
     def __init__(self, host: Host, client: AsyncClient, tick_ms: int) -> None:
-        """`client` asks other partitions, wherever they are led."""
+        """`client` sends the requests to other partitions, wherever they are led."""
         self._host = host
         self._client = client
         self._tick_ms = tick_ms
         self._ticks = 0
         self._asked: dict[tuple[GroupId, bytes], asyncio.Task[None]] = {}
-        """By transaction, whose home is being asked."""
+        """The running status checks, by group and transaction id."""
         self._forgetting: dict[GroupId, asyncio.Task[None]] = {}
         self._seen: dict[GroupId, dict[bytes, int]] = {}
-        """The fates that partitions keep, each with the tick in which it was first seen."""
+        """The tick at which each stored transaction status was first seen, by group and id."""
         host.intent_reads.ask = self.ask
 
     async def close(self) -> None:
-        """Asks nobody any more."""
+        """Cancels all running checks, and starts no more for reads."""
         self._host.intent_reads.ask = None
         tasks = [*self._asked.values(), *self._forgetting.values()]
         for task in tasks:
@@ -78,7 +77,7 @@ class IntentResolver:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def tick(self) -> None:
-        """Time passes: looks now and then at what is open in the partitions that are led here."""
+        """Periodically looks for old intents and statuses in the partitions led here."""
         self._ticks += 1
         if self._ticks % _LOOK_TICKS:
             return
@@ -95,11 +94,14 @@ class IntentResolver:
             if len(state.txn_statuses) and group not in self._forgetting:
                 self._look_at_txn_statuses(replica)
 
-    # Holds, whose homes decide
+    # Intents, which their primary partitions decide
 
     def ask(self, replica: Replica, intent: Intent) -> None:
-        """Asks the home of a transaction how it ended, and does here what follows. Where that is
-        under way, it is done once more for those who have begun to wait since."""
+        """Checks the transaction's status at its primary partition, and resolves `intent`.
+
+        If a check is already running, it is repeated for the reads that began to wait after it
+        started.
+        """
         place = replica.group, intent.step.id
         if place not in self._asked:
             task = asyncio.get_running_loop().create_task(self._end(replica, intent))
@@ -119,15 +121,18 @@ class IntentResolver:
                 if refusal is None:
                     intent_reads.settle(replica, intent, requests, done_at)
                 for request in requests if refusal is not None else ():
-                    request.settle(refusal)  # type: ignore[arg-type]  # it is one
+                    request.settle(refusal)  # type: ignore[arg-type]  # not None here
             requests = intent_reads.take(*place)
             if not requests:
                 del self._asked[place]
                 return
 
     async def _ask_home(self, replica: Replica, intent: Intent) -> tuple[Answer | None, Index]:
-        """Why that cannot be told now, or the entry with which the transaction's part is done here;
-        0: it has not committed."""
+        """Checks the transaction's status, and proposes to resolve `intent` if it is decided.
+
+        Returns a refusal if reads cannot be served now. Otherwise returns None and the index of the
+        resolving entry, which is 0 if the transaction has not committed.
+        """
         name, home = intent.step.id, intent.step.home
         try:
             (txn_status,) = await txn_statuses_of(self._client, home, [name], _ASK_S)
@@ -145,8 +150,7 @@ class IntentResolver:
         return None, Index(0)
 
     def _resolve(self, replica: Replica, intent: Intent, txn_status: TxnStatus) -> Index:
-        """Proposes to end `intent`. Returns the entry with which that is done; 0: it could not be
-        proposed."""
+        """Proposes to resolve `intent`; returns the entry's index, or 0 if that was refused."""
         writes, number = 0, 0
         if txn_status.kind is TxnStatusKind.COMMITTED:
             writes = txn_status.writes
@@ -155,10 +159,10 @@ class IntentResolver:
         step = encode_resolve(Resolve(intent.step.id, number, writes))
         return self._propose(replica, OperationKind.RESOLVE, [step])
 
-    # Fates, decided here
+    # Transaction statuses, which are decided here
 
     def _look_at_txn_statuses(self, replica: Replica) -> None:
-        """Begins to forget those that have been there for a while."""
+        """Starts deleting the statuses that have been stored for a while."""
         state = replica.state
         if state is None:
             return
@@ -195,7 +199,7 @@ class IntentResolver:
                 self._propose(replica, OperationKind.FORGET, steps)
 
     async def _is_unneeded(self, name: bytes, txn_status: TxnStatus) -> bool:
-        """Whether no hold is left that waits for `txn_status`."""
+        """Whether no intent is left that depends on `txn_status`."""
         try:
             for key, number in zip(txn_status.keys, txn_status.intents, strict=True):
                 (there,) = await txn_statuses_of(self._client, key, [name], _ASK_S)
@@ -205,7 +209,7 @@ class IntentResolver:
             return False
         return True
 
-    # Both
+    # Shared helpers
 
     def _propose(self, replica: Replica, kind: OperationKind, steps: Sequence[bytes]) -> Index:
         count = len(steps)

@@ -1,4 +1,4 @@
-"""Looks after leadership: begins the cluster, balances leaders, and hands over before a stop."""
+"""Manages leadership: bootstraps the cluster, balances leaders, and drains them before a stop."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from kvstore.replica.replica import Replica
 
 
 class LeaderBalancer:
-    """See the module. Works by ticks; `cluster/partition/placement.py` decides."""
+    """Starts elections and leadership transfers, as cluster/partition/placement.py decides."""
 
     def __init__(self, host: Host, me: ReplicaId, bootstrap: Callable[[], ClusterMap]) -> None:
         self._host = host
         self._me = me
         self._bootstrap = bootstrap
-        # Once per longest election timeout: what was asked for last time has settled by then.
+        # Once per maximum election timeout, by when the previous transfers have settled.
         self._period_ticks = host.config.election_ticks_max
         self._start_ticks = range(0, 2 * self._period_ticks, host.config.heartbeat_ticks)
         self._draining = False
@@ -36,18 +36,21 @@ class LeaderBalancer:
 
     @property
     def is_handing_over(self) -> bool:
-        """Whether a group still is led here that another node could lead."""
+        """Whether this node still leads a group that another node could take over."""
         return bool(self._handing_over)
 
     def drain(self) -> None:
-        """Hands over every group that is led here, once. A group that comes back comes from another
-        node that drains, and the two would pass it to and fro."""
+        """Transfers each group that this node leads, but only once.
+
+        A group that comes back comes from another draining node, and the two would pass it back and
+        forth.
+        """
         self._draining = True
         self._handing_over = dict(self._host.replicas)
         self._hand_over()
 
     def tick(self) -> None:
-        """To be called after the host's own tick."""
+        """Drains, bootstraps or balances, as needed. Call this after the host's tick."""
         if self._draining:
             if self._host.ticks % self._host.config.heartbeat_ticks == 0:
                 self._hand_over()
@@ -70,9 +73,9 @@ class LeaderBalancer:
     def _hasten_elections(self, cluster_map: ClusterMap | None) -> None:
         """Soon after a start, campaigns in leaderless groups that this node should lead.
 
-        After a start of the whole cluster that saves an election timeout, and later hand-overs. It
-        disturbs nobody: replicas that hear from a leader, or have a longer log, refuse the
-        pre-vote. It tries again until the other nodes have the new groups, too.
+        After a start of the whole cluster, this saves an election timeout and later transfers. It
+        is not disruptive: replicas that hear from a leader, or have a longer log, refuse the
+        pre-vote. It repeats until the other nodes have created the new groups too.
         """
         for group, replica in self._host.replicas.items():
             if replica.core.leader is not None:
@@ -108,18 +111,20 @@ class LeaderBalancer:
 
 
 def applied_map(host: Host) -> ClusterMap | None:
-    """The cluster map, once this node has applied its whole log of the meta group; else None.
+    """Returns the cluster map if this node has applied its whole meta log; otherwise None.
 
-    A leader then knows the newest map, for an entry of its own term is in that log. Nothing that it
-    proposed before is under way.
+    On a leader, that is the newest map, because the log has an entry of its own term, and none of
+    its earlier proposals is in flight.
     """
     core = host.replicas[META_GROUP].core
     return host.meta.map if core.applied >= core.last_index else None
 
 
 def led_replica(host: Host, replica: Replica) -> LedReplica:
-    """The voters that could take over a group that is led here, and how many entries each lacks.
-    They were heard of lately, and are fit to lead."""
+    """Returns the voters that could take over from the leader `replica`, each with its lag.
+
+    Only voters that were heard from recently and are fit to lead are included.
+    """
     core = replica.core
     last = core.last_index
     recently = host.config.election_ticks_min

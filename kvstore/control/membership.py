@@ -1,7 +1,7 @@
-"""Changes the members of groups to what the cluster map says, where this node leads them.
+"""Reconciles the membership of the groups led here with the cluster map.
 
-`cluster/partition/regrouping.py` decides each step. If the core refuses a step for now, since
-another change is under way or a learner is not ready, the next tick tries again.
+cluster/partition/regrouping.py decides each step. If the core refuses a step, because another
+change is in progress or a learner is not ready, a later tick retries it.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ _log: Final = structlog.get_logger(__name__)
 
 
 class MembershipReconciler:
-    """See the module. Works by ticks."""
+    """Proposes membership changes, step by step, until each group led here matches the map."""
 
     def __init__(
         self, host: Host, may_follow: Callable[[Replica], bool] = lambda _replica: True
     ) -> None:
-        """`may_follow` says whether the map is new enough for a group that is led here."""
+        """`may_follow` returns whether the local map is fresh enough for a leader to act on."""
         self._host = host
         self._may_follow = may_follow
-        # By then the last change has taken effect, as a rule.
+        # The previous change has usually taken effect by then.
         self._period_ticks = 2 * host.config.heartbeat_ticks
 
     def tick(self) -> None:
-        """To be called after the host's own tick."""
+        """Proposes the next step for each group that differs. Call this after the host's tick."""
         cluster_map = self._host.meta.map
         if cluster_map is None or self._host.ticks % self._period_ticks:
             return
@@ -76,9 +76,10 @@ class MembershipReconciler:
 
 
 def heard_lags(host: Host, replica: Replica) -> dict[MemberId, int]:
-    """How many entries the members of a group that is led here still miss: the leader itself, and
-    those that were heard of lately and need no whole state. A compacted log may be short, and all
-    the data missing."""
+    """Returns the lag in entries of the leader `replica` and of its reachable peers.
+
+    Omits peers that need a snapshot: a compacted log may be short although they lack all the data.
+    """
     status = replica.core.status()
     return {replica.me: 0} | {
         peer.replica: peer.lag

@@ -1,13 +1,13 @@
-"""Moves of partitions, as the leader of a moving group takes part in them.
+"""The part that a group's leader plays in moving its partition.
 
 ```
  first commit   map confirmed with   members changed   leadership     the meta group is told:
- of its term ─▶ the meta group    ─▶ (membership.py) ─▶ confirmed   ─▶ whoever left deletes its data
+ of its term ─▶ the meta group    ─▶ (membership.py) ─▶ confirmed   ─▶ the old member deletes its data
 ```
 
-The map on this node may be old. A leader that changed members by a map from before its term could
-undo what the leader before it had done. So it asks the meta group once in each term how much is
-committed there. Later maps only it can follow.
+The local cluster map may be stale. A leader that changed members according to a map from before its
+term could undo its predecessor's work. So once per term it requests a read index from the meta
+group, and follows the map only after applying that index.
 """
 
 from __future__ import annotations
@@ -24,23 +24,24 @@ from kvstore.replica.requests import Answer, ReadRequest, Status
 
 
 class Moves:
-    """See the module. Works by ticks."""
+    """Checks that a leader's map is fresh, and reports finished moves to the meta group."""
 
     def __init__(self, host: Host, tell: Callable[[EndMove], None]) -> None:
-        """`tell` hands the end of a move to the meta group. It may get lost: it is told again."""
+        """`tell` reports the end of a move to the meta group. A lost report is repeated."""
         self._host = host
         self._tell = tell
         self._period_ticks = 2 * host.config.heartbeat_ticks
         self._led_since: dict[GroupId, tuple[Term, float]] = {}
-        """The term in which this node leads, and when it had committed something in it."""
+        """By group: the term in which this node leads, and a time by which it had committed in it.
+        """
 
     def may_follow(self, replica: Replica) -> bool:
-        """Whether `replica`, which leads, may change its members to those of the map."""
+        """Whether the leader `replica` may change its members to those in the local map."""
         cluster_map, core = self._host.meta.map, replica.core
         if cluster_map is None:
             return False
         if not cluster_map.level:
-            return True  # nothing moves yet, and f8b6424 would not answer
+            return True  # nothing moves yet, and release 0.1.0 would not respond
         if replica.log.term(core.applied) != core.term:
             return False
         term, since_s = self._led_since.get(replica.group, (None, 0.0))
@@ -50,7 +51,7 @@ class Moves:
         return self._host.follower_reads.has_map_of(since_s)
 
     def tick(self) -> None:
-        """To be called after the host's own tick."""
+        """Confirms leadership of the groups that have moved. Call this after the host's tick."""
         cluster_map = self._host.meta.map
         if cluster_map is None or self._host.ticks % self._period_ticks:
             return
@@ -63,14 +64,14 @@ class Moves:
                 self._host.read(group, ReadRequest(confirmation, 0, []), self._period_ticks)
 
     def on_confirmed(self, replica: Replica, term: Term, info: PartitionInfo) -> None:
-        """`replica` has led its group since it had followed `info`, in `term`."""
+        """Reports the end of the move in `info`, now that leadership in `term` is confirmed."""
         if replica.core.term == term and _has_followed(replica, info):
             old = info.leaving[0] if info.leaving else MemberId(0)
             self._tell(EndMove(info.partition, old, info.coming, info.cancelled_at))
 
 
 def _has_followed(replica: Replica, info: PartitionInfo) -> bool:
-    """Whether exactly the members that the map wants belong to the group, and vote, for certain."""
+    """Whether the group's settled configuration is exactly the map's members, all voting."""
     configuration = replica.core.configuration
     return not replica.core.is_changing_members and (
         configuration.members == configuration.voters == frozenset(info.members)
@@ -79,7 +80,7 @@ def _has_followed(replica: Replica, info: PartitionInfo) -> bool:
 
 @dataclass(slots=True)
 class _Confirmation:
-    """The Reply of a read that confirms a leadership."""
+    """The `Reply` of the empty read that confirms leadership before a move is reported."""
 
     moves: Moves
     replica: Replica
@@ -87,6 +88,6 @@ class _Confirmation:
     info: PartitionInfo
 
     def settle(self, slot: int, answer: Answer) -> None:
-        """See Reply."""
+        """Implements `Reply.settle`: reports the move if the read succeeded."""
         if answer.status is Status.OK:
             self.moves.on_confirmed(self.replica, self.term, self.info)

@@ -1,7 +1,7 @@
-"""Records in the cluster map what nodes say of themselves, where this node leads the meta group.
+"""Records what nodes report about themselves in the cluster map. Runs on the meta leader.
 
-By which data (life) each is known, where it is reached, and the feature level once all know the
-next.
+The map gets each node's incarnation (`life`) and address, and a higher feature level once all nodes
+support it.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ _log: Final = structlog.get_logger(__name__)
 
 
 class NodeRecorder:
-    """See the module. Works by ticks."""
+    """Proposes the meta commands that bring the map up to date with the nodes' introductions."""
 
     def __init__(self, host: Host, met: Mapping[ReplicaId, Introduction]) -> None:
-        """`met`: the introductions of this node and of those that it has met."""
+        """`met` holds the introductions of this node and of the peers that it has met."""
         self._host = host
         self._met = met
 
     def tick(self) -> None:
-        """To be called after the host's own tick."""
+        """Proposes any missing updates. Call this after the host's tick."""
         if self._host.ticks % self._host.config.heartbeat_ticks:
             return
         cluster_map = applied_map(self._host)
@@ -47,7 +47,7 @@ class NodeRecorder:
             _log.info("the map is given what nodes say of themselves", command=command)
 
     def _missing(self, cluster_map: ClusterMap) -> Sequence[MetaCommand]:
-        """The commands for something that the map does not say yet."""
+        """Returns the next commands needed to bring the map up to date."""
         lives = {
             replica: said.life
             for replica, said in sorted(self._met.items())
@@ -61,7 +61,7 @@ class NodeRecorder:
             if self._host.contacts.is_heard(replica)
         }
         levels = {replica: said.level for replica, said in heard.items()}
-        # All at once, so that a new cluster does not serve at a level in between.
+        # Raise all levels at once, so that a new cluster never serves at an intermediate one.
         raises = [
             RaiseLevel(level + 1)
             for level in range(cluster_map.level, LEVEL)

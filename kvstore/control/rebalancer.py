@@ -1,7 +1,7 @@
-"""Has partitions move, where this node leads the meta group.
+"""Starts partition moves. Runs on the leader of the meta group.
 
-`cluster/partition/planner.py` decides what moves next. This class sees that it knows enough, and
-proposes what it says. Groups follow the map by themselves (`membership.py`).
+cluster/partition/planner.py decides what moves next. This module collects its input and proposes
+its commands. The groups then follow the map on their own (membership.py).
 """
 
 from __future__ import annotations
@@ -30,36 +30,37 @@ from kvstore.replica.replica import Replica
 _BUSY_PAUSE_S: Final = 1.0
 _WAITING_PAUSE_S: Final = 5.0
 _SETTLED_PAUSE_S: Final = 30.0
-"""Between two questions to all nodes. A change of the map, or a node that falls silent or returns,
-has them asked at once."""
+"""The pause between polls of all nodes. A map change, or a node that falls silent or returns,
+triggers a poll at once.
+"""
 _NOTHING: Final = Plan((), {})
 
 _log: Final = structlog.get_logger("kvstore.node")
 
 
 class Reports(Protocol):
-    """Reports of nodes on themselves and on the groups that they lead."""
+    """Polls nodes for reports on themselves and on the groups that they lead."""
 
     @property
     def count(self) -> int:
-        """How often all were asked, and have answered or not."""
+        """The number of finished polls, whether or not every node responded."""
         ...
 
     def ask(self) -> bool:
-        """Asks all anew; False: they are still being asked."""
+        """Starts a poll of all nodes; returns False if one is still running."""
         ...
 
     def nodes(self) -> Mapping[ReplicaId, NodeReport]:
-        """The report of each node."""
+        """Returns the report of each node."""
         ...
 
     def groups(self) -> Mapping[GroupId, GroupReport]:
-        """The report of each group that has a leader."""
+        """Returns the report of each group that has a leader."""
         ...
 
 
 class Planning:
-    """See the module. Works by ticks."""
+    """Polls the nodes, runs the planner on their reports, and proposes the resulting commands."""
 
     def __init__(
         self, host: Host, reports: Reports, settings: PlannerSettings, ticks_per_s: float
@@ -70,23 +71,23 @@ class Planning:
         self._ticks_per_s = ticks_per_s
         self._pause_s = _BUSY_PAUSE_S
         self._read = 0
-        """The count of the reports that were planned by last."""
+        """The value of `Reports.count` when the last plan was made."""
         self._seen: object = None
-        """The map and the silent nodes when all were asked last: others ask for another plan."""
+        """The map's epoch and the silent nodes at the last poll. A change triggers a new poll."""
         self._asked_at = 0
         self.last = _NOTHING
-        """The last plan; an empty one where this node does not lead."""
+        """The last plan; empty if this node is not the meta leader."""
         self._settled_epoch = 0
-        """The epoch of the map by which nothing was left to do; 0: something is, or may be."""
+        """The map epoch at which nothing was left to do; 0 if work may remain."""
 
     @property
     def is_settled(self) -> bool:
-        """Whether nothing is left to do, by the newest map."""
+        """Whether the planner found nothing left to do for the newest map."""
         cluster_map = self._host.meta.map
         return cluster_map is not None and cluster_map.epoch == self._settled_epoch
 
     def tick(self) -> None:
-        """To be called after the host's own tick."""
+        """Plans after each poll, and polls when due. Call this after the host's tick."""
         host, cluster_map = self._host, self._host.meta.map
         if host.ticks % host.config.heartbeat_ticks:
             return
@@ -121,11 +122,11 @@ class Planning:
             try:
                 self._host.propose_meta(command)
             except ProposalRefused:
-                return  # what is left is planned again
+                return  # the rest is planned again later
             _log.info("the map is changed", command=command)
 
     def _say(self, cluster_map: ClusterMap, found: Plan) -> None:
-        """Logs what waits, once for each reason."""
+        """Logs why the plan is waiting for a node, once per reason."""
         for replica, reason in found.waiting.items():
             if self.last.waiting.get(replica) != reason:
                 node = cluster_map.replica(replica)
@@ -133,6 +134,6 @@ class Planning:
 
 
 def ready_members(host: Host, replica: Replica) -> set[MemberId]:
-    """The members of a group that is led here which were heard lately and have caught up."""
+    """Returns the members of the group that `replica` leads that are reachable and caught up."""
     lag_max = host.config.promotion_lag_max
     return {member for member, lag in heard_lags(host, replica).items() if lag <= lag_max}

@@ -1,12 +1,12 @@
-"""Ends the stays of this node in groups: what it has of them is deleted, whatever comes in between.
+"""Deletes a replica's data when this node's member epoch (`stay`) ends, even across crashes.
 
 ```
- replica closed ──▶ "left" in the log ──▶ keys deleted, engine flushed ──▶ another stay may begin
+ replica closed ──▶ "left" in the log ──▶ keys deleted, engine flushed ──▶ a new epoch may begin
 ```
 
-After a crash before the record, the stay goes on and ends anew. After a later one, the next start
-deletes the keys (`node/replica_manager.py`). Another stay begins only when no crash can bring back
-a key of this one.
+After a crash before the record is written, the epoch continues and is ended again. After a later
+crash, the restart deletes the keys (node/replica_manager.py). A new epoch begins only when no crash
+can bring back a key of the old one.
 """
 
 from __future__ import annotations
@@ -25,29 +25,29 @@ from kvstore.storage.state.position import Generation, encode_generation, load_g
 
 
 class ReplicaGC:
-    """See the module."""
+    """Closes the replicas of groups that this node has left, and deletes their data."""
 
     def __init__(self, host: Host, engine: Engine, on_gone: Callable[[GroupId], None]) -> None:
-        """`on_gone` hears of each group of which nothing is left here."""
+        """`on_gone` is called for each group once its data is completely deleted."""
         self._host = host
         self._engine = engine
         self._steps = host.installer.steps
         self._on_gone = on_gone
         self._under_way: dict[GroupId, LogStore | None] = {}
-        """With the log, until the record says that it is not needed."""
+        """The groups being deleted, each with its log until the "left" record is persisted."""
 
     @property
     def first_segment(self) -> int | None:
-        """The first segment with an entry of a group whose end is not yet in the log."""
+        """The first segment with an entry of a group whose "left" record is not yet persisted."""
         firsts = [log.first_segment for log in self._under_way.values() if log is not None]
         return min((first for first in firsts if first is not None), default=None)
 
     def is_under_way(self, group: GroupId) -> bool:
-        """Whether something may be left of an earlier stay in `group`."""
+        """Whether data of an earlier member epoch in `group` may still exist."""
         return group in self._under_way
 
     def begin(self, replica: Replica) -> None:
-        """The stay of `replica` is over."""
+        """Closes `replica`, and logs that its member epoch has ended."""
         group = replica.group
         self._under_way[group] = replica.log
         self._host.remove_replica(replica)
@@ -57,7 +57,7 @@ class ReplicaGC:
         pipeline.flush()
 
     def go_on(self, group: GroupId) -> None:
-        """The log says that this node has left `group`: what the engine has of it goes."""
+        """Deletes the state of `group`, once the log records that this node has left it."""
         self._under_way[group] = None
         self._steps.take(partial(self._delete, group))
 
@@ -77,8 +77,7 @@ def has_state(engine: Engine, group: GroupId) -> bool:
 
 
 def delete_state(engine: Engine, group: GroupId) -> None:
-    """Deletes all that `engine` has of `group`. The next state gets a generation of its own, so no
-    key is ever used twice."""
+    """Deletes all of the state of `group`, and advances its generation so no key is reused."""
     batch = engine.new_batch()
     batch.delete_range(replica_prefix(group, 0), replica_prefix(GroupId(group + 1), 0))
     following = Generation(load_generation(engine, group).number + 1)

@@ -1,5 +1,6 @@
-"""The host: everything on a node that runs its replicas together, in rounds.
+"""The host, which runs all Raft replicas of a node together, in rounds.
 
-Reading order: requests, replica, shared, intake, rounds, host. Then log_pipeline and
-apply_queue, the ways to the disk, and stewardship: who should lead.
+Read requests.py, replica.py, context.py, intake.py, rounds.py and host.py, in this order. Entries
+reach the disk through log/log_pipeline.py and the state machine through apply_queue.py. The
+packages reads/, snapshot/, watch/ and scrub/ build on these.
 """

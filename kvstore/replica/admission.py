@@ -1,12 +1,12 @@
-"""The door of the host: how much may be under way, who is turned away, and until when.
+"""Admission control: limits the requests in flight on a node, and times them out.
 
-Requests that cannot be served are refused at once and definitely; those that are taken are
-answered at the latest when they expire, before their caller gives up.
+A request that cannot be served is refused at once, with a definite error. An admitted request is
+answered no later than its deadline, before the caller gives up.
 
-Nobody fills it alone. A connection, and a partition, may have no more under way than is left for
-others (dynamic thresholds: Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory
-packet switches", 1998): one that is greedy gets half of the room, three get a quarter each, and
-whoever comes next finds as much.
+No caller can use up the whole capacity. A connection or a partition may have no more in flight than
+remains free for others (dynamic thresholds: Choudhury and Hahne, "Dynamic queue length thresholds
+for shared-memory packet switches", 1998). One greedy caller gets half of the capacity, three get a
+quarter each, and the next caller finds as much free.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from kvstore.replica.replica import GONE, UNSETTLED, Replica
 from kvstore.replica.requests import Answer, Request, Status, WriteRequest
 
 DRAIN_TICKS_MAX: Final = 20
-"""No caller is told to stay away for longer."""
+"""The longest retry delay that a refused caller is given."""
 PARTITION_REQUESTS_MIN: Final = 64
-"""A partition with fewer requests under way is never turned away."""
+"""A partition with fewer requests in flight is never refused as greedy."""
 _PACE_SHARE: Final = 1 / 8
-"""How much the last tick counts in the average pace at which requests leave."""
+"""The weight of the last tick in the moving average of the completion rate."""
 
 STOPPED: Final = Answer(Status.UNAVAILABLE, detail="this node takes no further part")
 
 
 @dataclass(frozen=True, slots=True)
 class AdmissionLimits:
-    """How much may be under way on one node, until it is answered."""
+    """Limits on the unanswered requests of one node."""
 
     requests_max: int = 16_384
     bytes_max: int = 64 << 20
@@ -41,42 +41,47 @@ class AdmissionLimits:
 
 @dataclass(slots=True)
 class _Share:
-    """Requests and bytes that one connection has under way."""
+    """The requests and bytes that one connection has in flight."""
 
     requests: int = 0
     bytes: int = 0
 
 
 class Admission:
-    """See the module. Time is in ticks."""
+    """Counts and expires requests in flight, and checks whether a quorum is reachable.
+
+    Time is measured in ticks.
+    """
 
     def __init__(
         self, me: ReplicaId, contacts: PeerContacts, limits: AdmissionLimits, config: RaftConfig
     ) -> None:
         self.me: Final = me
-        """This node's replicas."""
+        """The id of this node's replicas."""
         self._contacts = contacts
         self.limits: Final = limits
         self._silence_ticks_max = config.election_ticks_min
         self._majority_within_ticks = 2 * config.heartbeat_ticks + 2
-        """A majority that was heard less than so many ticks ago counts as within reach."""
+        """A majority counts as reachable if it was heard from within this many ticks."""
         self.requests = 0
-        """How many were counted in and not yet out."""
+        """The number of requests in flight."""
         self.bytes = 0
-        """Their size."""
-        # By connection, while there is anything.
+        """The total size of the requests in flight."""
+        # Only connections with requests in flight have an entry.
         self._shares: dict[str, _Share] = {}
         self._left = 0
-        """Requests, since the last tick."""
+        """The number of requests completed since the last tick."""
         self._pace = 0.0
-        """How many requests leave in a tick, on average; older ticks count less."""
+        """The moving average of requests completed per tick."""
         self._ticks = 0
         # By the tick at which they expire; settled requests hold no payload while they stay here.
         self._expiring: dict[int, list[Request]] = {}
 
     def enter(self, peer: str, requests: int, size: int) -> str | None:
-        """Counts a batch of the connection `peer` in, or returns why there is no room for it. There
-        is always room for a batch alone."""
+        """Admits a batch from the connection `peer`, or returns the reason for refusing it.
+
+        A batch is always admitted if nothing else is in flight.
+        """
         limits = self.limits
         share = self._shares.get(peer)
         if self.requests and self.requests + requests > limits.requests_max:
@@ -101,7 +106,7 @@ class Admission:
         return None
 
     def leave(self, peer: str, requests: int, size: int) -> None:
-        """Counts a batch out that was counted in."""
+        """Releases the capacity that `enter` reserved for a batch."""
         share = self._shares[peer]
         share.requests -= requests
         share.bytes -= size
@@ -112,27 +117,31 @@ class Admission:
         self._left += requests
 
     def is_greedy(self, replica: Replica) -> bool:
-        """Whether the partition of `replica` has more requests under way than it leaves to others.
-        If it has lost its majority, its requests wait until they expire."""
+        """Whether the partition of `replica` has more requests in flight than it leaves to others.
+
+        This happens when a partition loses its majority, since its requests then wait to expire.
+        """
         under_way = replica.requests
         return under_way >= PARTITION_REQUESTS_MIN and (
             under_way > self.limits.requests_max - self.requests
         )
 
     def drains_in_ticks(self) -> int:
-        """In how many ticks half of the requests under way will have left, at the pace of late: 1
-        to DRAIN_TICKS_MAX. A refused caller that comes back then finds room."""
+        """Estimates the ticks until half of the requests in flight complete, at the recent rate.
+
+        The result, from 1 to DRAIN_TICKS_MAX, is the retry delay for refused callers.
+        """
         half = (self.requests + 1) // 2
         if half >= self._pace * DRAIN_TICKS_MAX:
             return DRAIN_TICKS_MAX
         return max(1, round(half / self._pace))
 
     def expire_in(self, request: Request, ticks: int) -> None:
-        """Answers `request` after that many ticks, if nothing else has."""
+        """Fails `request` after `ticks` ticks, unless it has been answered by then."""
         self._expiring.setdefault(self._ticks + max(1, ticks), []).append(request)
 
     def tick(self) -> None:
-        """Answers what expires now."""
+        """Advances time, and fails the requests that expire."""
         self._ticks += 1
         self._pace += (self._left - self._pace) * _PACE_SHARE
         self._left = 0
@@ -143,7 +152,7 @@ class Admission:
                 request.settle(Answer(Status.UNAVAILABLE, detail="no majority answered in time"))
 
     def refusal(self, replica: Replica | None) -> Answer:
-        """Why `replica`, which does not lead, takes no request; names a leader if one is known."""
+        """Returns the refusal for a replica that is missing or not leading, with a leader hint."""
         if replica is None:
             return GONE
         leader = replica.leader
@@ -155,15 +164,15 @@ class Admission:
         return Answer(Status.UNAVAILABLE, detail=said)
 
     def silence_ticks(self, peer: ReplicaId) -> int:
-        """For how long nothing has come from `peer`; 0 for this node itself."""
+        """Returns the ticks since `peer` was last heard from; 0 for this node."""
         return 0 if peer == self.me else self._contacts.silent_ticks(peer)
 
     def is_silent(self, peer: ReplicaId) -> bool:
-        """Whether nothing has come from `peer` for so long that it may be gone."""
+        """Whether `peer` has been silent for so long that it may be down."""
         return self.silence_ticks(peer) > self._silence_ticks_max
 
     def reaches_majority(self, replica: Replica) -> bool:
-        """Whether enough voters for a commit were heard of late."""
+        """Whether a majority of the voters was heard from recently."""
         within_ticks = self._majority_within_ticks
         return is_majority(
             replica.core.configuration,
@@ -171,12 +180,12 @@ class Admission:
         )
 
     def may_all_commit(self) -> bool:
-        """Whether `may_commit` holds for every replica, since it holds for every peer."""
+        """Whether every peer is reachable and can store entries, so that every group may commit."""
         within_ticks, contacts = self._majority_within_ticks, self._contacts
         return all(contacts.may_store(peer, within_ticks) for peer in contacts.peers)
 
     def may_commit(self, replica: Replica) -> bool:
-        """Whether enough voters for a commit were heard of late, and can store entries."""
+        """Whether a majority of the voters was heard from recently and can store entries."""
         within_ticks = self._majority_within_ticks
         return is_majority(
             replica.core.configuration,
@@ -184,7 +193,7 @@ class Admission:
         )
 
     def out_of_space(self, replica: Replica) -> Answer:
-        """The refusal of a write that too many voters could not store."""
+        """Returns the refusal for a write that too many voters cannot store."""
         voters = replica.voters
         full = sum(not self._contacts.takes_entries(replica_of(voter)) for voter in voters)
         return Answer(

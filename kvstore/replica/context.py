@@ -1,10 +1,8 @@
-"""All that the parts of a host share: its replicas and stores, and three parts that most others
-use.
+"""The context that all parts of a host share: replicas, stores and common helpers.
 
-- `Participation` says whether the host still takes part. An exception inside its `with` block ends
-  that.
-- `Scheduler` says which replicas have something to do, and sees to it that a round runs.
-- `Outbox` gathers what the node says to its peers.
+- `Participation` tracks whether the host is running. An exception in its `with` block stops it.
+- `Scheduler` tracks which replicas have work, and schedules rounds.
+- `Outbox` batches the node's messages to its peers.
 """
 
 from __future__ import annotations
@@ -31,12 +29,14 @@ from kvstore.storage.engine.engine import Engine
 from kvstore.system.environment import GroupMessage, PeerMessage, Transport, Worker
 
 LEAVING_TICKS: Final = 10
-"""Between `leave` and the end: the last messages reach the peers, and operators may ask why."""
+"""The delay between `leave` and the exit, so that the last messages reach the peers and operators
+can query the reason.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Stores:
-    """Where a node keeps its replicas, and who writes there."""
+    """The log and engine that store a node's replicas, and the workers that write to them."""
 
     log: AppendLog
     log_worker: Worker
@@ -46,35 +46,35 @@ class Stores:
     meta: MetaMachine
     snapshot_chunk_bytes: int
     snapshot_bytes_per_tick: int = 1 << 40
-    """The bound for all states together that this node sends."""
+    """The rate limit for all snapshots that this node sends, taken together."""
 
 
 @dataclass(frozen=True, slots=True)
 class HostHooks:
-    """The host's ties to its node, which runs the rounds and hears of maps and failures."""
+    """The callbacks and clocks that the node provides to its host."""
 
     call_soon: Callable[[Callable[[], None]], object]
     """Runs a function once, later in this turn or in the next one of the event loop."""
     monotonic_s: Callable[[], float]
-    """The node's clock, for the age of states that are read from, and for the end of keys."""
+    """The node's clock, used for the age of stale reads and for TTLs."""
     on_map: Callable[[], None]
-    """The meta group has applied a new map."""
+    """Called when the meta group has applied a new cluster map."""
     on_failure: Callable[[BaseException], None]
-    """The host takes no further part: a disk failed or an invariant broke. Called once."""
+    """Called once when the host stops because a disk failed or an invariant was violated."""
     lease_us: Callable[[], int] | None = None
-    """The clock of leases (cluster/raft/lease.py); None: there are none."""
+    """The clock for leader leases (cluster/raft/lease.py); None if leases are off."""
 
 
 class Participation:
-    """Whether the host takes part. Once that is over, the node stops, and another life begins.
+    """Tracks whether the host is running. A stopped host never resumes: the node must restart.
 
-    All work on the host is done in a `with` block of this: an exception there stops the node.
+    All work on the host runs in a `with` block of this object. An exception there stops the node.
     """
 
     def __init__(
         self, on_stop: Callable[[], None], on_failure: Callable[[BaseException], None]
     ) -> None:
-        """`on_failure` is called once, `on_stop` before it."""
+        """On a failure, `on_stop` is called first, and then `on_failure`, once."""
         self._on_stop = on_stop
         self._on_failure = on_failure
         self._leaving: tuple[int, BaseException] | None = None
@@ -95,25 +95,27 @@ class Participation:
         return isinstance(problem, Exception)
 
     def stop(self) -> None:
-        """Takes no further part: what was under way ends as if the node had crashed here."""
+        """Stops the host. Work in progress ends as if the node had crashed."""
         self.is_over = True
         self._on_stop()
 
     def fail(self, problem: BaseException) -> None:
-        """Stops for a reason, and reports it once."""
+        """Stops the host and reports `problem`, unless the host has already stopped."""
         if not self.is_over:
             self.stop()
             self._on_failure(problem)
 
     def leave(self, problem: BaseException) -> None:
-        """Stops at once, since the data here must not be used. Reports the reason some ticks later,
-        so that the last messages still go out."""
+        """Stops the host at once because its data must not be used.
+
+        Reports `problem` LEAVING_TICKS later, so that the last messages still go out.
+        """
         if not self.is_over:
             self.stop()
             self._leaving = (LEAVING_TICKS, problem)
 
     def tick(self) -> None:
-        """Time passes, after the end."""
+        """Counts down after `leave`, and reports the problem when the delay is over."""
         if self._leaving is None:
             return
         ticks, problem = self._leaving
@@ -125,8 +127,10 @@ class Participation:
 
 
 class EngineSteps:
-    """Steps that write to the engine. While it has no room or cannot keep up, a step waits for a
-    later tick. Any other failure of a step stops the node."""
+    """Runs steps that write to the engine, and retries them while it is full or stalled.
+
+    Any other failure of a step stops the node.
+    """
 
     def __init__(self, stores: Stores, participation: Participation) -> None:
         self._stores = stores
@@ -134,13 +138,13 @@ class EngineSteps:
         self._refused: list[Callable[[], None]] = []
 
     def tick(self) -> None:
-        """Takes the steps again that could not be taken."""
+        """Retries the steps that the engine refused."""
         refused, self._refused = self._refused, []
         for step in refused:
             self.take(step)
 
     def take(self, step: Callable[[], None]) -> None:
-        """Takes `step`, now or as soon as there is room."""
+        """Runs `step` now, or on a later tick if the engine refuses it."""
         if self._participation.is_over:
             return
         with self._participation:
@@ -150,7 +154,7 @@ class EngineSteps:
                 self._refused.append(step)
 
     def flush(self, then: Callable[[], None]) -> None:
-        """Flushes the engine; then takes the step `then`."""
+        """Flushes the engine, and afterwards runs the step `then`."""
 
         def flushed(outcome: BaseException | None) -> None:
             if isinstance(outcome, ResourceExhausted):
@@ -164,13 +168,13 @@ class EngineSteps:
 
 
 class Scheduler:
-    """Which replicas have something to do: with the next round, or as time passes.
+    """Tracks which replicas need the next round, and which need ticks.
 
-    However much comes in during one turn of the event loop, one round runs.
+    One round runs per turn of the event loop, however much arrives in that turn.
 
-    Time passes for the groups that are not quiet. A quiet group costs nothing, so none of its
-    members notices that the leader is gone, or that a member does not know the leader. The host
-    learns of that from whole nodes, and wakes the group.
+    Quiet groups get no ticks and cost nothing. Their members therefore cannot notice that the
+    leader is down, or that a member does not know the leader. The host detects both per node, and
+    wakes the affected groups.
     """
 
     def __init__(
@@ -188,16 +192,16 @@ class Scheduler:
         # Ordered sets: the order of work must not depend on hashes.
         self._dirty: dict[GroupId, Replica] = {}
         self.awake: Final[dict[GroupId, Replica]] = {}
-        """Those for which time passes: their groups are not quiet."""
+        """The replicas that get ticks, because their groups are not quiet."""
 
     def touch(self, replica: Replica) -> None:
-        """`replica` has something for the next round."""
+        """Marks `replica` as having work, and schedules a round."""
         self._dirty[replica.group] = replica
         if not self._is_scheduled:
             self.schedule()
 
     def schedule(self) -> None:
-        """There is something for the next round, of no group in particular."""
+        """Schedules a round for work that belongs to no particular group."""
         if not self._is_scheduled and not self._participation.is_over:
             self._is_scheduled = True
             self._call_soon(self._run)
@@ -208,12 +212,12 @@ class Scheduler:
         return self._is_scheduled
 
     def take(self) -> dict[GroupId, Replica]:
-        """The groups with something for this round; those touched from now on are for the next."""
+        """Returns and clears the replicas with work. Later calls to `touch` go to the next round."""
         dirty, self._dirty = self._dirty, {}
         return dirty
 
     def drop(self, group: GroupId) -> None:
-        """Nothing is to be done for `group` any more."""
+        """Stops scheduling `group`."""
         self._dirty.pop(group, None)
         self.awake.pop(group, None)
 
@@ -224,24 +228,25 @@ class Scheduler:
                 self._run_round()
 
     def on_met(self, peer: ReplicaId) -> None:
-        """`peer` has connected: it started, or was cut off. It may not know who leads the quiet
-        groups that it shares with this node: those led here speak up."""
+        """Wakes the groups that this node leads and shares with `peer`, which has just connected.
+
+        After a restart or a network partition, the peer may not know who leads the quiet groups.
+        """
         for replica in self._replicas.values():
             if replica.is_leader and replica.member_of(peer) is not None:
                 replica.core.wake()
                 self.awake[replica.group] = replica
 
     def on_silent(self, peer: ReplicaId, silent_ticks: int) -> None:
-        """A peer fell silent: the groups it may lead have to find out, and those led here too."""
+        """Wakes all groups shared with `peer`, which has fallen silent and may be down."""
         for replica in self._replicas.values():
             if replica.member_of(peer) is not None:
-                # Only silence of its own leader is a follower's reason to campaign soon.
+                # A follower campaigns early only if the silent peer is its leader.
                 replica.core.wake(silent_ticks if replica.leader == peer else 0)
                 self.awake[replica.group] = replica
 
     def tick(self, now_us: int | None) -> None:
-        """One tick for each group that is awake; those that have become quiet drop out. `now_us` is
-        the time, for leases."""
+        """Ticks each awake group, and drops the quiet ones. `now_us` is the lease clock."""
         for group, replica in list(self.awake.items()):
             replica.core.tick(now_us)
             if replica.core.has_ready:
@@ -251,7 +256,7 @@ class Scheduler:
 
 
 class Outbox:
-    """Gathers what a node says to its peers: one message per peer and round."""
+    """Batches a node's outgoing messages: one batch per peer and round."""
 
     def __init__(self, transport: Transport, contacts: PeerContacts, scheduler: Scheduler) -> None:
         self._transport = transport
@@ -260,10 +265,10 @@ class Outbox:
         self._outgoing: dict[ReplicaId, list[GroupMessage]] = {}
         self._spoke_to: set[ReplicaId] = set()
         self.messages_sent = 0
-        """Greetings not counted."""
+        """Excludes keep-alive messages (`greet`)."""
 
     def add(self, group: GroupId, message: PeerMessage) -> None:
-        """Takes what is said in a round: it goes out before the round ends."""
+        """Queues a message during a round. The message is sent before the round ends."""
         peer = ReplicaId(message.to & REPLICA_MAX)  # replica_of, without a call
         outgoing = self._outgoing.get(peer)
         if outgoing is None:
@@ -272,18 +277,18 @@ class Outbox:
             outgoing.append((group, message))
 
     def say(self, group: GroupId, message: PeerMessage) -> None:
-        """Takes what is said between two rounds: it goes out with the next one."""
+        """Queues a message between rounds, and schedules a round to send it."""
         self.add(group, message)
         self._scheduler.schedule()
 
     def reply(self, group: GroupId, message: PeerMessage) -> None:
-        """Takes what a peer waits for: it goes out at once, or with the round that is due."""
+        """Sends a response at once, or with the next round if one is already scheduled."""
         self.add(group, message)
         if not self._scheduler.is_due:
             self.send()
 
     def send(self) -> None:
-        """Sends all that was taken."""
+        """Sends all queued messages."""
         if not self._outgoing:
             return
         outgoing, self._outgoing = self._outgoing, {}
@@ -298,7 +303,7 @@ class Outbox:
             self._transport.send(peer, messages)
 
     def greet(self) -> None:
-        """Says "I am here" to peers that nothing was sent to since the last greeting."""
+        """Sends an empty keep-alive to each peer that was sent nothing since the last call."""
         for peer in self._contacts.peers:
             if peer not in self._spoke_to:
                 self._transport.send(peer, ())
@@ -306,13 +311,13 @@ class Outbox:
 
 
 def has_payload(message: PeerMessage) -> bool:
-    """Whether `message` brings entries that hold something."""
+    """Whether `message` carries a non-empty log entry."""
     return isinstance(message, AppendRequest) and any(entry.data for entry in message.entries)
 
 
 @dataclass(slots=True)
 class Shared:
-    """See the module. Parts read it; only the host adds replicas."""
+    """The state and helpers that all parts of a host share. Only the host adds replicas."""
 
     me: ReplicaId
     """The id of this node's replicas."""
@@ -328,4 +333,4 @@ class Shared:
     outbox: Outbox
     admission: Admission
     traces: Traces | None = None
-    """None: nothing is followed."""
+    """None if tracing is off."""

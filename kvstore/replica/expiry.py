@@ -1,13 +1,13 @@
-"""The end of keys: leaders let the clocks of their partitions run, and end keys whose time is over.
+"""Key expiry on leaders: advances each partition's clock, and removes keys whose TTL has passed.
 
-The clock of a partition stands in its log (storage/state/expiry.py). Its leader lets the clock go
-on from there by the node's monotonic clock. So a key ends early only if that clock runs too fast,
-or jumps. Without a leader the clock stands still. A new leader goes on from the time in the log. So
-a leader puts the time into the log now and then, as long as there are keys that end.
+A partition's clock is recorded in its log (storage/state/expiry.py). The leader advances it by the
+node's monotonic clock, so a key expires early only if that clock runs fast or jumps. Without a
+leader the clock stands still, and a new leader resumes from the time in the log. A leader therefore
+logs the time periodically, as long as any key has a TTL.
 
-Many keys may end at once, and are removed bit by bit. Nobody waits for that: the end of a key that
-a read finds, or that a write looks at, goes into the log first. So the answer holds on every
-replica, whatever its clock says and whether or not it hides keys that are over.
+Many keys may expire at once, and they are removed gradually. No request waits for that backlog: if
+a read or a write depends on an expired key, that key's expiry is logged first. The response is then
+valid on every replica, whatever its clock says and whether or not it hides expired keys.
 """
 
 from __future__ import annotations
@@ -38,44 +38,46 @@ from kvstore.replica.reservations import Reservations
 from kvstore.storage.state.expiry import living_records
 
 Due = tuple[bytes, int]
-"""A key, and when its lifetime ends."""
+"""A key and its expiry time."""
 
 ENDED_PER_TICK_MAX: Final = 256
-"""A node ends so many keys with one tick. Its partitions take turns, and each has one such entry
-under way. So clients' requests find room between, however many keys end at once."""
+"""The number of keys that a node expires per tick. Partitions take turns, each with one such entry
+in flight, so client requests get through however many keys expire at once.
+"""
 
 LATE_MS: Final = 30_000
-"""Where keys have waited this long for their removal, a tick removes twice as many; after twice the
-time, three times as many. So the number of keys that wait does not grow for ever."""
+"""If keys have waited this long for removal, a tick removes twice as many; after twice this time,
+three times as many. This keeps the backlog from growing forever.
+"""
 _LATE_MAX: Final = 15
 
 CLOCK_BEHIND_MS_MAX: Final = 5000
-"""How far the clock in the log may be behind the leader's, where keys are to end."""
+"""How far the logged clock may lag behind the leader's while any key has a TTL."""
 
 _LOOKED_UP_AT_ONCE: Final = 64
-"""Records in one read: they may be large."""
+"""Records per engine read; kept small because records may be large."""
 
 _EXPIRY: Final = Struct("<Q")
 
 
 @dataclass(slots=True)
 class _Reign:
-    """The clock and the ends of keys of one partition, while this node leads it in one term."""
+    """A partition's clock and proposed expiries during one term in which this node leads it."""
 
     term: Term
     clock_ms: int
     """The partition's clock when the node's clock was at `since_ms`."""
     since_ms: int
     places: dict[Due, Index] = field(default_factory=dict)
-    """The entries that end keys and are not yet applied, by key: each key ends once."""
+    """The index of each proposed expiry that is not yet applied, to avoid proposing it twice."""
     entries: deque[tuple[Index, Sequence[Due]]] = field(default_factory=deque)
-    """The same by entry, in order."""
+    """The contents of `places`, grouped by entry, in log order."""
     last_of_tick: Index = Index(0)
-    """The last entry by which `tick` ended keys."""
+    """The index of the last entry that `tick` proposed."""
 
 
 class KeyExpirer:
-    """See the module."""
+    """Advances the clocks of the partitions led here, and proposes the expiry of their keys."""
 
     def __init__(self, shared: Shared, reservations: Reservations) -> None:
         self._reservations = reservations
@@ -85,32 +87,32 @@ class KeyExpirer:
         self._admission = shared.admission
         self._reigns: dict[GroupId, _Reign] = {}
         self._late_ms = 0
-        """How long the last key that was removed had waited for its removal."""
+        """How long the most overdue key of the last tick had waited for removal."""
         self._may_propose = True
         self._turn = 0
-        """The place of the replica that is asked first with the next tick; may be past the last."""
+        """The position of the replica that goes first in the next tick, modulo their number."""
 
     def _reign(self, replica: Replica) -> _Reign:
-        """The reign of `replica`, which leads, with the clock as it is now."""
+        """Returns the `_Reign` of the leader `replica`, with its clock advanced to now."""
         stands_at_ms = 0 if replica.state is None else replica.state.clock_ms
         now_ms, term = int(self._monotonic_s() * 1000), replica.core.term
         reign = self._reigns.get(replica.group)
         if reign is None or reign.term != term:
             reign = self._reigns[replica.group] = _Reign(term, stands_at_ms, now_ms)
-        # It may have applied what an earlier leader had put into the log.
+        # The replica may since have applied a later time that an earlier leader logged.
         reign.clock_ms = max(stands_at_ms, reign.clock_ms + now_ms - reign.since_ms)
         reign.since_ms = now_ms
         return reign
 
     def clock_ms(self, replica: Replica) -> int:
-        """What the clock of the partition of `replica`, which leads, shows now."""
+        """Returns the current partition clock of `replica`, which must be the leader."""
         return self._reign(replica).clock_ms
 
     def _end(self, replica: Replica, due: Sequence[Due], clock_ms: int) -> Index:
-        """Proposes to end the keys in `due`, unless that is proposed already. Returns an index:
-        once that is applied, all of them are gone.
+        """Proposes the expiry of the keys in `due`, unless it is already proposed.
 
-        An empty `due` only puts the time into the log. Raises ProposalRefused.
+        Returns the index at which all these keys are gone. An empty `due` only logs the time.
+        Raises ProposalRefused.
         """
         core, reign = replica.core, self._reign(replica)
         places, entries = reign.places, reign.entries
@@ -123,7 +125,7 @@ class KeyExpirer:
         if replica.state is not None:
             held = replica.state.intents
             self._reservations.note_expiries(replica.state, [key for key, _ in due])
-        # An entry under way does not end a key that is held. The hold may end right after it.
+        # An entry in flight does not expire a held key, and the intent may be released right after.
         fresh = [each for each in dict.fromkeys(due) if each not in places or each[0] in held]
         if due and not fresh:
             return max([places[each] for each in due])
@@ -140,14 +142,17 @@ class KeyExpirer:
         return index
 
     def drop(self, group: GroupId) -> None:
-        """The replica of `group` is closed."""
+        """Forgets `group`, whose replica has closed."""
         self._reigns.pop(group, None)
 
-    # Requests of clients
+    # Client requests
 
     def prepared(self, replica: Replica, command: bytes) -> bytes:
-        """Prepares `command` to be proposed next: adds the time if it needs that, and first ends
-        the keys that it looks at. Raises ProposalRefused."""
+        """Returns `command` ready to be proposed next, with the time added if it needs one.
+
+        First proposes the expiry of any overdue keys that the command depends on. Raises
+        ProposalRefused.
+        """
         state = replica.state
         if state is not None and not state.expiries.is_empty and looks_at_keys(command):
             self._end_before(replica, command)
@@ -158,7 +163,7 @@ class KeyExpirer:
         if state is None:
             return
         if state.term != replica.core.term:
-            # Earlier leaders may have committed later times, by which more keys are over.
+            # Earlier leaders may have committed later times, at which more keys have expired.
             raise ProposalRefused("the state is not yet that of this leadership")
         clock_ms = self._reign(replica).clock_ms
         if not state.expiries.may_be_due(clock_ms):
@@ -167,13 +172,13 @@ class KeyExpirer:
         due: list[Due] = []
         for start in range(0, len(keys), _LOOKED_UP_AT_ONCE):
             some = keys[start : start + _LOOKED_UP_AT_ONCE]
-            # Held keys, too: an entry under way may end their hold before this command.
+            # Include held keys: an entry in flight may release their intent before this command.
             due += _due(some, state.get_many(some), clock_ms, ())
         if due:
             self._end(replica, due, clock_ms)
 
     def over_ms(self, replica: Replica) -> int:
-        """The time at which readers of `replica` judge lifetimes; 0: no lifetime is over."""
+        """Returns the time against which reads of `replica` check TTLs; 0 if no key has expired."""
         state = replica.state
         if state is None or state.expiries.is_empty:
             return 0
@@ -181,7 +186,7 @@ class KeyExpirer:
         return clock_ms if state.expiries.may_be_due(clock_ms) else 0
 
     def left(self, replica: Replica, records: Sequence[bytes | None]) -> list[bytes | None]:
-        """`records` without values, each with its remaining lifetime in place of its expiry."""
+        """Returns the headers of `records`, each with the remaining TTL in place of its expiry."""
         if replica.is_leader:
             clock_ms = self._reign(replica).clock_ms
         else:
@@ -198,8 +203,11 @@ class KeyExpirer:
         records: list[bytes | None],
         over_ms: int,
     ) -> list[bytes | None] | None:
-        """The answer to `request`, which has found `records` under its first keys. None: some are
-        over at `over_ms`; the request waits until the log has ended them, and then reads again."""
+        """Returns `records`, found under the first keys of `request`, without the expired ones.
+
+        Returns None if keys have expired at `over_ms` and their expiry was proposed. The request
+        then waits until that entry is applied, and reads again.
+        """
         state = replica.state
         held: Container[bytes] = () if state is None else state.intents
         due = _due(request.keys, records, over_ms, held)
@@ -209,14 +217,14 @@ class KeyExpirer:
             with contextlib.suppress(ProposalRefused):
                 replica.wait_for(self._end(replica, due, over_ms), request)
                 return None
-        # The log cannot end them now, but the time that stands in it holds all the same.
+        # The expiry cannot be logged now, but the time already in the log is still valid.
         clock_ms = 0 if state is None else state.clock_ms
         return living_records(request.keys, records, clock_ms, held)
 
-    # Keys that nobody asks for
+    # Background expiry
 
     def tick(self, *, may_propose: bool) -> None:
-        """Time passes: proposes to end what has ended, in every partition that is led here."""
+        """Proposes the expiry of overdue keys in the partitions that this node leads."""
         self._may_propose = may_propose
         replicas = list(self._replicas.values())
         first = self._turn % max(1, len(replicas))
@@ -235,7 +243,8 @@ class KeyExpirer:
                 continue
             due = state.expiries.due(clock_ms, room) if room else []
             is_behind = clock_ms - state.clock_ms >= CLOCK_BEHIND_MS_MAX
-            # Where others have taken the room, the time alone hides from readers what is over.
+            # If other partitions have used up the budget, logging the time still hides expired keys
+            # from readers.
             if due or is_behind or (not room and state.expiries.may_be_due(clock_ms)):
                 with contextlib.suppress(ProposalRefused):
                     reign.last_of_tick = self._end(replica, due, clock_ms)
@@ -249,7 +258,7 @@ class KeyExpirer:
 def _due(
     keys: Sequence[bytes], records: Sequence[bytes | None], clock_ms: int, held: Container[bytes]
 ) -> list[Due]:
-    """Which of `keys` are over, by the first of their `records`. Those that are `held` live on."""
+    """Returns the expired keys, except `held` ones. `records` may cover only the first `keys`."""
     return [
         (keys[at], record_expiry_ms(record))
         for at, record in enumerate(records)

@@ -1,16 +1,16 @@
 """The host: runs all replicas of a node together, in rounds.
 
-A round hands all that came in since the last one to the cores. It starts one write to the commit
-log, and sends one message to each peer. It applies committed entries with one engine write, serves
-confirmed reads, and answers.
+A round passes everything that arrived since the last round to the Raft cores. It starts one write
+to the commit log, sends one message to each peer, applies committed entries with one engine write,
+serves confirmed reads, and responds to clients.
 
 ```
- clients ─▶ Intake ─┐                     ┌─▶ Outbox ─▶ peers
+ clients ─▶ Intake ─┐                        ┌─▶ Outbox ─▶ peers
  peers ─────────────┼─▶ Scheduler ─▶ Rounds ─┼─▶ commit log, engine
- ticks ─────────────┘                     └─▶ states to and from elsewhere
+ ticks ─────────────┘                        └─▶ snapshots to and from peers
 ```
 
-Everything happens on the event loop; only the log's writes do not (`LogPipeline`).
+Everything runs on the event loop, except the log's writes (`LogPipeline`).
 """
 
 from __future__ import annotations
@@ -66,7 +66,10 @@ from kvstore.system.environment import GroupMessage, Transport
 
 
 class Host:
-    """See the module. An exception inside the host stops the node."""
+    """Runs all replicas of a node, and takes their requests, peer messages and ticks.
+
+    An exception inside the host stops the node.
+    """
 
     def __init__(
         self,
@@ -86,20 +89,20 @@ class Host:
     ) -> None:
         history = history or HistoryLimits()
         self.keeps_history: Final = history.age_ms > 0
-        """Whether anybody may watch what changes."""
+        """Whether changes are recorded, so that clients can watch them."""
         self.config: Final = config
-        """The timing of the groups, which the host keeps, too."""
+        """The Raft timing of all groups, which the host also uses for its own timers."""
         self.meta: Final = stores.meta
         self.contacts: Final = contacts
         self.space: Final = space
         self.ticks = 0
         self.monotonic_s: Final = hooks.monotonic_s
         self.traces: Final = traces
-        """None: nothing is followed."""
+        """None if tracing is off."""
         self.replicas: Final[dict[GroupId, Replica]] = {}
         self.admission: Final = Admission(me, contacts, limits, config)
         self.guard: Final = Participation(self._close, hooks.on_failure)
-        """Wraps work on the host that is done elsewhere: an exception in it stops the node, too."""
+        """A context manager for work on the host from outside: an exception stops the node."""
         self._scheduler = Scheduler(
             self.replicas,
             self.guard,
@@ -128,54 +131,56 @@ class Host:
         )
         self._checks, self._expirer, self._intake = rounds.checks, rounds.expirer, rounds.intake
         self.round_times: Final = rounds.times
-        """How long all rounds took."""
+        """The histogram of round durations."""
         self.scrubber: Final = rounds.scrubber
         self.scan_views: Final = rounds.scan_views
         self.intent_reads: Final = rounds.intent_reads
-        """Those of keys that a transaction over several partitions holds."""
+        """Handles reads of keys that a multi-partition transaction holds."""
         self.follower_reads: Final = rounds.follower_reads
-        """Those that need no leader."""
+        """Serves session and stale reads."""
         self._histories = rounds.histories
         self._old_results = OldResults(shared)
         self.feeds: Final = rounds.feeds
-        """Calls that wait for events."""
+        """Serves the calls that wait for watch events."""
         self.pipeline: Final = rounds.pipeline
-        """The way to the commit log."""
+        """Writes to the commit log."""
         self.applies: Final = rounds.applies
-        """The way to the engine."""
+        """Applies committed entries to the engine."""
         self.sender: Final = rounds.sender
         self.receiver: Final = rounds.receiver
         self.installer: Final = rounds.installer
 
     @property
     def rounds(self) -> int:
-        """How many it has run."""
+        """The number of rounds run so far."""
         return self._rounds.count
 
     def take_longest_round_s(self) -> float:
-        """How long the longest round took since this was last asked, in seconds."""
+        """Returns the duration of the longest round since the last call, in seconds."""
         return self._rounds.take_longest_s()
 
     @property
     def messages_sent(self) -> int:
-        """To peers, greetings not counted."""
+        """The number of messages sent to peers, excluding keep-alives."""
         return self._outbox.messages_sent
 
     # Messages and requests
 
     def add_replica(self, replica: Replica) -> None:
-        """Takes over `replica`, whose group is new here."""
+        """Starts running `replica`, whose group is new on this node."""
         self.replicas[replica.group] = replica
         self.scrubber.add_replica(replica)
         if replica.completes_installation:
-            # A crash came before it was persisted where the log begins.
+            # The node crashed during a snapshot install, before the log's bounds were persisted.
             self.pipeline.add_bounds([(replica.group, replica.log.bounds)], lambda: None)
             self.pipeline.flush()
         self._scheduler.touch(replica)
 
     def remove_replica(self, replica: Replica) -> None:
-        """Lets go of `replica`, between two rounds: this node has left its group. Requests that
-        wait for it are answered. No state may be taking the place of its own."""
+        """Closes `replica` after this node has left its group, and answers its waiting requests.
+
+        Call this only between rounds, and not while the replica is installing a snapshot.
+        """
         group = replica.group
         del self.replicas[group]
         replica.close()
@@ -188,17 +193,20 @@ class Host:
         self.pipeline.forget(group)
 
     def receive(self, sender: ReplicaId, messages: Iterable[GroupMessage]) -> None:
-        """Takes a round of `sender`. Drops messages for groups that are not here yet: Raft sends
-        them again, and by then the map that brings the group may have arrived."""
+        """Handles a batch of messages from `sender`.
+
+        Drops messages for unknown groups. Raft resends them, and by then the cluster map that
+        assigns the group to this node may have arrived.
+        """
         if self.is_stopped:
             return
         self.contacts.heard(sender)
-        # A full node drops entries and tells their leader, which sends them again. Empty ones, as a
-        # new leader begins with, always find room.
+        # A node with a full disk drops entries and tells their leader, which resends them later.
+        # Empty entries, such as a new leader's first, are always accepted.
         is_full, is_turned_away = self.space.space is Space.NONE, False
         with self.guard:
             for group, message in messages:
-                # The two most frequent types are looked for first: that is the fastest test.
+                # Test for the two most frequent types first, which is fastest.
                 if not isinstance(message, (AppendRequest, AppendResponse)) and isinstance(
                     message, HostMessage
                 ):
@@ -226,7 +234,7 @@ class Host:
             return
         replica = self.replicas.get(group)
         if replica is not None and replica.me != message.to:
-            return  # meant for one that has left the group, or has yet to come
+            return  # addressed to an earlier or later member epoch of this node
         if isinstance(message, StateChunk):
             self.receiver.on_chunk(group, message)
         elif isinstance(message, StateAck):
@@ -243,17 +251,17 @@ class Host:
             )
 
     def meet(self, peer: ReplicaId) -> None:
-        """`peer` has connected: it started, or was cut off."""
+        """Handles a new connection from `peer`, which has restarted or was unreachable."""
         with self.guard:
             self.sender.forget_peer(peer)
             self._scheduler.on_met(peer)
 
     def write(self, group: GroupId, request: WriteRequest, expires_in_ticks: int) -> None:
-        """Takes a command that was checked; answers it at the latest when it expires."""
+        """Queues a validated write, which is answered within `expires_in_ticks`."""
         self._intake.write(group, request, expires_in_ticks)
 
     def read(self, group: GroupId, request: ReadRequest, expires_in_ticks: int) -> None:
-        """Takes a linearizable read; answers it at the latest when it expires."""
+        """Queues a linearizable read, which is answered within `expires_in_ticks`."""
         if not request.goes_on:
             self._intake.read(group, request, expires_in_ticks)
             return
@@ -264,18 +272,18 @@ class Host:
             request.settle(STOPPED)
 
     def read_anywhere(self, group: GroupId, request: LevelRead, expires_in_ticks: int) -> None:
-        """Takes a read that needs no leader; answers it within a few ticks."""
+        """Serves a session or stale read, at once or within a few ticks."""
         with self.guard:
             self.follower_reads.read(group, request, expires_in_ticks)
         if self.is_stopped:
             request.settle(STOPPED)
 
     def refuse_writes(self) -> None:
-        """Refuses the writes that wait and are not proposed yet: there is no room for them."""
+        """Refuses all writes that are not yet proposed, for lack of disk space."""
         self._intake.refuse_writes()
 
     def tick(self) -> None:
-        """Time passes: one tick for every group that is not quiet."""
+        """Advances time by one tick for the host's parts and for every group that is not quiet."""
         self.ticks += 1
         self.admission.tick()
         if self.is_stopped:
@@ -303,8 +311,10 @@ class Host:
     # Leadership and members
 
     def transfer(self, group: GroupId, to: ReplicaId) -> None:
-        """Starts to hand the leadership of `group` over. Does nothing if this node does not lead,
-        or is handing over to another one."""
+        """Starts a leadership transfer of `group` to the replica `to`.
+
+        Does nothing if this node is not the leader, or is already transferring to another replica.
+        """
         replica = self.replicas[group]
         member = replica.member_of(to)
         if member is None:
@@ -314,14 +324,16 @@ class Host:
             self._scheduler.touch(replica)
 
     def step_down(self, group: GroupId) -> None:
-        """Leads `group` no more."""
+        """Gives up the leadership of `group`."""
         replica = self.replicas[group]
         replica.core.step_down()
         self._scheduler.touch(replica)
 
     def declare_unfit(self, *, takes_entries: bool = True) -> None:
-        """Tells all peers that this node should not lead for now, and whether it can store what
-        they send, if there is room."""
+        """Tells all peers that this node should not lead for now.
+
+        Also tells them whether to send entries: only if `takes_entries` and the disk is not full.
+        """
         for peer in self.contacts.peers:
             self._say_unfit(peer, takes_entries=takes_entries)
 
@@ -337,7 +349,7 @@ class Host:
         self._propose_to_meta(encode_meta_command(command))
 
     def propose_access(self, change: AccessChange) -> None:
-        """The same for a change of users and roles."""
+        """Proposes a change of users or roles; raises ProposalRefused unless the meta leader."""
         self._propose_to_meta(encode_access_change(change))
 
     def _propose_to_meta(self, command: bytes) -> None:
@@ -346,8 +358,10 @@ class Host:
         self._scheduler.touch(replica)
 
     def propose(self, replica: Replica, command: bytes) -> Index:
-        """Proposes a command of this node itself to a partition. Returns its entry. Raises
-        ProposalRefused unless it is led here, and can commit."""
+        """Proposes an internal command to a partition, and returns the index of its entry.
+
+        Raises ProposalRefused unless `replica` is the leader and can commit.
+        """
         if not self.admission.may_commit(replica):
             raise ProposalRefused("no majority is within reach that can store it")
         index = replica.core.propose(with_rules(command) if self._intake.marks_rules else command)
@@ -355,11 +369,11 @@ class Host:
         return index
 
     def clock_ms(self, replica: Replica) -> int:
-        """What the clock of the partition of `replica`, which leads, shows now."""
+        """Returns the current partition clock of `replica`, which must be the leader."""
         return self._expirer.clock_ms(replica)
 
     def change_members(self, group: GroupId, change: MembershipChange) -> None:
-        """Begins to change the members of `group`; raises ProposalRefused if it cannot now."""
+        """Proposes a membership change in `group`; raises ProposalRefused if not possible now."""
         replica = self.replicas[group]
         try:
             replica.core.propose_membership(change)
@@ -372,19 +386,19 @@ class Host:
         replica.core.wake(self.config.election_ticks_max)
         self._scheduler.touch(replica)
 
-    # The end
+    # Stopping
 
     @property
     def is_stopped(self) -> bool:
-        """Whether it takes no further part."""
+        """Whether the host has stopped."""
         return self.guard.is_over
 
     def stop(self) -> None:
-        """Takes no further part: what was under way ends as if the node had crashed here."""
+        """Stops the host. Work in progress ends as if the node had crashed."""
         self.guard.stop()
 
     def fail(self, problem: BaseException) -> None:
-        """Stops for a reason, and says so once."""
+        """Stops the host and reports `problem`, unless the host has already stopped."""
         self.guard.fail(problem)
 
     def _close(self) -> None:

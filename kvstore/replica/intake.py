@@ -1,6 +1,6 @@
-"""Requests of clients: taken in where their group is led, and handed to its core.
+"""Accepts client requests on the leader of their group, and passes them to its Raft core.
 
-From then on they wait in their replica for what the core says of them.
+From then on, a request waits in its `Replica` for the outcome.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from kvstore.replica.reservations import Reservations
 
 
 class Intake:
-    """See the module."""
+    """Queues writes and linearizable reads, and submits them to the Raft cores in each round."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class Intake:
         self._expirer = expirer
         self._open_write_ticks = shared.config.election_ticks_max
         """How long a proposed write waits for its outcome once leadership is lost."""
-        # The groups with waiting writes, in the order in which they came.
+        # The groups with waiting writes, in order of arrival.
         self._writers: dict[GroupId, Replica] = {}
         self._next_context = 1
 
@@ -56,7 +56,7 @@ class Intake:
         return cluster_map is not None and cluster_map.level >= VERSIONED_RULES
 
     def write(self, group: GroupId, request: WriteRequest, expires_in_ticks: int) -> None:
-        """Takes a command that was checked; answers it at the latest when it expires."""
+        """Queues a validated write, which is answered within `expires_in_ticks`."""
         replica = self._led(group, request)
         if replica is None:
             return
@@ -69,7 +69,7 @@ class Intake:
         self._scheduler.schedule()
 
     def read(self, group: GroupId, request: ReadRequest, expires_in_ticks: int) -> None:
-        """Takes a linearizable read; answers it at the latest when it expires."""
+        """Queues a linearizable read, which is answered within `expires_in_ticks`."""
         replica = self._led(group, request)
         if replica is None:
             return
@@ -78,21 +78,21 @@ class Intake:
         self._scheduler.touch(replica)
 
     def refuse_writes(self) -> None:
-        """Refuses the writes that wait and are not proposed yet: there is no room for them."""
+        """Refuses all writes that are not yet proposed, for lack of disk space."""
         for replica in self._writers.values():
             replica.refuse_writes(self._out_of_space())
         self._writers.clear()
 
     def drop(self, group: GroupId) -> None:
-        """The replica of `group` is closed."""
+        """Forgets `group`, whose replica has closed."""
         self._writers.pop(group, None)
 
     def propose(self) -> None:
-        """Proposes waiting writes in every group that has a majority within reach.
+        """Proposes the waiting writes of every group that can reach a majority.
 
-        Without a majority they wait: if the leader steps down, it can still refuse them as
-        certainly not applied. If a majority is within reach and could not store them, they are
-        refused at once: the leader would go on to lead, and their callers would wait in vain.
+        Without a majority, writes stay queued: if the leader steps down, it can still refuse them
+        as definitely not applied. If a majority is reachable but cannot store them, they are
+        refused at once, because the leader would not step down and the callers would wait in vain.
         """
         may_all_commit = self._admission.may_all_commit()
         for group, replica in list(self._writers.items()):
@@ -108,25 +108,25 @@ class Intake:
                 del self._writers[group]
 
     def _prepared(self, replica: Replica, command: bytes) -> bytes:
-        """The form in which `command` enters the log. Raises ProposalRefused."""
+        """Returns `command` in the form that enters the log. Raises ProposalRefused."""
         command = self._expirer.prepared(replica, command)
         if replica.state is None or not self.marks_rules:
             return command
         return with_rules(self._reservations.admitted(replica.state, command))
 
     def ask(self, replica: Replica, now_us: int | None) -> None:
-        """Has all waiting reads of `replica` confirmed together. `now_us`: the time, for leases."""
+        """Requests one read index for all waiting reads. `now_us` is the lease clock."""
         replica.ask_waiting_reads(self._next_context, now_us)
         self._next_context += 1
         self._checks.begin(replica)
 
     def await_outcome(self, requests: Iterable[WriteRequest]) -> None:
-        """Leadership was lost while `requests` were proposed: they may still be applied."""
+        """Sets a timeout for proposed writes that may still commit after leadership was lost."""
         for request in requests:
             self._admission.expire_in(request, self._open_write_ticks)
 
     def _led(self, group: GroupId, request: WriteRequest | ReadRequest) -> Replica | None:
-        """The replica of `group` if it leads; else None, and `request` is refused."""
+        """Returns the replica of `group` if it can take `request`; otherwise refuses the request."""
         replica = self._replicas.get(group)
         if self._participation.is_over:
             request.settle(STOPPED)

@@ -1,8 +1,7 @@
-"""Leaders drop the large results that clients have left behind, by entries of the log.
+"""Drops the large results of idle client sessions, through log entries that leaders propose.
 
-A partition keeps a client's last results in case the client asks again (storage/state/sessions.py).
-Such a result may hold values that were deleted long ago. A client that has crashed never releases
-it.
+A partition keeps a client's last results in case the client retries (storage/state/sessions.py).
+Such a result may contain values that were deleted long ago, and a crashed client never releases it.
 """
 
 from __future__ import annotations
@@ -18,22 +17,22 @@ from kvstore.replica.context import Shared
 from kvstore.replica.replica import Replica
 
 IDLE_S: Final = 300.0
-"""Large results go when their session has been idle for between one and two times as long."""
+"""Large results are dropped once their session has been idle for one to two times this long."""
 
 
 class OldResults:
-    """Looks at every partition once in IDLE_S, and at one partition in a tick."""
+    """Checks each partition for idle large results once per IDLE_S, one partition per tick."""
 
     def __init__(self, shared: Shared) -> None:
         self._shared = shared
         self._marked_s = shared.monotonic_s()
         self._marks: dict[GroupId, Index] = {}
-        """How far each replica had applied its log at `_marked_s`."""
+        """The applied index of each replica at `_marked_s`."""
         self._due: dict[GroupId, Index] = {}
-        """The marks before those, of the partitions that have not had their turn yet."""
+        """The previous marks of the partitions that have not been checked yet."""
 
     def tick(self, *, may_propose: bool) -> None:
-        """Time passes."""
+        """Records the applied indexes when due, and checks the next partition."""
         replicas, now_s = self._shared.replicas, self._shared.monotonic_s()
         if now_s - self._marked_s >= IDLE_S:
             self._due, self._marked_s = self._marks, now_s

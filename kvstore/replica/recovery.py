@@ -1,4 +1,4 @@
-"""Recovery at a start: reads each group's log and makes the node's replicas."""
+"""Recovery at startup: rebuilds each group's log from the commit log, and creates the replicas."""
 
 from __future__ import annotations
 
@@ -31,12 +31,13 @@ from kvstore.storage.state.position import check_not_quarantined, load_generatio
 from kvstore.storage.state.sessions import SESSIONS_MAX
 
 LOG_CACHE_BYTES_PER_GROUP: Final = 128 << 10
-"""Applied entries stay in memory up to this size, for followers a little behind. The leader reads
-older ones back from the commit log. A node may have a thousand groups."""
+"""Applied entries stay in memory up to this size, for followers that lag slightly. The leader reads
+older entries back from the commit log. A node may have a thousand groups.
+"""
 
 
 class RecoveredLogs:
-    """Takes the commit log's records in the order of writing, and keeps the resulting logs."""
+    """Rebuilds the Raft log and hard state of each group from the commit log's records."""
 
     def __init__(self) -> None:
         self._logs: dict[GroupId, LogStore] = {}
@@ -44,13 +45,16 @@ class RecoveredLogs:
         self._stays: dict[GroupId, Stay] = {}
 
     def visit(self, record: Record, position: Position) -> None:
-        """Takes one record; raises CorruptionError when it does not fit the ones before,
-        ConfigurationError when it is of a newer version."""
+        """Replays one record. Records must arrive in the order in which they were written.
+
+        Raises CorruptionError if the record contradicts earlier ones, and ConfigurationError if a
+        newer release wrote it.
+        """
         group = GroupId(record.group)
         if record.kind == RecordKind.STAY:
             self._begin_stay(group, decode_stay(record.payload))
         elif not record.payload:
-            pass  # of a stay that is over
+            pass  # an empty record left by the end of a member epoch
         elif record.kind == RecordKind.ENTRIES:
             self._log_of(group).recover(record.payload, position)
         elif record.kind == RecordKind.BOUNDS:
@@ -64,7 +68,10 @@ class RecoveredLogs:
             )
 
     def _begin_stay(self, group: GroupId, stay: Stay) -> None:
-        """`stay` begins or ends, unless its record is repeated: all before it is void."""
+        """Discards the group's earlier records when a member epoch (`stay`) begins or ends.
+
+        A repeat of the current epoch's record changes nothing.
+        """
         if stay != self._stays.get(group):
             self._stays[group] = stay
             self._logs.pop(group, None)
@@ -72,18 +79,18 @@ class RecoveredLogs:
 
     @property
     def groups(self) -> list[GroupId]:
-        """Those that have something and were not handed over, and those that were left."""
+        """The groups with records that `take` has not returned, including groups this node left."""
         return sorted(self._logs.keys() | self._hard_states.keys() | self._stays.keys())
 
     def stay(self, group: GroupId, me: ReplicaId) -> Stay | None:
-        """The last stay of `me`, which is this node, in `group`; None: there is nothing of it."""
+        """Returns the last member epoch of this node (`me`) in `group`; None without records."""
         is_known = group in self._logs or group in self._hard_states
         return self._stays.get(group) or (Stay(member_of(me, 0)) if is_known else None)
 
     def take(self, group: GroupId) -> tuple[LogStore, HardState]:
-        """Hands over the log and hard state of `group`, which may be empty.
+        """Removes and returns the log and hard state of `group`, which may be empty.
 
-        Raises CorruptionError when the beginning of its log is missing.
+        Raises CorruptionError if the beginning of the log is missing.
         """
         log = self._log_of(group)
         try:
@@ -96,7 +103,7 @@ class RecoveredLogs:
 
     @property
     def first_segment(self) -> int | None:
-        """The first segment with an entry of a group that was not handed over; else None."""
+        """The first segment with an entry of a group not yet taken; None if there is none."""
         firsts = [log.first_segment for log in self._logs.values()]
         return min((first for first in firsts if first is not None), default=None)
 
@@ -109,7 +116,7 @@ class RecoveredLogs:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaMaker:
-    """Makes this node's replicas from what the disk holds of them."""
+    """Creates this node's replicas from their persisted state."""
 
     config: RaftConfig
     engine: Engine
@@ -117,13 +124,13 @@ class ReplicaMaker:
     recovered: RecoveredLogs
     random: Random
     sessions_max: int = SESSIONS_MAX
-    """Sessions of each partition: the same on all nodes, for good."""
+    """The session limit per partition. It must be the same on all nodes, and never change."""
 
     def make(self, group: GroupId, me: MemberId, voters: frozenset[MemberId]) -> Replica:
-        """The replica `me` of `group`, as persisted or new; `voters` are those it began with.
+        """Returns the member `me` of `group`, recovered or new. `voters` are the initial voters.
 
-        Raises CorruptionError when the state is in quarantine or ahead of its log, or when the log
-        has let go of entries that the state lacks.
+        Raises CorruptionError if the state is quarantined or ahead of its log, or if the log has
+        been compacted past the applied index.
         """
         check_not_quarantined(self.engine, group)
         log, hard_state = self.recovered.take(group)
@@ -138,7 +145,7 @@ class ReplicaMaker:
         installed = Bounds(generation.index, generation.term)
         completes = log.bounds.index < applied == installed.index and not log.holds(installed)
         if completes:
-            # The state was switched, and a crash came before the log was.
+            # The node crashed after switching the state to a snapshot, before switching the log.
             log.install(installed)
         if applied < log.first_index() - 1:
             raise CorruptionError(
@@ -163,7 +170,10 @@ class ReplicaMaker:
 
 
 def _configuration_at(applied: Index, log: LogStore, voters: frozenset[MemberId]) -> Configuration:
-    """The configuration as of `applied`, from the log: the state has none on record. Either it
-    never changed, or an older version wrote the state, and the log is complete."""
+    """Returns the configuration as of `applied` from the log, for a state that records none.
+
+    Either the configuration never changed, or an older release wrote the state and the log is
+    complete.
+    """
     changes = log.membership_entries(log.first_index(), Index(applied + 1))
     return decode_configuration(changes[-1].data) if changes else Configuration(voters)

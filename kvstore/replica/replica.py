@@ -22,8 +22,11 @@ GONE = Answer(Status.NOT_LEADER, detail="this node has no replica of the partiti
 
 
 class Replica:
-    """See the module. A request waits until a round hands it to the core. It is settled when it is
-    applied (a write) or confirmed (a read), or when leadership is lost."""
+    """One member of a Raft group, with the client requests that wait for it.
+
+    A request is queued until a round passes it to the core. It is settled when it is applied (a
+    write) or confirmed (a read), or when leadership is lost.
+    """
 
     def __init__(
         self,
@@ -37,63 +40,64 @@ class Replica:
     ) -> None:
         self.group = group
         self.me = me
-        """Which member of the group it is. Messages for others are not for it, though they may have
-        been members on this node."""
+        """This replica's member id. Messages to other ids are not for this replica, even if they
+        address an earlier member on the same node.
+        """
         self.core = core
         self.log = log
         self.state = state
         """None for the meta group."""
         self.completes_installation = completes_installation
-        """A crash came before the bounds of its log were persisted."""
+        """Whether a crash interrupted a snapshot install before the log's bounds were saved."""
         self.is_watched = False
-        """Calls wait here for what is applied."""
+        """Whether watch calls are waiting for this replica to apply entries."""
         self.is_installing = False
-        """A state from elsewhere is taking the place of its own."""
+        """Whether a snapshot is being installed."""
         self.is_paused = False
-        """Writes and expiries wait for a scan (write_pauses.py)."""
+        """Whether writes and expiries are paused for a scan (reads/write_pauses.py)."""
         self.waiting_writes: deque[WriteRequest] = deque()
         self.waiting_reads: list[ReadRequest] = []
         self.level_reads: list[tuple[int, LevelRead]] = []
-        """Reads that need no leader and wait for more to be applied, each with its last tick."""
+        """Session and stale reads that wait for more entries, each with its deadline tick."""
         self._proposed: dict[Index, tuple[Term, WriteRequest]] = {}
         self._asked_reads: dict[int, list[ReadRequest]] = {}
         self._asked_count = 0
         self.confirmed_reads: deque[tuple[Index, list[ReadRequest]]] = deque()
-        """Reads that wait until their index is applied, in the order of it."""
+        """Reads that wait for their read index to be applied, sorted by that index."""
         self._was_leader_in: Term | None = None
 
     @property
     def is_leader(self) -> bool:
-        """Whether it leads, as far as it knows. Only ReadIndex and commits prove it."""
+        """Whether this replica believes that it leads. Only ReadIndex and commits prove it."""
         return self.core.role is Role.LEADER
 
     @property
     def leader(self) -> ReplicaId | None:
-        """The replica that leads, as far as it is known here."""
+        """The leader, if known."""
         leader = self.core.leader
         return None if leader is None else replica_of(leader)
 
     @property
     def voters(self) -> frozenset[MemberId]:
-        """The members with a vote in the group, as far as its log here tells."""
+        """The group's voters, according to the local log."""
         return self.core.configuration.electors
 
     @property
     def members(self) -> frozenset[MemberId]:
-        """The members of the group, as far as its log here tells."""
+        """The group's members, according to the local log."""
         return self.core.configuration.members
 
     def member_of(self, replica: ReplicaId) -> MemberId | None:
-        """The member that `replica` is, as far as the log here tells; None: it is none."""
+        """Returns the member id of `replica` according to the local log; None if not a member."""
         return next((each for each in self.members if replica_of(each) == replica), None)
 
     @property
     def proposed(self) -> int:
-        """How many writes are proposed and not settled."""
+        """The number of writes that are proposed and not settled."""
         return len(self._proposed)
 
     def place_of(self, request: WriteRequest) -> tuple[Index, Term] | None:
-        """Index and term of the entry of a write that is proposed and not settled; else None."""
+        """Returns the index and term of a proposed, unsettled write; otherwise None."""
         if request.is_proposed:
             for index in reversed(self._proposed):  # it was proposed just now
                 term, proposed = self._proposed[index]
@@ -103,20 +107,20 @@ class Replica:
 
     @property
     def requests(self) -> int:
-        """How many wait for a majority."""
+        """The number of requests that wait for a majority."""
         reads = len(self.waiting_reads) + self._asked_count
         return len(self.waiting_writes) + len(self._proposed) + reads
 
     @property
     def is_awaited(self) -> bool:
-        """Whether a client, or a leader, which ends keys, waits for entries to be applied."""
+        """Whether applying is urgent: a client waits, or this replica leads and expires keys."""
         is_asked = bool(self._proposed or self.confirmed_reads or self.level_reads)
         return is_asked or self.is_watched or self.is_leader
 
     def propose_waiting(self, prepared: Callable[[Replica, bytes], bytes]) -> None:
-        """Proposes the waiting writes in order, until the core takes no more.
+        """Proposes the waiting writes in order, until the core refuses one.
 
-        `prepared` makes the final form of a command; it may raise ProposalRefused.
+        `prepared` returns the final form of a command, and may raise ProposalRefused.
         """
         waiting = self.waiting_writes
         while waiting:
@@ -130,7 +134,7 @@ class Replica:
             waiting.popleft()
 
     def ask_waiting_reads(self, context: int, now_us: int | None) -> None:
-        """Has all waiting reads confirmed under one `context`. `now_us` is the time, for leases."""
+        """Starts one ReadIndex, `context`, for all waiting reads. `now_us` is the lease clock."""
         reads, self.waiting_reads = self.waiting_reads, []
         try:
             self.core.read_index(context, now_us)
@@ -143,14 +147,17 @@ class Replica:
             self._asked_count += len(reads)
 
     def take_confirmed(self) -> None:
-        """Notes the reads whose leadership the core knows to be confirmed."""
+        """Moves the reads that the core has confirmed to `confirmed_reads`."""
         if self._asked_reads:
             for state in self.core.take_read_states():
                 self._confirm(state)
 
     def on_ready(self, ready: Ready) -> list[WriteRequest]:
-        """Takes confirmed reads from `ready`. If leadership is lost, refuses everything that is not
-        proposed, and returns the proposed writes, whose outcome is open."""
+        """Records the reads that `ready` confirms, and handles a loss of leadership.
+
+        After a loss, refuses all requests that are not yet proposed or confirmed, and returns the
+        proposed writes, whose outcome is unknown.
+        """
         for state in ready.read_states:
             self._confirm(state)
         leads_in = ready.term if ready.role is Role.LEADER else None
@@ -178,11 +185,11 @@ class Replica:
         self._asked_reads.clear()
         self._asked_count = 0
         while self.confirmed_reads and self.confirmed_reads[-1][0] > self.core.commit:
-            reads.extend(self.confirmed_reads.pop()[1])  # that may never be applied
+            reads.extend(self.confirmed_reads.pop()[1])  # their index may never be applied
         self._refuse(reads, answer)
 
     def close(self) -> None:
-        """Its node has left the group: refuses what waits. Proposed writes are open."""
+        """Fails all requests because the node has left the group. Proposed writes end UNKNOWN."""
         self.refuse_waiting(GONE)
         for _index, reads in self.confirmed_reads:
             self._refuse(reads, GONE)
@@ -194,7 +201,7 @@ class Replica:
         self._proposed.clear()
 
     def settle_applied(self, entry: Entry, result: bytes) -> None:
-        """Answers the write that was proposed at the place of `entry`, now that it is applied."""
+        """Answers the write that was proposed at the index of `entry`, which was just applied."""
         proposed = self._proposed.pop(entry.index, None)
         if proposed is None:
             return
@@ -203,18 +210,18 @@ class Replica:
             revision = 0 if self.state is None else self.state.revision
             request.settle(Answer(Status.OK, result, "", None, entry.index, term, revision))
         else:
-            # Another leader's entry committed in its place: ours can never be.
+            # Another leader's entry committed at this index, so ours never will.
             request.settle(Answer(Status.NOT_LEADER, leader=self.leader))
 
     def on_state_replaced(self, index: Index) -> None:
-        """Another state, as of `index`, is in place. It does not tell how writes ended."""
+        """Reloads the state after a snapshot at `index`. Writes that it covers end UNKNOWN."""
         if self.state is not None:
             self.state.reload()
         for covered in [each for each in self._proposed if each <= index]:
             self._proposed.pop(covered)[1].settle(UNSETTLED)
 
     def take_readable(self) -> list[ReadRequest]:
-        """Takes the reads that can be served now: confirmed, and their index is applied."""
+        """Removes and returns the confirmed reads whose read index is applied."""
         readable: list[ReadRequest] = []
         confirmed = self.confirmed_reads
         applied = self.core.applied
@@ -224,12 +231,12 @@ class Replica:
         return readable
 
     def wait_for(self, index: Index, request: ReadRequest) -> None:
-        """`request`, which was readable, becomes so again when `index` is applied."""
+        """Requeues a confirmed read until `index` is applied."""
         self.confirmed_reads.append((index, [request]))
 
     @property
     def has_readable(self) -> bool:
-        """Whether there is anything for `take_readable`."""
+        """Whether a confirmed read has its read index applied."""
         confirmed = self.confirmed_reads
         return bool(confirmed) and confirmed[0][0] <= self.core.applied
 
@@ -237,8 +244,8 @@ class Replica:
         request.is_proposed = True
         earlier = self._proposed.get(index)
         if earlier is not None:
-            # From an earlier leadership of ours, and no longer in our log; another replica may
-            # still hold it and, if it wins an election first, commit it.
+            # Proposed in an earlier term and no longer in our log. Another replica may still have
+            # the entry, and commit it if elected.
             earlier[1].settle(UNSETTLED)
         self._proposed[index] = (self.core.term, request)
 
@@ -249,7 +256,7 @@ class Replica:
             confirmed = self.confirmed_reads
             place = len(confirmed)
             while place and confirmed[place - 1][0] > state.index:
-                place -= 1  # those wait for what is not committed yet
+                place -= 1  # these reads wait for an index that is not committed yet
             confirmed.insert(place, (state.index, requests))
 
     @staticmethod

@@ -1,4 +1,4 @@
-"""Requests of clients to one partition, on their way through the host, and their answers."""
+"""Client requests to one partition, as they pass through the host, and their responses."""
 
 from __future__ import annotations
 
@@ -13,44 +13,44 @@ from kvstore.storage.state.partition_view import PartitionView
 
 @unique
 class Status(IntEnum):
-    """How a section of a batch ended; the numbers are those of SectionStatus in proto/."""
+    """The outcome of one section of a batch. The numbers match SectionStatus in proto/."""
 
     OK = 1
     NOT_LEADER = 2
-    """Definite: another replica leads, or another entry took the place of the write."""
+    """Definite: another replica leads, or another entry replaced the write in the log."""
     UNAVAILABLE = 3
-    """Definite: no leader, or no majority within reach."""
+    """Definite: there is no leader, or no majority is reachable."""
     OVERLOADED = 4
     """Definite: a queue is full."""
     INVALID = 5
-    """Definite: it breaks a rule."""
+    """Definite: the request is invalid."""
     UNKNOWN = 6
     """A write that was proposed and not settled in time: it may have been applied."""
     BEHIND = 8
-    """Definite: this replica did not catch up in time for a read that any replica may serve."""
+    """Definite: this replica did not catch up in time for a session or stale read."""
     EXPIRED = 7
     """Definite: the view that a scan reads from is gone."""
     NO_ROOM = 9
-    """It was done, but the answer does not fit in the message beside others: ask again."""
+    """The request succeeded, but its response did not fit in the message: send it again."""
     DENIED = 10
-    """Definite: its user may not do all of it; the result says what not."""
+    """Definite: the user lacks a permission, which the result names."""
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Answer:
-    """How a request ended."""
+    """The response to a request."""
 
     status: Status
     result: bytes = b""
     detail: str = ""
     leader: ReplicaId | None = None
-    """With NOT_LEADER: who leads, as far as it is known."""
+    """With NOT_LEADER: the leader, if known."""
     index: int = 0
-    """With OK: the entry that was written, or the last one that a read saw applied."""
+    """With OK: the log index of a write, or the applied index that a read saw."""
     term: int = 0
-    """The term of the entry at `index`; 0: not known."""
+    """The term of the entry at `index`; 0 if unknown."""
     revision: int = 0
-    """With OK: the partition's revision when this was answered."""
+    """With OK: the partition's revision at the time of the response."""
 
     def __init__(
         self,
@@ -72,14 +72,14 @@ class Answer:
 
 
 class Reply(Protocol):
-    """Waits for the answers of one batch."""
+    """Collects the responses to the requests of one batch."""
 
     def settle(self, slot: int, answer: Answer) -> None:
-        """Takes the answer of the request in `slot`; called once for each."""
+        """Receives the response to the request in `slot`. Called once per slot."""
 
 
 class Request:
-    """One section of a batch. It is settled exactly once, and then lets go of its payload."""
+    """One section of a batch. A request is settled exactly once, and then releases its payload."""
 
     __slots__ = ("_reply", "_slot")
 
@@ -89,28 +89,28 @@ class Request:
 
     @property
     def slot(self) -> int:
-        """The place of its section."""
+        """The position of the section in its batch."""
         return self._slot
 
     @property
     def is_settled(self) -> bool:
-        """Whether it was answered or abandoned."""
+        """Whether the request was answered or abandoned."""
         return self._reply is None
 
     def settle(self, answer: Answer) -> None:
-        """Answers it, unless that has happened already."""
+        """Responds with `answer`, unless the request is already settled."""
         reply, self._reply = self._reply, None
         self._release()
         if reply is not None:
             reply.settle(self._slot, answer)
 
     def abandon(self) -> None:
-        """Nobody waits for it any more."""
+        """Settles the request without a response, because the caller has gone."""
         self._reply = None
         self._release()
 
     def _release(self) -> None:
-        """Lets go of the payload: the request may stay in a list until its deadline."""
+        """Releases the payload, since the request may stay in a list until its deadline."""
 
 
 class WriteRequest(Request):
@@ -122,7 +122,7 @@ class WriteRequest(Request):
         super().__init__(reply, slot)
         self.command = command
         self.is_proposed = False
-        """From here on its outcome is open until it is applied or loses its place."""
+        """Once proposed, the outcome is unknown until the entry is applied or replaced."""
 
     def _release(self) -> None:
         self.command = b""
@@ -130,20 +130,20 @@ class WriteRequest(Request):
 
 @dataclass(slots=True)
 class Excuses:
-    """What a read knows of the transactions that hold its keys."""
+    """The intents that a read may ignore, because their transactions had not committed."""
 
     index: int
-    """The last applied entry when the read began to ask. Later holds cannot have committed then."""
+    """The applied index when the read began its checks. Later intents had not committed by then."""
     revision: int
-    """The partition's revision then."""
+    """The partition's revision at `index`."""
     intents: dict[bytes, int] = field(default_factory=dict)
-    """By transaction: the hold with which it had not committed."""
+    """The number of each intent that was found uncommitted, by transaction id."""
     unknown: int = 0
-    """How many of them are still being asked about."""
+    """The number of transaction status checks still pending."""
 
 
 class ReadRequest(Request):
-    """Keys to look up (`keys`) or a range to scan (`scan`), linearizably."""
+    """A linearizable read of some keys (`keys`) or of a range (`scan`)."""
 
     __slots__ = ("excuses", "is_atomic", "keys", "scan", "user", "view", "wants_ttls")
 
@@ -152,19 +152,19 @@ class ReadRequest(Request):
         self.keys: list[bytes] = question if isinstance(question, list) else []
         self.scan: Scan | None = question if isinstance(question, Scan) else None
         self.is_atomic = self.scan is not None
-        """The answer shows one moment. Otherwise each key may have a moment of its own."""
+        """Whether all keys must be read at one point in time, rather than each at its own."""
         self.user = ""
         """The user who is charged for a view that the scan opens."""
         self.view: PartitionView | None = None
-        """Where the scan goes on, if it takes several rounds to find a key."""
+        """The view in which a scan continues if it needs several rounds to find a key."""
         self.wants_ttls = False
-        """The client wants only how long each record has left to live: SECTION_KIND_LIFETIMES."""
+        """Whether the client wants only the remaining TTLs (SECTION_KIND_LIFETIMES)."""
         self.excuses: Excuses | None = None
-        """None: no transaction over several partitions was in its way."""
+        """None until the read meets an intent."""
 
     @property
     def goes_on(self) -> bool:
-        """Whether it reads from a view that was opened before, no matter who leads now."""
+        """Whether the read continues in an open view, which works without leadership."""
         return self.scan is not None and self.scan.view_action > ViewAction.OPEN
 
     def _release(self) -> None:
@@ -174,20 +174,22 @@ class ReadRequest(Request):
 
 
 class TransactionsRead(ReadRequest):
-    """What the partition knows of some transactions over several partitions."""
+    """A read of what a partition knows about some multi-partition transactions."""
 
     __slots__ = ("names", "partitions")
 
     def __init__(self, reply: Reply, slot: int, names: list[bytes], *, partitions: int = 0) -> None:
-        """`names` are their ids, or the keys that they may hold: then `partitions` is the number of
-        partitions that the cluster has."""
+        """`names` are transaction ids, or keys whose intents are wanted.
+
+        For keys, `partitions` is the cluster's number of partitions.
+        """
         super().__init__(reply, slot, [])
         self.names = names
         self.partitions = partitions
 
 
 class SessionRead(ReadRequest):
-    """Keys to look up, or a range to scan, in a state that has applied `min_index`."""
+    """A read of keys or a range, from a state that has applied at least `min_index`."""
 
     __slots__ = ("min_index",)
 
@@ -199,8 +201,9 @@ class SessionRead(ReadRequest):
 
 
 class StaleRead(ReadRequest):
-    """Keys to look up, or a range to scan, in a state that lacks only what was committed within
-    `max_staleness_s` before the read came in."""
+    """A read of keys or a range that may miss only writes committed in the `max_staleness_s` before
+    it arrived.
+    """
 
     __slots__ = ("age_ms", "came_s", "max_staleness_s", "min_index")
 
@@ -210,10 +213,11 @@ class StaleRead(ReadRequest):
         super().__init__(reply, slot, question)
         self.max_staleness_s: Final = max_staleness_s
         self.came_s = 0.0
-        """By this node's clock; set when it comes in."""
+        """The arrival time, on this node's clock."""
         self.min_index: Index | None = None
-        """Once the state is new enough: all that was committed `age_ms` before the read came in is
-        at or below this index."""
+        """Set once the state is fresh enough: every entry committed up to `age_ms` before the read
+        arrived is at or below this index.
+        """
         self.age_ms = 0
 
 

@@ -1,12 +1,12 @@
-"""Gives a write its turn at a key that transactions over several partitions keep holding.
+"""Keeps multi-partition transactions from starving a write to a key that they keep holding.
 
-Readers share a hold. With enough of them a key is never free, so nobody could write it, and it
-would never expire. When a leader proposes a write or an expiry of a held key, it therefore
-*reserves* the key: new prepares yield, the holds drain, and the retry of the write gets through.
-The same goes for a lock whose former holder keeps preparing under its older token.
+Readers share a key's intent. With enough readers the key is never free, so it could neither be
+written nor expire. When a leader proposes a write or an expiry of a held key, it therefore
+*reserves* the key: new prepares yield, the intents drain, and the retry of the write succeeds. A
+lock is reserved likewise if its former holder keeps preparing with an older fencing token.
 
 Reservations exist only in the leader's memory. A prepare that yields enters the log as a YIELD
-operation, so the other operations of its command go on, and all replicas give the same answer.
+operation, so the other operations of its command proceed, and all replicas reach the same result.
 """
 
 from __future__ import annotations
@@ -22,22 +22,22 @@ from kvstore.storage.state.intents import Claims, Intents, claims_in
 from kvstore.storage.state.partition_state import PartitionState
 
 RESERVED_S: Final = 0.4
-"""A reservation ends this long after the last try of its write. Clients retry sooner."""
+"""A reservation expires this long after the last attempt of its write. Clients retry sooner."""
 
 
 @dataclass(slots=True)
 class _Reserved:
-    """The reservations of one partition, each with the time at which it ends."""
+    """The reservations of one partition, each with its expiry time."""
 
     from_readers: dict[bytes, float] = field(default_factory=dict)
     """Keys that prepares may not read."""
     from_writers: dict[bytes, float] = field(default_factory=dict)
     """Keys that prepares may not write either."""
     locks: dict[bytes, tuple[int, float]] = field(default_factory=dict)
-    """By lock: the token that waits for older ones."""
+    """By lock: the fencing token that waits for the intents of older tokens."""
 
     def obstacle(self, claims: Claims) -> bytes | None:
-        """The reserved key or lock to which a prepare with `claims` yields; None: it may go on."""
+        """Returns the reserved key or lock that makes a prepare with `claims` yield, if any."""
         for key in claims.read:
             if key in self.from_readers:
                 return key
@@ -50,7 +50,7 @@ class _Reserved:
         return None
 
     def note_writes(self, keys: Iterable[bytes], intents: Intents, until_s: float) -> None:
-        """Writes that their client repeats until the key is free: they precede all prepares."""
+        """Reserves held `keys` against all prepares, for plain writes; releases the free ones."""
         for key in keys:
             if key in intents:
                 self.from_readers[key] = self.from_writers[key] = until_s
@@ -59,7 +59,7 @@ class _Reserved:
                 self.from_writers.pop(key, None)
 
     def note_step(self, keys: Iterable[bytes], intents: Intents, until_s: float) -> None:
-        """Writes of a prepare or commit. They precede readers, and compete with other writers."""
+        """Reserves held `keys` for a prepare or commit, against readers but not other writers."""
         for key in keys:
             if key in intents and intents.writer(key) is None:
                 self.from_readers[key] = until_s
@@ -67,13 +67,13 @@ class _Reserved:
                 self.from_readers.pop(key, None)
 
     def note_fences(self, claims: Claims, intents: Intents, until_s: float) -> None:
-        """Fenced writes precede prepares under older tokens."""
+        """Reserves the locks of a fenced write against prepares with older tokens."""
         for lock, token in claims.fences:
             if intents.is_fenced(lock, token):
                 self.locks[lock] = token, until_s
 
     def end_until(self, now_s: float) -> bool:
-        """Ends the reservations whose time is over; says whether any are left."""
+        """Drops the expired reservations, and returns whether any are left."""
         self.from_readers = {key: end for key, end in self.from_readers.items() if end > now_s}
         self.from_writers = {key: end for key, end in self.from_writers.items() if end > now_s}
         self.locks = {lock: each for lock, each in self.locks.items() if each[1] > now_s}
@@ -88,14 +88,16 @@ class Reservations:
         self._groups: dict[GroupId, _Reserved] = {}
 
     def note_expiries(self, state: PartitionState, keys: Iterable[bytes]) -> None:
-        """The expiry of `keys` is proposed."""
+        """Reserves the held keys among `keys`, whose expiry is being proposed."""
         reserved = self._of(state)
         if reserved is not None:
             reserved.note_writes(keys, state.intents, self._monotonic_s() + RESERVED_S)
 
     def admitted(self, state: PartitionState, data: bytes) -> bytes:
-        """The command `data` as it is proposed next, with a YIELD for each prepare that yields.
-        Reserves the held keys that the command writes, and releases the free ones."""
+        """Returns the command `data` with a YIELD in place of each prepare that must yield.
+
+        Also reserves the held keys that the command writes, and releases the free ones.
+        """
         reserved = self._of(state)
         if reserved is None:
             return data
@@ -122,7 +124,7 @@ class Reservations:
         return with_operations(data, command)
 
     def tick(self) -> None:
-        """Ends the reservations of writes that did not come again."""
+        """Drops the reservations of writes that were not retried in time."""
         if self._groups:
             now_s = self._monotonic_s()
             self._groups = {
@@ -130,7 +132,7 @@ class Reservations:
             }
 
     def _of(self, state: PartitionState) -> _Reserved | None:
-        """None in a partition where nothing is held or reserved."""
+        """Returns the partition's reservations; None if nothing is held or reserved."""
         reserved = self._groups.get(state.group)
         if reserved is None and len(state.intents):
             reserved = self._groups[state.group] = _Reserved()

@@ -1,14 +1,14 @@
-"""The round: hands on what came in since the last one, for all groups at once.
+"""The round: processes everything that arrived since the last round, for all groups at once.
 
 ```
  core.ready() ─┬─▶ peers                                     (Outbox)
                ├─▶ commit log ──▶ peers, core.on_persisted   (LogPipeline)
                ├─▶ engine ──▶ core.on_applied                (ApplyQueue)
-               └─▶ a whole state ──▶ engine and commit log   (SnapshotInstaller)
+               └─▶ snapshot ──▶ engine and commit log        (SnapshotInstaller)
 ```
 
-A round runs once per turn of the event loop in which anything happened. So its cost grows with the
-work there is, not with the number of groups. Applying and reading each have a budget per turn
+A round runs once per turn of the event loop in which anything happened, so its cost grows with the
+amount of work, not with the number of groups. Applying and reading each have a budget per turn
 (turn_budget.py).
 """
 
@@ -46,7 +46,7 @@ _SERVING_S_MAX: Final = 0.02
 
 
 class Rounds:
-    """See the module."""
+    """Runs the host's rounds, and owns the parts that a round drives."""
 
     def __init__(
         self,
@@ -58,7 +58,7 @@ class Rounds:
         history: HistoryLimits,
         lease_us: Callable[[], int] | None,
     ) -> None:
-        """`read` takes linearizable reads; `call_soon` and `lease_us` are those of HostHooks."""
+        """`read` submits a linearizable read. `call_soon` and `lease_us` come from HostHooks."""
         stores = shared.stores
         self._shared = shared
         self._scheduler = shared.scheduler
@@ -102,16 +102,16 @@ class Rounds:
 
     @property
     def are_keeping_up(self) -> bool:
-        """Whether log and engine keep up, so that more should be proposed."""
+        """Whether the log and the engine keep up, so that more writes may be proposed."""
         return not self.pipeline.is_busy and not self.applies.is_refused
 
     def take_longest_s(self) -> float:
-        """How long the longest round took since this was last asked."""
+        """Returns the duration of the longest round since the last call."""
         longest_s, self._longest_s = self._longest_s, 0.0
         return longest_s
 
     def tick(self) -> None:
-        """Time passes: what was refused or lost is tried again."""
+        """Advances timers, and retries work that was refused or lost."""
         self._reservations.tick()
         self._pauses.end_finished()
         self.sender.tick()
@@ -124,8 +124,10 @@ class Rounds:
             self._serve_what_waited()
 
     def _serve_what_waited(self) -> None:
-        """Schedules the reads that waited for refused or postponed entries. In a group without
-        peers, nothing else would bring the next round."""
+        """Schedules the reads that waited for refused or postponed entries.
+
+        In a group without peers, nothing else would trigger the next round.
+        """
         for replica in self._shared.replicas.values():
             if replica.has_readable:
                 self._scheduler.touch(replica)
@@ -133,7 +135,7 @@ class Rounds:
     # A round
 
     def run(self) -> None:
-        """Collects, persists, sends, applies, serves; and notes how long that takes."""
+        """Runs and times one round: proposes, persists, sends, applies and serves reads."""
         began_s = self._shared.monotonic_s()
         self.count += 1
         if self.intake.has_writes and self.are_keeping_up:
@@ -165,7 +167,7 @@ class Rounds:
         self.times.observe(took_s)
 
     def _collect(self, replica: Replica, now_us: int | None) -> None:
-        """Does what the core of `replica` asks for; messages go to the outbox."""
+        """Handles the `Ready` of the core of `replica`. Messages go to the outbox."""
         group, core = replica.group, replica.core
         ready = core.ready(now_us, not self.applies.has_backlog(group))
         open_writes = replica.on_ready(ready)
@@ -177,7 +179,7 @@ class Rounds:
             generation = self.receiver.take(group, ready.snapshot)
             self.installer.begin(replica, ready.snapshot, ready.hard_state, generation)
         elif self._arriving:
-            # The core was offered that state, and has no use for it.
+            # The core was offered a received snapshot and did not need it.
             self.receiver.drop_whole(group)
         if ready.entries:
             replica.log.append(ready.entries)
@@ -247,12 +249,12 @@ class Rounds:
                 self._traces.on_persisted(persisted)
             self.pipeline.flush()
             if self.intake.has_writes or self.applies.has_surplus:
-                self._scheduler.schedule()  # they waited for the end of the write
+                self._scheduler.schedule()  # this work waited for the log write to finish
             elif not self._scheduler.is_due:
                 self._outbox.send()
 
     def _settle(self, replica: Replica, pending: Pending) -> None:
-        """`pending` is on disk, or has nothing to wait for there: tells log, peers and core."""
+        """Notifies log, peers and core that `pending` is on disk, or needed no write."""
         if pending.runs:
             positions = pending.positions
             for place, run in enumerate(pending.runs):
@@ -273,7 +275,7 @@ class Rounds:
             self._scheduler.touch(replica)
 
     def _have_switched(self, replica: Replica) -> None:
-        """A state from elsewhere is in place. It covers what waited for the old one."""
+        """Handles an installed snapshot, which supersedes the entries waiting to be applied."""
         self.applies.drop(replica.group)
         self.follower_reads.on_applied(replica)
         if replica.group in self._watched:

@@ -1,4 +1,4 @@
-"""Whether there is room on the disk for what clients write: only decisions.
+"""Decides whether the disk has enough space for client writes. Does no I/O.
 
 ```
  free  ├──────────────┼───────────────────┼──────────────────────────▶
@@ -6,11 +6,10 @@
           NONE              SHORT                 ENOUGH
 ```
 
-Votes, bounds and entries under way need room, too, and so does the engine when it writes its memory
-to disk. So a node refuses new writes while there still is some room. When space is SHORT, a leader
-takes only deletes, which make room, and keys still expire. When there is NONE, a leader takes no
-writes at all. A follower takes no entries either, and its leader sends them again later. Reads and
-elections go on.
+Votes, log bounds, entries in flight and engine flushes need space too, so a node refuses new writes
+before the disk is full. At SHORT, a leader accepts only deletes, which free space, and keys still
+expire. At NONE, a leader accepts no writes, and a follower accepts no entries; its leader resends
+them later. Reads and elections continue.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from kvstore.codec.deletes import only_deletes
 
 @unique
 class Space(IntEnum):
-    """See the module."""
+    """Which writes the free disk space allows: all, only deletes, or none."""
 
     ENOUGH = 0
     SHORT = 1
@@ -30,53 +29,61 @@ class Space(IntEnum):
 
 
 class SpaceWatch:
-    """See the module. Leaves SHORT only when a quarter more than the reserve is free. Otherwise it
-    would go to and fro with the engine's short-lived files."""
+    """Derives the node's `Space` from measurements and refused writes.
+
+    Returns to ENOUGH only when 1.25 times the reserve is free. Otherwise the engine's temporary
+    files would make the state flap.
+    """
 
     def __init__(self, reserve_bytes: int, where: str) -> None:
-        """`where`: of which node and disk this is, for people."""
+        """`where` names the node and the disk in messages."""
         self._where = where
         self._reserve_bytes = reserve_bytes
         self._log_has_room = True
         self._refused_by: str | None = None
         self._shortage = ""
         self.free_bytes: int | None = None
-        """As measured last; None: not yet."""
+        """The last measurement; None before the first."""
         self.space = Space.ENOUGH
-        """As of the last call."""
+        """The current verdict."""
 
     def measured(self, free_bytes: int, *, log_has_room: bool) -> None:
-        """`log_has_room`: the log is sure of room for its next segment."""
+        """Records a measurement. `log_has_room` means that the log's next segment will fit."""
         self.free_bytes = free_bytes
         self._log_has_room = log_has_room
         self._judge()
 
     def refused(self, by: str | None, shortage: str = "") -> None:
-        """`by` had no room for a write and waits to repeat it; None: nobody does. `shortage` names
-        what the log lacks, if that is not room."""
+        """Records that the component `by` waits to retry a refused write; None clears that.
+
+        `shortage` names the resource that the log lacks, if it is not disk space.
+        """
         self._shortage = shortage
         if by != self._refused_by:
             self._refused_by = by
             self._judge()
 
     def accepts(self, command: bytes) -> bool:
-        """Whether there is room for `command`, a valid write of a client."""
+        """Whether there is space for `command`, a valid client write."""
         return self.space is Space.ENOUGH or (self.space is Space.SHORT and only_deletes(command))
 
     @property
     def is_full(self) -> bool:
-        """Whether hardly anything is free on the disk, whoever has filled it."""
+        """Whether less than half of the reserve is free, whatever has filled the disk."""
         return self.free_bytes is not None and self.free_bytes < self._reserve_bytes // 2
 
     @property
     def has_room_to_flush(self) -> bool:
-        """Whether the engine may write its memory to disk. That lets the log release segments, so
-        it goes on for a while after the disk counts as full."""
+        """Whether the engine may flush.
+
+        A flush lets the log release segments, so it stays allowed until a quarter of the reserve is
+        left.
+        """
         return self.free_bytes is None or self.free_bytes >= self._reserve_bytes // 4
 
     @property
     def reason(self) -> str:
-        """A sentence for people: why there is too little space, where, and what to do."""
+        """The error message: why space is short, where, and what to do."""
         if self._shortage and (self._refused_by is not None or not self._log_has_room):
             return (
                 f"{self._where} takes no writes for now: {self._shortage}; it tries again by"

@@ -1,10 +1,10 @@
-"""Follows single writes and reads through the node, for traces (docs/traces.md).
+"""Traces individual writes and reads through the node (docs/traces.md).
 
-Only those are followed of which a caller says so. The leader gives each of their entries a span,
-*commit*, and names it to the other members: each tells under it when its own disk had the entry.
+A request is traced only if its caller asks. The leader opens a *commit* span for each traced entry
+and sends its context to the other members, which record their log writes as child spans.
 
-Spans are made of times that the node takes anyway, when a stage is over. What cannot be followed is
-dropped and counted; nothing waits for it.
+Spans are built after each stage from timestamps that the node takes anyway. Anything that cannot be
+traced is dropped and counted; tracing never blocks a request.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from kvstore.replica.requests import Answer, Request, Status, WriteRequest
 from kvstore.storage.apply.applier import RoundWork
 
 OPEN_MAX: Final = 1024
-"""Requests that are followed at the same time."""
+"""The limit on requests that are traced at the same time."""
 UNWRITTEN_MAX: Final = 4096
-"""Entries whose write is awaited. Some never come: another leader's may take their place."""
+"""The limit on traced entries that await a log write. Some are replaced and never written."""
 
 
 class OpenSpan(Protocol):
@@ -31,27 +31,27 @@ class OpenSpan(Protocol):
 
     @property
     def context(self) -> bytes:
-        """The id of its trace, 16 bytes, and its own, 8 bytes."""
+        """The trace id (16 bytes) followed by the span id (8 bytes)."""
 
     def end(self, ended_s: float, problem: str = "") -> None:
-        """Ends it; `problem` says in a word why it failed."""
+        """Ends the span. `problem` names the failure in one word, if any."""
 
 
 class Spans(Protocol):
-    """Makes spans under others, which are named by their contexts."""
+    """Creates child spans. The argument `under` is the context of the parent."""
 
     def begin(self, under: bytes, name: str, began_s: float, group: GroupId) -> OpenSpan | None:
-        """A span of something done for `group`; None: it is not to be recorded."""
+        """Starts a span for work on `group`; returns None if it is not to be recorded."""
 
     def add(self, under: bytes, name: str, began_s: float, ended_s: float) -> None:
-        """A span that is over."""
+        """Records a finished span."""
 
     def add_write(self, under: bytes, began_s: float, ended_s: float) -> None:
-        """The same for a write to this node's log."""
+        """Records a finished span for a write to this node's log."""
 
 
 class Traced:
-    """A request that is followed, until it is answered."""
+    """A traced request that has not been answered yet."""
 
     __slots__ = ("applied_s", "came_s", "commit", "group", "place", "request", "span")
 
@@ -61,14 +61,14 @@ class Traced:
         self.request = request
         self.came_s = came_s
         self.place = Index(0)
-        """Of its entry; 0: it has none yet."""
+        """The index of the request's entry; 0 until it is proposed."""
         self.commit: OpenSpan | None = None
-        """From the round that proposed it until a majority has it."""
+        """The span from the round that proposed the entry until its commit."""
         self.applied_s = 0.0
 
 
 class _Unwritten:
-    """An entry that is on its way to this node's disk."""
+    """A traced entry that awaits its write to this node's log."""
 
     __slots__ = ("proposed_s", "term", "under")
 
@@ -76,11 +76,11 @@ class _Unwritten:
         self.term = term
         self.under = under
         self.proposed_s = proposed_s
-        """When the round began that proposed it; 0: another node did."""
+        """The start of the round that proposed the entry; 0 if another node proposed it."""
 
 
 class Traces:
-    """See the module. A host without it follows nothing."""
+    """Records the spans of traced requests as the host processes them."""
 
     def __init__(
         self,
@@ -88,7 +88,7 @@ class Traces:
         monotonic_s: Callable[[], float],
         last_write_s: Callable[[], tuple[float, float]],
     ) -> None:
-        """`last_write_s`: when the last write to the log began and ended."""
+        """`last_write_s` returns the start and end of the last log write."""
         self._spans = spans
         self._monotonic_s = monotonic_s
         self._last_write_s = last_write_s
@@ -98,14 +98,14 @@ class Traces:
         self._proposed: dict[tuple[GroupId, Index], list[Traced]] = {}
         self._unwritten: dict[tuple[GroupId, Index], list[_Unwritten]] = {}
         self.dropped = 0
-        """Requests and entries that were to be followed, and were not."""
+        """The number of requests and entries that should have been traced but were not."""
 
-    # --- requests, on the node that they came to
+    # --- Requests, on the node that received them
 
     def begin(
         self, under: bytes, name: str, group: GroupId, request: Request, came_s: float
     ) -> Traced | None:
-        """Follows `request`; None: it cannot, or need not."""
+        """Starts tracing `request`; returns None if over the limit or not to be recorded."""
         if self._open >= OPEN_MAX:
             self.dropped += 1
             return None
@@ -119,7 +119,7 @@ class Traces:
         return traced
 
     def end(self, traced: Traced, answer: Answer | None) -> None:
-        """The caller gets `answer`; None: it has gone."""
+        """Ends the spans of a request. `answer` is None if the caller has gone."""
         now_s = self._monotonic_s()
         self._open -= 1
         if traced.place:
@@ -143,12 +143,12 @@ class Traces:
         else:
             self._proposed.pop(key, None)
 
-    # --- what the host tells
+    # --- Notifications from the host
 
     def on_proposed(
         self, round_s: float, replicas: Mapping[GroupId, Replica]
     ) -> list[tuple[GroupId, TracedEntry]]:
-        """The round that began at `round_s` has proposed writes; what to tell the other members."""
+        """Records the proposals of the round begun at `round_s`; returns messages for peers."""
         said: list[tuple[GroupId, TracedEntry]] = []
         waiting, self._waiting = self._waiting, []
         for traced in waiting:
@@ -173,7 +173,7 @@ class Traces:
         return said
 
     def on_told(self, group: GroupId, entry: TracedEntry) -> None:
-        """The leader of `group` follows an entry, which comes to this node, too."""
+        """Starts tracing an entry that the leader of `group` has announced as traced."""
         self._await_write(group, entry.index, _Unwritten(entry.term, entry.span, 0.0))
 
     def _await_write(self, group: GroupId, index: Index, entry: _Unwritten) -> None:
@@ -184,7 +184,7 @@ class Traces:
         unwritten.setdefault((group, index), []).append(entry)
 
     def on_persisted(self, persisted: Sequence[Pending]) -> None:
-        """The last write to the log had these."""
+        """Records spans for the traced entries in the last log write."""
         if not self._unwritten:
             return
         began_s, ended_s = self._last_write_s()
@@ -199,7 +199,7 @@ class Traces:
                         self._spans.add_write(each.under, began_s, ended_s)
 
     def on_committed(self, group: GroupId, entries: Sequence[Entry]) -> None:
-        """A majority has `entries`."""
+        """Ends the commit spans of `entries`."""
         if not self._proposed:
             return
         now_s = self._monotonic_s()
@@ -212,7 +212,7 @@ class Traces:
     def applying(
         self, apply_round: Callable[[RoundWork], list[list[bytes]]]
     ) -> Callable[[RoundWork], list[list[bytes]]]:
-        """`apply_round`, followed."""
+        """Returns `apply_round`, wrapped to record apply spans."""
 
         def apply(work: RoundWork) -> list[list[bytes]]:
             began_s = self._monotonic_s()

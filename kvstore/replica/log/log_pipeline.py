@@ -1,11 +1,11 @@
-"""Writes to the commit log, one at a time.
+"""Group commit: writes to the commit log, one batch at a time.
 
-While the log thread writes and syncs, the bundles of further rounds gather here. They are the next
-write, so batching needs no timer.
+A *bundle* is one `Ready` of a Raft core. While the log thread writes and syncs, the bundles of
+later rounds queue up here. They form the next write, so batching needs no timer.
 
-If the disk has no room for a write, the log stays as it was. The bundles go back to the head of the
-queue, and a later try writes them first. So the log never has a gap, and nobody is told that
-anything is persisted before it is.
+If the disk has no space for a write, the log is unchanged. The bundles return to the head of the
+queue, and a retry writes them first. So the log never has a gap, and nothing is reported as
+persisted before it is.
 """
 
 from __future__ import annotations
@@ -30,25 +30,28 @@ from kvstore.system.environment import Worker
 
 
 class AppendLog(Protocol):
-    """The part of the commit log that is written through here."""
+    """The part of the commit log's interface that the pipeline uses."""
 
     def append(self, records: Sequence[Record]) -> list[Position]:
-        """Writes and syncs. Raises ResourceExhausted when there is no room: then nothing was
-        written. Raises CommitLogFailed when the write or the sync fails, and from then on."""
+        """Writes and syncs `records`, and returns their positions.
+
+        Raises ResourceExhausted, having written nothing, if there is no space. Raises
+        CommitLogFailed if the write or the sync fails, and on every later call.
+        """
 
 
 RECORD_BYTES_AIM: Final = 4 << 20
-"""A record has about so many bytes of entries; a larger entry has a record of its own."""
+"""The target size of a record. A larger entry gets a record of its own."""
 WRITE_BYTES_AIM: Final = 32 << 20
-"""A write has about so many bytes, and may exceed that by the last bundle."""
+"""The target size of a write, which its last bundle may exceed."""
 RETRY_TICKS: Final = 10
-"""Ticks between two tries of a write that the disk has no room for."""
+"""Ticks between retries of a write that the disk has no space for."""
 MESSAGES_MAX: Final = 64
-"""A bundle keeps its latest messages while it waits: a disk may take for ever."""
+"""A waiting bundle keeps only this many of its latest messages, since a disk may hang forever."""
 
 
 class Pending:
-    """A bundle of one group on its way to the disk, and later ones that add nothing to it."""
+    """One group's bundle that awaits its write, merged with later bundles that need no write."""
 
     __slots__ = ("group", "messages", "number", "positions", "records", "runs")
 
@@ -64,7 +67,7 @@ class Pending:
         self.number = number
         """The last bundle's number."""
         self.messages = messages
-        """To be sent once it is persisted."""
+        """The messages to send once the bundle is persisted."""
         self.records = records
         self.runs = runs
         """Parallel to `records`: the entries in each; None for a hard state or bounds."""
@@ -74,7 +77,7 @@ class Pending:
 
 @dataclass(slots=True)
 class PendingRecords:
-    """Records that are not of a bundle, on their way to the disk."""
+    """Records outside any bundle that await their write."""
 
     records: list[Record]
     on_persisted: Callable[[], None]
@@ -82,7 +85,10 @@ class PendingRecords:
 
 
 class LogPipeline:
-    """See the module. `on_persisted` gets bundles in the order in which they were added."""
+    """Queues the bundles of all groups, and writes them to the commit log in batches.
+
+    `on_persisted` receives bundles in the order in which they were added.
+    """
 
     def __init__(
         self,
@@ -97,41 +103,41 @@ class LogPipeline:
         self._on_failure = on_failure
         self._pending: list[Pending | PendingRecords] = []
         self._writing: list[Pending | PendingRecords] = []
-        # The bundles of groups whose turn has to wait.
+        # The bundles of groups that `hold` has paused.
         self._held: dict[GroupId, list[Pending | PendingRecords]] = {}
-        # The last bundle of each group that is on its way. An empty one must not overtake it, and
-        # is settled with it.
+        # Each group's last unwritten bundle. An empty bundle must not overtake it, and is settled
+        # with it.
         self._last: dict[GroupId, Pending] = {}
-        # Since when there was no room for what stands at the head; None: it was not tried.
+        # Ticks since the write at the head of the queue was refused; None if it was not.
         self._refused_ticks: int | None = None
         self._bytes_aim = WRITE_BYTES_AIM
-        # Term and vote as last handed to the log: else only the commit index changed.
+        # The term and vote last passed to the log, to detect when only the commit index changed.
         self._votes: dict[GroupId, tuple[Term, MemberId | None]] = {}
         self.syncs = 0
 
     @property
     def is_busy(self) -> bool:
-        """Whether a write is under way, or waits for room."""
+        """Whether a write is in progress or waits for space."""
         return bool(self._writing) or self.is_refused
 
     @property
     def is_refused(self) -> bool:
-        """Whether the last write found no room, and none has succeeded since."""
+        """Whether the last write was refused for lack of space."""
         return self._refused_ticks is not None
 
     @property
     def write_under_way(self) -> int | None:
-        """The number of the write under way; None without one."""
+        """The sequence number of the write in progress, if any."""
         return self.syncs if self._writing else None
 
     @property
     def waiting(self) -> int:
-        """How many bundles are on their way to the disk."""
+        """The number of bundles that are not yet persisted."""
         waiting = len(self._pending) + len(self._writing)
         return waiting + sum(map(len, self._held.values())) if self._held else waiting
 
     def add(self, group: GroupId, ready: Ready) -> Pending | None:
-        """Takes what `ready` has to persist; returns the bundle if it need not wait.
+        """Queues what `ready` must persist; returns the bundle if it need not wait.
 
         A change of the commit index alone is not written: it is only a hint, and would cost a sync.
         """
@@ -168,29 +174,31 @@ class LogPipeline:
     def add_bounds(
         self, bounds: Sequence[tuple[GroupId, Bounds]], on_persisted: Callable[[], None]
     ) -> None:
-        """Persists where the logs of some groups begin by now; then calls `on_persisted`."""
+        """Persists the new log bounds of some groups, and then calls `on_persisted`."""
         records = [Record(group, RecordKind.BOUNDS, encode_bounds(each)) for group, each in bounds]
         self.add_records(records, on_persisted)
 
     def add_records(self, records: list[Record], on_persisted: Callable[[], None]) -> None:
-        """Persists `records`; then calls `on_persisted`. All bundles that were added before and are
-        not held are on stable storage by then, too."""
+        """Persists `records`, and then calls `on_persisted`.
+
+        By then, all earlier bundles are durable too, except those that `hold` keeps back.
+        """
         self._pending.append(PendingRecords(records, on_persisted))
 
     def forget(self, group: GroupId) -> None:
-        """The replica of `group` is closed. Writes under way go on, and nobody waits for them."""
+        """Forgets `group`, whose replica has closed. Its queued writes still complete."""
         self._votes.pop(group, None)
 
     def hold(self, group: GroupId) -> None:
-        """Keeps back the bundles of `group` from now on."""
+        """Keeps back new bundles of `group` until `resume`."""
         self._held[group] = []
 
     def resume(self, group: GroupId) -> None:
-        """Lets them go, in order."""
+        """Queues the held bundles of `group`, in order."""
         self._pending += self._held.pop(group)
 
     def tick(self) -> None:
-        """Time passes: tries a refused write again now and then."""
+        """Retries a refused write every RETRY_TICKS."""
         if self._refused_ticks is not None:
             self._refused_ticks += 1
             if self._refused_ticks >= RETRY_TICKS and not self._writing:
@@ -198,7 +206,7 @@ class LogPipeline:
                 self._write()
 
     def flush(self) -> None:
-        """Starts the next write, unless one is under way or waits for room."""
+        """Starts the next write, unless one is in progress or waits for space."""
         if self._pending and not self.is_busy:
             self._write()
 
@@ -215,7 +223,7 @@ class LogPipeline:
                 self._pending = self._writing + self._pending
                 self._writing = []
                 self._refused_ticks = 0
-                # There may be room for a part of it: for a vote, as a rule.
+                # A smaller write, typically a vote, may still fit.
                 self._bytes_aim = sum([len(record.payload) for record in records]) // 2
                 return
             if isinstance(outcome, BaseException):
@@ -232,7 +240,7 @@ class LogPipeline:
         self._worker.submit(lambda: self._log.append(records), done)
 
     def _take(self) -> list[Pending | PendingRecords]:
-        """The bundles of the next write, in order: all that wait, as a rule."""
+        """Removes and returns the bundles for the next write, in order: usually all of them."""
         size = 0
         for count, pending in enumerate(self._pending):
             if size > self._bytes_aim:
@@ -256,7 +264,7 @@ class LogPipeline:
 
 
 def _runs(entries: tuple[Entry, ...]) -> list[tuple[Entry, ...]]:
-    """`entries` in runs of bounded size: one, as a rule."""
+    """Splits `entries` into runs of about RECORD_BYTES_AIM at most: usually one run."""
     runs: list[tuple[Entry, ...]] = []
     first = 0
     size = 0

@@ -7,9 +7,10 @@ kind 3, bounds       u64 index | u64 term                                       
 kind 4, stay         u64 member | u8 1: it has left                                       sticky
 ```
 
-All little-endian. An entries record replaces whatever its group's log holds from `first index` on;
-bounds say what the last entry is that the log does not hold any more. A stay says which member of
-its group writes from there on, and that all before is void. Without one, it is that of stay 0.
+All numbers are little-endian. Only the latest sticky record of a kind counts for its group. An
+entries record replaces its group's log from `first index` on. A bounds record names the last entry
+that the log no longer contains. A stay record starts or ends a member epoch: it names the member
+that writes from there on, and voids the group's earlier records. Without one, the epoch is 0.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from kvstore.commitlog.commit_log import Record
 
 @unique
 class RecordKind(IntEnum):
-    """The kinds of records. The numbers stand on disk: never renumber."""
+    """The kinds of records. The numbers are stored on disk: never renumber them."""
 
     ENTRIES = 1
     HARD_STATE = 2
@@ -39,8 +40,10 @@ class RecordKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """Index and term of the last entry before a group's log: it was compacted, or a snapshot covers
-    it. Both 0: the log begins with the first entry."""
+    """The index and term of the last entry that was compacted or is covered by a snapshot.
+
+    Both are 0 if the log begins with the first entry.
+    """
 
     index: Index = Index(0)
     term: Term = Term(0)
@@ -48,7 +51,10 @@ class Bounds:
 
 @dataclass(frozen=True, slots=True)
 class Stay:
-    """This node in a group, from one map that takes it in to the one that puts it out."""
+    """A member epoch (`stay`): one period of this node's membership in a group.
+
+    It lasts from the cluster map that adds the node to the map that removes it.
+    """
 
     member: MemberId
     has_left: bool = False
@@ -57,11 +63,11 @@ class Stay:
 STICKY_KINDS: Final = frozenset(
     {int(RecordKind.HARD_STATE), int(RecordKind.BOUNDS), int(RecordKind.STAY)}
 )
-"""Kinds of which the latest per group is all that counts."""
+"""The kinds for which only each group's latest record matters."""
 
 _ENTRIES: Final = Struct("<QI")
 _ONE_ENTRY: Final = Struct("<QIQBII")
-"""All that comes before the payload of a single entry."""
+"""The header of a record with a single entry."""
 _HARD_STATE: Final = Struct("<QQQ")
 _BOUNDS: Final = Struct("<QQ")
 _STAY: Final = Struct("<QB")
@@ -69,7 +75,7 @@ _ENTRY_KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
 def encode_entries(entries: Sequence[Entry]) -> bytes:
-    """One record's payload for consecutive `entries`, at least one; most records have one."""
+    """Encodes one or more consecutive entries as a record's payload."""
     count = len(entries)
     first = entries[0]
     if count == 1:
@@ -86,7 +92,7 @@ def encode_entries(entries: Sequence[Entry]) -> bytes:
 
 
 def decode_entries(payload: bytes) -> list[Entry]:
-    """The entries of a record's payload."""
+    """Decodes the entries in a record's payload."""
     single = _single_entry(payload)
     if single is not None:
         return [single]
@@ -104,7 +110,7 @@ def decode_entries(payload: bytes) -> list[Entry]:
 
 
 def _single_entry(payload: bytes) -> Entry | None:
-    """The entry of a sound record with only one, as most are; else None."""
+    """Decodes the common case, a valid record with one entry; otherwise returns None."""
     start: int = _ONE_ENTRY.size
     if len(payload) < start:
         return None
@@ -116,7 +122,7 @@ def _single_entry(payload: bytes) -> Entry | None:
 
 
 def decode_entry_heads(payload: bytes) -> tuple[Index, Sequence[int], bytes]:
-    """Only the first index, the terms and the kinds of a record's payload: what recovery needs."""
+    """Decodes only what recovery needs: the first index, the terms and the kinds."""
     first, count = _header(payload)
     kinds_at = _ENTRIES.size + 8 * count
     terms = u64s(count).unpack_from(payload, _ENTRIES.size)
@@ -124,12 +130,12 @@ def decode_entry_heads(payload: bytes) -> tuple[Index, Sequence[int], bytes]:
 
 
 def encode_hard_state(state: HardState) -> bytes:
-    """A record's payload for `state`."""
+    """Encodes a hard state as a record's payload."""
     return _HARD_STATE.pack(state.term, state.vote or 0, state.commit)
 
 
 def decode_hard_state(payload: bytes) -> HardState:
-    """The hard state in a record's payload."""
+    """Decodes the hard state in a record's payload."""
     if len(payload) != _HARD_STATE.size:
         raise CodecError(f"a hard state has {_HARD_STATE.size} bytes, not {len(payload)}")
     term, vote, commit = _HARD_STATE.unpack(payload)
@@ -137,12 +143,12 @@ def decode_hard_state(payload: bytes) -> HardState:
 
 
 def encode_bounds(bounds: Bounds) -> bytes:
-    """A record's payload for `bounds`."""
+    """Encodes log bounds as a record's payload."""
     return _BOUNDS.pack(bounds.index, bounds.term)
 
 
 def decode_bounds(payload: bytes) -> Bounds:
-    """The bounds in a record's payload."""
+    """Decodes the log bounds in a record's payload."""
     if len(payload) != _BOUNDS.size:
         raise CodecError(f"bounds have {_BOUNDS.size} bytes, not {len(payload)}")
     index, term = _BOUNDS.unpack(payload)
@@ -150,7 +156,7 @@ def decode_bounds(payload: bytes) -> Bounds:
 
 
 def decode_stay(payload: bytes) -> Stay:
-    """The stay in a record's payload."""
+    """Decodes the member epoch in a record's payload."""
     if len(payload) != _STAY.size:
         raise CodecError(f"a stay has {_STAY.size} bytes, not {len(payload)}")
     member, has_left = _STAY.unpack(payload)
@@ -158,8 +164,10 @@ def decode_stay(payload: bytes) -> Stay:
 
 
 def stay_records(group: GroupId, stay: Stay) -> list[Record]:
-    """The records to write where `stay` begins or ends. Empty ones say that later segments do not
-    repeat hard state and bounds of the stay before any more."""
+    """Returns the records to write when the member epoch `stay` begins or ends.
+
+    The empty records keep later segments from repeating the previous epoch's hard state and bounds.
+    """
     return [
         Record(group, RecordKind.HARD_STATE, b""),
         Record(group, RecordKind.BOUNDS, b""),

@@ -1,10 +1,10 @@
-"""One group's Raft log: recent entries in memory, all of it in the commit log.
+"""One group's Raft log: recent entries in memory, all entries in the commit log.
 
-The log begins after its *bounds*: index and term of the last entry that was compacted (dissertation
-5.1), or that a snapshot covers.
+The log begins after its *bounds*: the index and term of the last entry that was compacted (Raft
+dissertation, 5.1) or that a snapshot covers.
 
-The core reads through it (`LogStorage`). Entries are visible as soon as the host has taken them,
-before they are persisted; until their place on disk is known they stay in memory.
+Entries are visible to the core as soon as the host appends them, before they are persisted. They
+stay in memory at least until their position on disk is known.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ class RecordReader(Protocol):
     """Reads one record's payload back."""
 
     def read(self, position: Position) -> bytes:
-        """Raises CorruptionError where the bytes are not what was written."""
+        """Returns the payload at `position`. Raises CorruptionError if it is damaged."""
 
 
 class LogStore:
-    """See the module."""
+    """One group's Raft log. Implements `LogStorage`, through which the core reads it."""
 
     def __init__(self, cache_bytes_max: int) -> None:
         self.reader: RecordReader | None = None
-        """From where records that are not in memory are read."""
+        """Reads the records that are no longer in memory."""
         self.cached_bytes_max = cache_bytes_max
-        """`trim` keeps about so many bytes in memory."""
+        """`trim` keeps about this many bytes in memory."""
         self.bounds = Bounds()
         """The last entry before the log."""
         self._first_index = Index(1)
@@ -44,27 +44,30 @@ class LogStore:
         # Runs of entries of one term: the index where each begins, and its term.
         self._term_firsts: list[int] = []
         self._terms: list[Term] = []
-        # Where changes of membership stand: few, and looked for at every start.
+        # The indexes of membership entries, which are few and are needed at every start.
         self._memberships: list[Index] = []
         self._runs = RunIndex()
         # The latest entries, without a gap, up to the last.
         self._cache: deque[Entry] = deque()
         self.cached_bytes = 0
-        """Payload of the entries in memory."""
+        """The payload size of the entries in memory."""
 
     @property
     def first_segment(self) -> int | None:
-        """The first segment with an entry of this log, as far as places are known."""
+        """The first segment known to contain an entry of this log."""
         return self._runs.first_segment
 
     def holds(self, bounds: Bounds) -> bool:
-        """Whether the entry of that index and term is held."""
+        """Whether the log contains an entry with the index and term of `bounds`."""
         held = self._first_index <= bounds.index <= self._last_index
         return held and self.term(bounds.index) == bounds.term
 
     def last_before(self, segment: int) -> Index:
-        """The last entry that stands before `segment`, as do all entries below it. At least the one
-        in the bounds; the last of all if none is known to stand in `segment` or later."""
+        """Returns the highest index up to which all entries are stored before `segment`.
+
+        The result is at least the bounds' index. It is the last index if no entry is known to be in
+        `segment` or later.
+        """
         first = self._runs.first_from(segment)
         if first is None:
             return self._last_index
@@ -73,10 +76,10 @@ class LogStore:
     # Recovery
 
     def recover(self, payload: bytes, position: Position) -> None:
-        """Takes an entries record of the commit log, in the order of writing.
+        """Replays an entries record. Records must arrive in the order in which they were written.
 
-        The first record may begin far above the bounds that are known by then. Later bounds may
-        explain the gap (`end_recovery`).
+        The first record may begin far above the bounds known so far. Later bounds may explain the
+        gap, which `end_recovery` checks.
         """
         first, terms, kinds = decode_entry_heads(payload)
         last = Index(first + len(terms) - 1)
@@ -93,7 +96,7 @@ class LogStore:
         if first <= self._last_index:
             self._cut(first)
         for index in range(first, last + 1):
-            from_end = index - last - 1  # entries at or below the bounds are passed over
+            from_end = index - last - 1  # skips entries at or below the bounds
             term, kind = terms[from_end], kinds[from_end]
             if not self._terms or self._terms[-1] != term:
                 self._term_firsts.append(index)
@@ -104,11 +107,11 @@ class LogStore:
         self._runs.add(first, position)
 
     def recover_bounds(self, bounds: Bounds) -> None:
-        """Takes a bounds record of the commit log, in the order of writing. Records may repeat."""
+        """Replays a bounds record, in write order. Records may repeat."""
         if bounds.index <= self.bounds.index:
             return
         if bounds.index < self._first_index - 1:
-            self.bounds = bounds  # not the last, or the log has a gap
+            self.bounds = bounds  # later bounds must follow, or the log has a gap
         elif bounds.index == self._first_index - 1 or self.holds(bounds):
             self._drop_through(bounds)
         else:
@@ -122,10 +125,10 @@ class LogStore:
                 f" up to {self.bounds.index}: records between them are missing"
             )
 
-    # The host writes
+    # Writes by the host
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Puts `entries` at their indexes, replacing what stood there and after."""
+        """Appends `entries`, replacing any existing entries from their first index on."""
         first = entries[0].index
         if not self._first_index <= first <= self._last_index + 1:
             raise InvariantViolation(
@@ -144,17 +147,17 @@ class LogStore:
         self._last_index = entries[-1].index
 
     def persisted(self, entries: Sequence[Entry], position: Position) -> None:
-        """Notes the place of `entries` in the commit log, in the order of writing.
+        """Records the position of `entries` in the commit log. Must be called in write order.
 
-        Passes over a record whose first entry was replaced meanwhile, since the rest of it was
-        replaced, too. If only its end was replaced, the run that replaced it follows.
+        Ignores a record whose first entry has since been replaced, because the rest was replaced
+        too. If only its tail was replaced, the replacing run is reported later.
         """
         first = entries[0].index
         if self._first_index <= first <= self._last_index and self.term(first) == entries[0].term:
             self._runs.add(first, position)
 
     def trim(self, applied: Index) -> None:
-        """Forgets the oldest entries in memory beyond the limit, once applied and on disk."""
+        """Evicts the oldest applied and persisted entries while the cache is over its limit."""
         cache = self._cache
         if self.cached_bytes <= self.cached_bytes_max:
             return
@@ -164,7 +167,7 @@ class LogStore:
             self.cached_bytes -= len(cache.popleft().data)
 
     def compact(self, through: Index) -> None:
-        """Drops the entries up to `through`, which is held, applied and on disk."""
+        """Drops the entries up to `through`, which must be in the log, applied and persisted."""
         if not self._first_index <= through <= self._last_index:
             raise InvariantViolation(
                 f"a log of [{self._first_index}, {self._last_index}] compacted through {through}"
@@ -172,38 +175,38 @@ class LogStore:
         self._drop_through(Bounds(through, self.term(through)))
 
     def install(self, bounds: Bounds) -> None:
-        """Begins anew after `bounds`, the last entry that a snapshot covers (5.3)."""
+        """Empties the log, and restarts it after a snapshot at `bounds` (dissertation, 5.3)."""
         self._begin_at(Index(bounds.index + 1))
         self.bounds = bounds
 
     # LogStorage
 
     def first_index(self) -> Index:
-        """See LogStorage."""
+        """Returns the index of the first entry; `last_index() + 1` if the log is empty."""
         return self._first_index
 
     def last_index(self) -> Index:
-        """See LogStorage."""
+        """Returns the index of the last entry, or of the bounds if the log is empty."""
         return self._last_index
 
     def glance(self) -> tuple[Index, Term]:
-        """The last index and the term there, for who looks often."""
+        """Returns the last index and its term in one call, for hot paths."""
         last, bounds = self._last_index, self.bounds
         return last, bounds.term if last == bounds.index else self._terms[-1]
 
     def term(self, index: Index) -> Term:
-        """See LogStorage."""
+        """Returns the term at `index`. Raises IndexError unless it is in the log or the bounds."""
         if index == self.bounds.index:
             return self.bounds.term
         if not self._first_index <= index <= self._last_index:
             raise IndexError(f"index {index} is not in [{self._first_index}, {self._last_index}]")
         firsts = self._term_firsts
-        if index >= firsts[-1]:  # as a rule
+        if index >= firsts[-1]:  # the common case
             return self._terms[-1]
         return self._terms[bisect_right(firsts, index) - 1]
 
     def entries(self, low: Index, high: Index, bytes_max: int) -> Sequence[Entry]:
-        """See LogStorage."""
+        """Returns the entries in [low, high) that fit in `bytes_max`, but at least one."""
         if not self._first_index <= low < high <= self._last_index + 1:
             raise IndexError(f"[{low}, {high}) is not in [{self._first_index}, {self._last_index}]")
         taken: list[Entry] = []
@@ -226,7 +229,7 @@ class LogStore:
         return taken
 
     def membership_entries(self, low: Index, high: Index) -> Sequence[Entry]:
-        """See LogStorage."""
+        """Returns the membership entries in [low, high)."""
         return [
             self.entries(index, Index(index + 1), 0)[0]
             for index in self._memberships
@@ -234,8 +237,10 @@ class LogStore:
         ]
 
     def _read(self, index: int, high: int) -> list[Entry]:
-        """Entries from `index` on and below `high`, those of one record, from the disk. It is not
-        asked for those in memory: the end of their run may have been replaced since."""
+        """Reads from disk the entries in [index, high) of the record that contains `index`.
+
+        The range must exclude cached entries, since the tail of their run may have been replaced.
+        """
         run = self._runs.find(index)
         if run is None or self.reader is None:
             raise InvariantViolation(f"entry {index} is neither in memory nor on disk")
@@ -248,7 +253,7 @@ class LogStore:
         return found
 
     def _cut(self, first: int) -> None:
-        """Forgets everything from `first` on, which is there."""
+        """Truncates the log from index `first` on."""
         while self._term_firsts and self._term_firsts[-1] >= first:
             self._term_firsts.pop()
             self._terms.pop()
@@ -260,14 +265,14 @@ class LogStore:
         self._last_index = Index(first - 1)
 
     def _begin_at(self, first: Index) -> None:
-        """Forgets everything; what comes next is `first`."""
+        """Empties the log, so that the next entry has index `first`."""
         self._cut(self._first_index)
         self._runs.clear()
         self._first_index = first
         self._last_index = Index(first - 1)
 
     def _drop_through(self, bounds: Bounds) -> None:
-        """Forgets everything up to `bounds`; all that is held, at the most."""
+        """Drops the entries up to `bounds`, which must not be past the last index."""
         through = bounds.index
         if through == self._last_index:
             self.install(bounds)

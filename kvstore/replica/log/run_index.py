@@ -1,4 +1,4 @@
-"""Where one group's entries stand in the commit log."""
+"""Maps one group's log indexes to positions in the commit log."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kvstore.commitlog.commit_log import Position
 
 
 class RunIndex:
-    """Where runs of entries stand on disk: 32 bytes a record, however many entries it holds."""
+    """The disk position of each run (the entries of one record), at 32 bytes per run."""
 
     def __init__(self) -> None:
         self._firsts = array("Q")
@@ -22,7 +22,7 @@ class RunIndex:
 
     @property
     def first_segment(self) -> int | None:
-        """The segment of the first run, so that none stands before it; None: there is no run."""
+        """The segment of the first run, which is the earliest; None if there are no runs."""
         return self._segments[0] if self._segments else None
 
     def add(self, first: Index, position: Position) -> None:
@@ -43,14 +43,14 @@ class RunIndex:
         self._note_last()
 
     def drop(self, through: int) -> None:
-        """Forgets the runs that end at or before `through`, as the next ones tell."""
+        """Forgets the runs that end at or before `through`. The last run is always kept."""
         count = max(0, bisect_right(self._firsts, through + 1) - 1)
         for column in (self._firsts, self._segments, self._offsets, self._lengths):
             del column[:count]
         self._note_last()
 
     def clear(self) -> None:
-        """Forgets all."""
+        """Forgets all runs."""
         for column in (self._firsts, self._segments, self._offsets, self._lengths):
             del column[:]
         self._note_last()
@@ -59,12 +59,12 @@ class RunIndex:
         self.last_first = self._firsts[-1] if self._firsts else 0
 
     def first_from(self, segment: int) -> int | None:
-        """The first index of the first run that stands in `segment` or a later one."""
+        """Returns the first index of the first run in `segment` or later, if any."""
         run = bisect_left(self._segments, segment)  # what follows in the log was written later
         return self._firsts[run] if run < len(self._firsts) else None
 
     def find(self, index: int) -> tuple[Position, int | None] | None:
-        """The run that holds `index`, and where the next one begins; None where there is none."""
+        """Returns the position of the run with `index` and the next run's first index, or None."""
         run = bisect_right(self._firsts, index) - 1
         if run < 0:
             return None

@@ -1,4 +1,4 @@
-"""How long things take, for reports: ticks and rounds, and writes to the commit log and engine."""
+"""Latency measurements for reports: ticks, rounds, and writes to the commit log and engine."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _PERCENTILE: Final = 0.99
 
 
 class TickTimes:
-    """The times of the last ticks, in seconds: a bounded number of them."""
+    """Keeps one duration, in seconds, for each of the last `ticks` ticks."""
 
     def __init__(self, ticks: int) -> None:
         self._times: deque[float] = deque(maxlen=ticks)
@@ -23,19 +23,19 @@ class TickTimes:
         """All ticks since the start."""
 
     def note(self, time_s: float) -> None:
-        """Notes how late a tick came, or how long its longest round took; at least 0."""
+        """Records a tick's delay or its longest round. Negative values count as 0."""
         time_s = max(0.0, time_s)
         self._times.append(time_s)
         self.all.observe(time_s)
 
     @property
     def max_s(self) -> float:
-        """The longest."""
+        """The maximum of the recent durations."""
         return max(self._times, default=0.0)
 
     @property
     def p99_s(self) -> float:
-        """99 of 100 were no longer than this."""
+        """The 99th percentile of the recent durations."""
         times = sorted(self._times)
         return times[min(len(times) - 1, int(len(times) * _PERCENTILE))] if times else 0.0
 
@@ -44,14 +44,16 @@ _WINDOW_S: Final = 30.0
 
 
 class TimedLog:
-    """See AppendLog. Notes how long each write takes. The log thread writes, and any thread may
-    ask: each value is replaced as a whole."""
+    """An `AppendLog` wrapper that times each write.
+
+    The log thread writes, and any thread may read the figures: each value is replaced atomically.
+    """
 
     def __init__(self, log: AppendLog, monotonic_s: Callable[[], float]) -> None:
         self._log = log
         self._monotonic_s = monotonic_s
         self._began_s: float | None = None
-        # The slowest of this window and of the one before it.
+        # The slowest write of the current window, and of the previous one.
         self._since_s = monotonic_s()
         self._slowest_s = 0.0
         self._before_s = 0.0
@@ -61,7 +63,7 @@ class TimedLog:
         """When the last write began and ended."""
 
     def append(self, records: Sequence[Record]) -> list[Position]:
-        """See AppendLog."""
+        """Implements `AppendLog.append`: appends to the wrapped log, and records the duration."""
         began_s = self._began_s = self._monotonic_s()
         try:
             return self._log.append(records)
@@ -76,15 +78,17 @@ class TimedLog:
 
     @property
     def slowest_s(self) -> float:
-        """The longest write of the last half minute to minute in which there were writes, in
-        seconds. A write that is under way counts as long as it lasts."""
+        """The longest write, in seconds, of the last 30 to 60 s in which there were writes.
+
+        A write in progress counts with its duration so far.
+        """
         began_s = self._began_s
         under_way_s = 0.0 if began_s is None else self._monotonic_s() - began_s
         return max(self._before_s, self._slowest_s, under_way_s)
 
 
 class TimedApply:
-    """Applies rounds to the engine, and notes how long each write takes. See Stores."""
+    """Wraps `Stores.apply_round` to time each write to the engine."""
 
     def __init__(
         self,

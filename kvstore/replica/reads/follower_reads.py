@@ -1,15 +1,15 @@
-"""Reads that any replica may serve from what it has applied: session reads and stale ones.
+"""Session reads and stale reads, which any replica may serve from its applied state.
 
-A *session read* names an index, and is served once that is applied. A *stale read* says how old the
-state may be, and is served while the replica's point (`read_points`) is recent enough. A replica
-serves both at once where it can. Otherwise it asks the leader, and all reads that wait share the
-question. After a few ticks it refuses them as BEHIND: other replicas may do better.
+A *session read* names an index, and is served once that index is applied. A *stale read* names a
+maximum age, and is served if the replica has applied a recent enough read index (read_index.py). If
+a replica cannot serve a read at once, it asks the leader for a read index, with one request for all
+waiting reads. After a few ticks it refuses them as BEHIND, so that clients try another replica.
 
-The age of a stale read counts up to the moment when the read came in. So one that waits for the
-answer to a later question has age 0, and every bound can be met.
+The age of a stale read is measured at its arrival. A read that waits for a read index requested
+after its arrival therefore has age 0, and every bound can be met.
 
-A transaction over several partitions that holds a key may have committed already. If a read would
-have to see that write, a follower waits for the hold to end, and the leader reads linearizably.
+A multi-partition transaction that holds a key may already have committed. If a read would have to
+see that write, a follower waits until the intent is resolved, and the leader reads linearizably.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from kvstore.replica.requests import Answer, LevelRead, ReadRequest, SessionRead
 from kvstore.storage.state.partition_state import PartitionState
 
 WAIT_TICKS_MORE: Final = 1
-"""How long a read waits at the most, beside the time between two heartbeats."""
+"""A read waits at most one heartbeat interval plus this many ticks."""
 
 _NO_REPLICA: Final = Answer(Status.UNAVAILABLE, detail="this node has no replica of the partition")
 _LEFT: Final = Answer(
@@ -50,19 +50,19 @@ _HELD: Final = Answer(
 
 
 class _AsLinearizable:
-    """Answers a session or stale read by the answer to a linearizable one."""
+    """Serves a session or stale read by running it as a linearizable read."""
 
     def __init__(self, request: LevelRead) -> None:
         self._request = request
 
     def read(self) -> ReadRequest:
-        """The linearizable read. These levels do not promise one moment for a scan."""
+        """Returns the linearizable read. Like the original, it need not scan atomically."""
         read = ReadRequest(self, 0, self._request.scan or self._request.keys)
         read.is_atomic = False
         return read
 
     def settle(self, slot: int, answer: Answer) -> None:
-        """See Reply."""
+        """Implements `Reply.settle`: passes the response on to the original read."""
         if answer.status is Status.NOT_LEADER:
             answer = _HELD
         elif answer.status is Status.OK and isinstance(self._request, StaleRead):
@@ -71,7 +71,7 @@ class _AsLinearizable:
 
 
 class _Reader:
-    """Answers reads from the state of one replica, as far as that is new enough."""
+    """Serves reads from one replica's state, provided that the state is fresh enough."""
 
     def __init__(self, replica: Replica, state: PartitionState) -> None:
         self.replica = replica
@@ -79,7 +79,7 @@ class _Reader:
         self.points = Points()
 
     def serve(self, request: LevelRead) -> bool:
-        """Answers `request`; False: the state is not new enough."""
+        """Answers `request`; returns False if the state is too old or an intent blocks it."""
         state = self.state
         if not self._is_new_enough(request) or self.meets_intent(request):
             return False
@@ -99,9 +99,9 @@ class _Reader:
 
     def _is_new_enough(self, request: LevelRead) -> bool:
         if isinstance(request, SessionRead):
-            # A replica that has nothing yet would say of every key that there is none.
+            # A replica that has applied nothing would report every key as missing.
             return 0 < self.state.applied_index >= request.min_index
-        if request.min_index is None:  # a later point would bring later holds to wait for
+        if request.min_index is None:  # set once: a later index would add intents to wait for
             age_s = self._age_s(request)
             if age_s > request.max_staleness_s:
                 return False
@@ -109,7 +109,7 @@ class _Reader:
         return True
 
     def refuse(self, request: LevelRead, problem: str) -> None:
-        """Says what the state lacks for `request`, and why it does not catch up."""
+        """Refuses `request` as BEHIND. `problem` says why the replica has not caught up."""
         if self._is_new_enough(request) and self.meets_intent(request):
             request.settle(_HELD)
             return
@@ -123,19 +123,21 @@ class _Reader:
         request.settle(Answer(Status.BEHIND, detail=f"this replica {has}; {problem}"))
 
     def _age_s(self, request: StaleRead) -> float:
-        """How old the state was at most when `request` came in."""
+        """Returns an upper bound on the state's age when `request` arrived."""
         as_of_s = self.points.as_of_s(Index(self.state.applied_index))
         return math.inf if as_of_s is None else max(0.0, request.came_s - as_of_s)
 
 
 class FollowerReads:
-    """See the module. Replicas that nobody reads from in this way cost nothing."""
+    """Serves a node's session and stale reads. Replicas without such reads cost nothing."""
 
     def __init__(
         self, shared: Shared, random: Random, read: Read, catch_up: Callable[[GroupId], None]
     ) -> None:
-        """`read` takes linearizable reads, by which this node answers the questions of others.
-        `catch_up` applies committed entries that were delayed."""
+        """`read` submits a linearizable read, to answer the read index requests of peers.
+
+        `catch_up` applies committed entries that were delayed.
+        """
         self._read = read
         self._catch_up = catch_up
         self._replicas = shared.replicas
@@ -148,7 +150,7 @@ class FollowerReads:
         self._closed = False
 
     def read(self, group: GroupId, request: LevelRead, expires_in_ticks: int) -> None:
-        """Takes a read; answers it at the latest when it expires, as a rule within a few ticks."""
+        """Serves a read within `expires_in_ticks`, and usually within a few ticks."""
         replica = self._replicas.get(group)
         if replica is None or replica.state is None:
             request.settle(STOPPED if self._closed else _NO_REPLICA)
@@ -173,11 +175,14 @@ class FollowerReads:
         elif isinstance(request, StaleRead):
             as_of_s = reader.points.asked_s
             if as_of_s is not None and request.came_s - as_of_s > request.max_staleness_s / 2:
-                self._ask(reader)  # others will want a better one soon
+                self._ask(reader)  # refresh early, before later reads have to wait
 
     def has_map_of(self, since_s: float) -> bool:
-        """Whether the cluster map here has all that was committed by `since_s`, on this node's
-        clock. If that is not known, asks the leader of the meta group."""
+        """Whether the local cluster map includes every change committed by `since_s`.
+
+        `since_s` is on this node's clock. If unsure, requests a read index from the meta leader and
+        returns False.
+        """
         replica, points = self._replicas[META_GROUP], self._map_points
         points.advance(replica.core.applied)
         if points.asked_s is not None and points.asked_s > since_s:
@@ -186,11 +191,11 @@ class FollowerReads:
         return False
 
     def receive(self, group: GroupId, message: ReadIndexRequest | ReadIndexResponse) -> None:
-        """Takes what another node asks or answers."""
+        """Handles a read index request or response from a peer."""
         self._exchange.receive(group, message)
 
     def on_applied(self, replica: Replica) -> None:
-        """More is applied, or the state is another one."""
+        """Serves waiting reads after `replica` has applied entries or installed a snapshot."""
         reader = self._readers.get(replica.group)
         if reader is not None:
             reader.points.advance(Index(reader.state.applied_index))
@@ -198,11 +203,11 @@ class FollowerReads:
                 self._serve_waiting(reader)
 
     def drop(self, group: GroupId) -> None:
-        """The replica of `group` is closed."""
+        """Forgets `group`, whose replica has closed."""
         self._readers.pop(group, None)
 
     def tick(self) -> None:
-        """Time passes: what has waited long enough is refused."""
+        """Refuses the reads that have timed out, and asks the leader again for the others."""
         self._ticks += 1
         for reader in self._readers.values():
             reads, reader.replica.level_reads = reader.replica.level_reads, []
@@ -215,13 +220,13 @@ class FollowerReads:
                 self._ask(reader)
 
     def close(self) -> None:
-        """Refuses everything from now on."""
+        """Refuses all waiting and future reads."""
         self._closed = True
         for reader in self._readers.values():
             self._serve_waiting(reader)
 
     def _refusal(self, replica: Replica) -> Answer | None:
-        """Why nobody may read from `replica` now."""
+        """Returns the refusal to give if `replica` cannot serve reads now; otherwise None."""
         if self._closed:
             return STOPPED
         if replica.me not in replica.members:
@@ -229,7 +234,7 @@ class FollowerReads:
         return _INSTALLING if replica.is_installing else None
 
     def _serve_or_catch_up(self, reader: _Reader, request: LevelRead) -> bool:
-        """Answers `request`, if need be after applying committed entries that were delayed."""
+        """Tries to answer `request`, applying delayed committed entries first if necessary."""
         if reader.serve(request):
             return True
         before = reader.state.applied_index
@@ -248,7 +253,7 @@ class FollowerReads:
                 reader.replica.level_reads.append((expires, request))
 
     def _ask(self, reader: _Reader) -> bool:
-        """Asks the leader how much is committed; False: there is nobody to ask."""
+        """Requests a read index; returns False if no leader is reachable."""
         return self._exchange.ask(reader.replica, reader.points, self._monotonic_s(), self._ticks)
 
     def _on_answer(self, group: GroupId, answer: ReadIndexResponse) -> None:
@@ -272,7 +277,7 @@ class FollowerReads:
 
 
 def _needs_later(request: LevelRead, answered_s: float) -> bool:
-    """Whether a question asked at `answered_s` is too old for it, whatever is applied."""
+    """Whether a read index requested at `answered_s` is too old for `request`."""
     return isinstance(request, StaleRead) and (
         request.came_s - answered_s > request.max_staleness_s
     )

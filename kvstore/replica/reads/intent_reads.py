@@ -1,14 +1,13 @@
-"""Reads of keys that a transaction over several partitions is going to write.
+"""Reads of keys on which a multi-partition transaction has a write intent.
 
-The partition that holds the keys does not know whether that has happened: the transaction's home
-decides. So such a read waits until the home was asked. If the transaction has committed, its part
-is done here first. If not, the value that is there is right, provided that the hold still stands
-when this node has confirmed its leadership once more: the home forgets a transaction only when no
-hold of it is left.
+Only the transaction's primary partition knows whether it has committed, so such a read waits for a
+status check there. If the transaction has committed, its intent is resolved here first. Otherwise
+the current value is correct, provided that the intent still exists after this node has confirmed
+its leadership again: the primary forgets a transaction only when none of its intents is left.
 
-That is enough for each key by itself. A scan shows one moment, so its answers from the homes count
+That suffices for single keys. A scan must show one point in time, so its status checks are valid
 only while nothing is written here: a write may have been caused by a transaction that committed
-after its home was asked. If something was written, the scan pauses the writes and asks again.
+after its check. If something was written, the scan pauses writes and checks again.
 """
 
 from __future__ import annotations
@@ -24,25 +23,25 @@ from kvstore.storage.state.intents import Intent
 from kvstore.storage.state.partition_state import PartitionState
 
 Ask = Callable[[Replica, Intent], None]
-"""Finds out how the transaction has ended, for all reads that `IntentReads.take` gives then."""
+"""Checks the status of an intent's transaction, for the reads that `IntentReads.take` returns."""
 
 
 class IntentReads:
-    """See the module."""
+    """Defers reads that meet write intents until the status of those transactions is known."""
 
     def __init__(self, shared: Shared, pauses: WritePauses) -> None:
         self._pauses = pauses
         self._scheduler = shared.scheduler
         self._admission = shared.admission
         self._waiting: dict[tuple[GroupId, bytes], list[ReadRequest]] = {}
-        """By the transaction whose end they wait for."""
+        """The deferred reads, by group and transaction id."""
         self.ask: Ask | None = None
-        """Set when the node can ask others."""
+        """Set once the node can contact other partitions."""
 
     def defers(self, replica: Replica, state: PartitionState, request: ReadRequest) -> bool:
-        """Whether `request`, which could be answered now, has to wait; it is taken care of then."""
+        """Defers `request` if it needs a transaction status check, and returns whether it did."""
         if request.view is not None:
-            return False  # it reads what was there before
+            return False  # it reads from a view opened earlier
         met = met_intents(state, request)
         if not met or self.ask is None:
             return False
@@ -65,15 +64,20 @@ class IntentReads:
         return bool(unknown)
 
     def take(self, group: GroupId, name: bytes) -> list[ReadRequest]:
-        """Those that wait to hear of the transaction `name`. The question to its home has to come
-        after this: it may have committed since an earlier one."""
+        """Removes and returns the reads that wait for the transaction `name`.
+
+        The status check must start after this call, since an earlier result may be outdated.
+        """
         return self._waiting.pop((group, name), [])
 
     def settle(
         self, replica: Replica, intent: Intent, requests: Sequence[ReadRequest], done_at: Index
     ) -> None:
-        """The transaction that has `intent` had not committed when its home was asked; or its part
-        is done here when the entry `done_at` is applied."""
+        """Resumes `requests` after the status check for `intent`.
+
+        `done_at` is the index of the entry that resolves the intent, or 0 if the transaction had
+        not committed.
+        """
         for request in requests:
             excuses = request.excuses
             if excuses is None or request.is_settled:
@@ -94,10 +98,10 @@ class IntentReads:
 
 
 def met_intents(state: PartitionState, request: ReadRequest) -> list[Intent]:
-    """The holds of transactions that may have written, by now, what `request` asks for.
+    """Returns the write intents whose transactions may already affect the result of `request`.
 
-    A session that has not seen the entry of a hold has not seen its transaction commit either. And
-    a stale read may miss a transaction whose hold is younger than the age that the read states.
+    A session that has not seen an intent's entry has not seen its transaction commit either. A
+    stale read may miss a transaction whose intent is younger than the age that the read reports.
     """
     intents = state.intents
     if request.scan is not None:

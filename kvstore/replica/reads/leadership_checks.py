@@ -1,14 +1,15 @@
-"""Whether this node still leads the groups whose reads wait: asked once a round, for all groups
-together, of as few peers as make a majority.
+"""Confirms that this node still leads the groups that have waiting reads.
+
+The check runs once per round for all groups together, and asks only as many peers as a majority
+needs.
 
 ```
- reads ─▶ core.begin_read_round ──▶ question ─▶ peer: core.confirm ─┐
- reads ◀─ core.take_read_states ◀── core.on_confirmed ◀── answer ◀──┘
+ reads ─▶ core.begin_read_round ──▶ request ──▶ peer: core.confirm ─┐
+ reads ◀─ core.take_read_states ◀── core.on_confirmed ◀── response ◀┘
 ```
 
-No bundle and no message of a group is made for that, and no round, unless one is due anyway. If a
-question or its answer is lost, or the peer does not follow, the next heartbeat of the group finds
-out.
+The check needs no `Ready`, no per-group message and no extra round. If a request or its response is
+lost, or the peer does not follow this leader, the group's next heartbeat settles the matter.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from kvstore.replica.replica import Replica
 
 
 class LeadershipChecks:
-    """See the module."""
+    """Sends and answers the batched leadership checks that linearizable reads wait for."""
 
     def __init__(self, shared: Shared, serve: Callable[[Replica], None]) -> None:
         """`serve` answers the reads that have been confirmed."""
@@ -43,10 +44,10 @@ class LeadershipChecks:
         self._outbox = shared.outbox
         self._scheduler = shared.scheduler
         self._open: dict[ReplicaId, LeadershipRequest] = {}
-        """Those that go out at the end of this round."""
+        """The requests to send at the end of this round, by node."""
 
     def begin(self, replica: Replica) -> None:
-        """The core of `replica` has new reads: asks peers with this round."""
+        """Adds the group of `replica`, which has new reads, to this round's requests."""
         core, me = replica.core, replica.me
         read_round = core.begin_read_round()
         if read_round:
@@ -61,10 +62,10 @@ class LeadershipChecks:
                 if me | peer > REPLICA_MAX:
                     question.stays[len(question.numbers)] = me, peer
                 question.numbers.extend(row)
-        replica.take_confirmed()  # at once, where it alone has a vote
+        replica.take_confirmed()  # a sole voter confirms its reads at once
 
     def send(self) -> None:
-        """Asks, with what else this round has to say."""
+        """Queues this round's requests in the outbox."""
         if not self._open:
             return
         self._prompt.on_asked(list(self._open))
@@ -73,7 +74,7 @@ class LeadershipChecks:
         self._open = {}
 
     def receive(self, message: LeadershipRequest | LeadershipResponse) -> None:
-        """Takes what a peer asks or answers."""
+        """Handles a leadership request or response from a peer."""
         if isinstance(message, LeadershipResponse):
             self._take(message)
             return

@@ -1,10 +1,10 @@
-"""Chooses the peers that a node asks whether it still leads: as few as make a majority with it.
+"""Chooses the peers for leadership checks: as few as form a majority with this node.
 
-A read waits for their answers, and each peer that is asked spends processor time. So the node asks
-those that usually answer soonest. Now and then it asks all, to learn how soon they answer. It also
-asks all while one of those that it chose keeps it waiting.
+Reads wait for the responses, and each request costs its peer CPU time. So the node asks the peers
+that usually respond fastest. It asks all peers occasionally, to measure their latency, and whenever
+a chosen peer is late.
 
-If a peer dies after it was asked, the next heartbeat confirms the reads that wait: it goes to all.
+If a chosen peer dies, the next heartbeat, which goes to all peers, confirms the waiting reads.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.configuration import Configuration
 
 _ALL_EVERY: Final = 64
-"""One of so many rounds of questions goes to all peers."""
+"""One in this many rounds of requests goes to all peers."""
 _LATE_S: Final = 0.02
 _WEIGHT: Final = 0.25
-"""The share that the newest answer has in the usual time."""
+"""The weight of the newest response in a peer's average latency."""
 
 
 class PromptPeers:
-    """See the module."""
+    """Tracks the latency of each peer, and picks the fastest for leadership checks."""
 
     def __init__(
         self, me: ReplicaId, contacts: PeerContacts, monotonic_s: Callable[[], float]
@@ -34,12 +34,12 @@ class PromptPeers:
         self._monotonic_s = monotonic_s
         self._usual_s: dict[ReplicaId, float] = {}
         self._asked_s: dict[ReplicaId, float] = {}
-        """When those were asked that have not answered since."""
+        """The time of each peer's oldest unanswered request."""
         self._rounds = 0
         self._asks_all = True
 
     def of(self, configuration: Configuration, peers: Sequence[MemberId]) -> Sequence[MemberId]:
-        """Those to ask among the `peers` of a group which this node leads."""
+        """Returns which of `peers` to ask, in a group that this node leads."""
         if self._asks_all or configuration.outgoing:
             return peers
         voters = [
@@ -54,7 +54,7 @@ class PromptPeers:
         return voters[:enough]
 
     def on_asked(self, nodes: Sequence[ReplicaId]) -> None:
-        """A round of questions goes to `nodes`."""
+        """Records that requests are being sent to `nodes`."""
         now_s = self._monotonic_s()
         self._rounds += 1
         self._asks_all = self._rounds % _ALL_EVERY == 0
@@ -63,7 +63,7 @@ class PromptPeers:
                 self._asks_all = True
 
     def on_answer(self, node: ReplicaId) -> None:
-        """`node` has answered."""
+        """Updates the average latency of `node`, which has just responded."""
         asked_s = self._asked_s.pop(node, None)
         if asked_s is not None:
             took_s = self._monotonic_s() - asked_s
@@ -71,7 +71,7 @@ class PromptPeers:
             self._usual_s[node] = usual_s + _WEIGHT * (took_s - usual_s)
 
     def _rank(self, peer: MemberId) -> tuple[int, int]:
-        """By the power of two of the usual time: among equals, each node asks another one first."""
+        """Ranks by log2 of the latency. Each node breaks ties differently, to spread the load."""
         node = replica_of(peer)
         usual_us = int(1e6 * self._usual_s.get(node, 0.0))
         return usual_us.bit_length(), (node - self._me) & 0xFFFF

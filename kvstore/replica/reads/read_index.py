@@ -1,16 +1,16 @@
-"""How old the state of a replica may be: found out by asking the leader.
+"""Bounds the staleness of a replica's state by requesting a read index from the leader.
 
 ```
- replica   s: its clock ── question ──▶ leader: ReadIndex ── answer: index ──▶ applied ≥ index: (s)
+ replica   at time s ── request ──▶ leader: ReadIndex ── index ──▶ applied ≥ index: fresh as of s
 ```
 
-After the question has come, the leader confirms that it still leads. So all that was committed
-before s is at or below the index. Once the replica has applied that much, s is its *point*: its
-state is no older than the time since s. One clock of one node measures that time. So no two clocks
-need agree, and no message need be fast.
+The leader confirms its leadership after the request arrives, so everything committed before s is at
+or below the index. Once the replica has applied that index, its state is no older than the time
+since s. A single node's clock measures that time, so clocks need not agree and messages need not be
+fast.
 
-A replica asks only while reads need it. The same question serves reads that wait for an index:
-ReadIndex makes the leader say how far it has committed.
+A replica sends requests only while reads need them. The same request serves session reads that wait
+for an index, because ReadIndex makes the leader announce its commit index.
 """
 
 from __future__ import annotations
@@ -28,44 +28,44 @@ from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Answer, ReadRequest, Status
 
 RESEND_TICKS: Final = 2
-"""After so long without an answer, a question may be lost, and the replica asks again."""
+"""After this many ticks without a response, the replica repeats its request."""
 QUESTIONS_MAX: Final = 8
-"""Open questions of one replica: it keeps the latest, and the leader the first of each sender."""
+"""The limit on a replica's pending requests. The replica keeps the latest, the leader the first."""
 
 Say = Callable[[GroupId, ReadIndexRequest | ReadIndexResponse], None]
 Read = Callable[[GroupId, ReadRequest, int], None]
-"""Takes a linearizable read where the group is led, and answers it within so many ticks."""
+"""Submits a linearizable read on the leader, which answers within the given number of ticks."""
 
 
 class Points:
-    """The questions of one replica, and its point: see the module."""
+    """One replica's read index requests, and the latest read index (`point`) that it has applied."""
 
     def __init__(self) -> None:
         self._asked: dict[int, float] = {}
         self._asked_tick = 0
         self._answered: deque[tuple[float, Index]] = deque()
         self.asked_s: float | None = None
-        """The point; None: there is none yet."""
+        """When the latest applied read index was requested; None if there is none yet."""
         self.index = Index(0)
-        """The state must have applied so much for the point to hold."""
+        """The read index that was requested at `asked_s`."""
 
     def is_asking(self, tick: int) -> bool:
-        """Whether an answer may be on its way."""
+        """Whether a recent request still awaits its response."""
         return bool(self._asked) and tick - self._asked_tick < RESEND_TICKS
 
     def ask(self, number: int, now_s: float, tick: int) -> None:
-        """Notes a question that is sent after `now_s`."""
+        """Records a request, which must be sent after `now_s`."""
         self._asked[number] = now_s
         self._asked_tick = tick
         if len(self._asked) > QUESTIONS_MAX:
             del self._asked[next(iter(self._asked))]
 
     def answered(self, number: int, index: Index | None) -> bool:
-        """Takes an answer; False where its question is not known (any more)."""
+        """Records a response; returns False if its request is unknown or forgotten."""
         asked_s = self._asked.get(number)
         if asked_s is None:
             return False
-        # Earlier ones have nothing to add.
+        # This response supersedes those to earlier requests.
         for earlier in [each for each in self._asked if self._asked[each] <= asked_s]:
             del self._asked[earlier]
         if index is not None:
@@ -75,7 +75,7 @@ class Points:
         return True
 
     def advance(self, applied: Index) -> None:
-        """So much is applied: the latest question that this answers becomes the point."""
+        """Moves on to the most recently requested read index that is at or below `applied`."""
         waiting: deque[tuple[float, Index]] = deque()
         for asked_s, index in self._answered:
             if index > applied:
@@ -86,17 +86,17 @@ class Points:
 
     @property
     def newest_s(self) -> float:
-        """When the latest question that has an answer was asked, applied or not."""
+        """When the latest answered request was sent, whether or not its index is applied."""
         asked = [asked_s for asked_s, _ in self._answered]
         return max(asked, default=-math.inf if self.asked_s is None else self.asked_s)
 
     def as_of_s(self, applied: Index) -> float | None:
-        """All that was committed by then is in a state that has `applied` so much; else None."""
+        """Returns a time as of which a state at index `applied` is up to date; None if unknown."""
         return self.asked_s if applied >= self.index else None
 
 
 class ReadIndexExchange:
-    """Asks and answers, for all groups of a node."""
+    """Sends and answers read index requests for all groups of a node."""
 
     def __init__(
         self,
@@ -106,7 +106,7 @@ class ReadIndexExchange:
         answer_ticks: int,
         on_answer: Callable[[GroupId, ReadIndexResponse], None],
     ) -> None:
-        """`answer_ticks`: how long the leader tries to find out whether it leads."""
+        """`answer_ticks` is how long a leader tries to confirm its leadership."""
         self._admission = shared.admission
         self._replicas = shared.replicas
         self._random = random
@@ -116,11 +116,11 @@ class ReadIndexExchange:
         self._on_answer = on_answer
         self._number: int | None = None
         self._open: dict[int, tuple[GroupId, ReadIndexRequest]] = {}
-        """Questions that are being answered here, by the slot of the read made for each."""
+        """The requests being answered here, by the slot of the read made for each."""
         self._slot = 0
 
     def ask(self, replica: Replica, points: Points, now_s: float, tick: int) -> bool:
-        """Asks the leader, unless a question is open; False: there is nobody to ask."""
+        """Requests a read index unless one is pending; returns False if no leader is reachable."""
         leader, at = replica.core.leader, replica.leader
         if leader is None or at is None or self._admission.is_silent(at):
             return False
@@ -134,15 +134,15 @@ class ReadIndexExchange:
         return True
 
     def _next_number(self) -> int:
-        # An answer to a question before a crash, late on its way, must not be taken for one since.
-        # Drawn only where there is demand.
+        # Start at a random number, so that a late response to a request from before a crash matches
+        # no new request. The number is drawn only on first use.
         if self._number is None:
             self._number = self._random.getrandbits(63)
         self._number += 1
         return self._number
 
     def receive(self, group: GroupId, message: ReadIndexRequest | ReadIndexResponse) -> None:
-        """Takes what a replica of `group`, perhaps this one, says."""
+        """Handles a request or response from a replica of `group`, which may be this one."""
         if isinstance(message, ReadIndexResponse):
             self._on_answer(group, message)
             return
@@ -158,8 +158,10 @@ class ReadIndexExchange:
         self._read(group, ReadRequest(self, self._slot, []), self._answer_ticks)
 
     def settle(self, slot: int, answer: Answer) -> None:
-        """See Reply: answers the question by the read that was made for it. The read's index covers
-        all that was committed when it came in."""
+        """Implements `Reply.settle`: answers a read index request once its read completes.
+
+        The read's index covers everything that was committed when the request arrived.
+        """
         group, question = self._open.pop(slot)
         index = Index(answer.index) if answer.status is Status.OK else None
         self._answer(group, question, index)

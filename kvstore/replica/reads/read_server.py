@@ -1,12 +1,11 @@
-"""Answers reads from a partition's state: keys, scans, and views that consistent scans read from.
+"""Serves reads from a partition's state: keys, scans, and the views behind consistent scans.
 
-Linearizable reads come here once their leadership is confirmed and their index is applied.
+Linearizable reads arrive here once leadership is confirmed and their read index is applied.
 
-A consistent scan reads from *views*, one of each partition, as it was when the scan began. The
-caller chooses the number of a view at random. So a question that is asked again, because its answer
-was lost, finds the view that it opened. The node lets go of a view when the caller says so, or when
-nothing was asked of it for a while: callers vanish without a word. A view survives the loss of
-leadership; but callers who look for the leader then ask another node.
+A consistent scan reads from one *view* per partition: a snapshot taken when the scan began. The
+client picks a random id for the view, so a retry after a lost response finds the view that it
+opened. The node closes a view on request, or after an idle timeout, since clients may vanish. A
+view survives a loss of leadership, but clients that look for the leader then go to another node.
 """
 
 from __future__ import annotations
@@ -29,26 +28,26 @@ from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.partition_view import PASSED_MAX, OnlyEnded, PartitionView
 
 ANSWER_BYTES_MAX: Final = 8 << 20
-"""An answer to one section has so many bytes of records, or one record. Clients ask again."""
+"""The size limit of a section's response, unless it is one record. Clients request the rest."""
 KEYS_AT_ONCE: Final = 64
-"""Keys in one read of the engine, which tells only then how large their records are."""
+"""Keys per engine read. The size of their records is known only after the read."""
 _PAGES_MAX: Final = 8
-"""One round answers so many scans of a partition."""
+"""The number of scan pages per partition that one round serves."""
 TURN_READ_BYTES_MAX: Final = 4 << 20
-"""After so many bytes of answers, over all partitions, the next reads wait for a later turn."""
+"""After this many response bytes, over all partitions, further reads wait for a later turn."""
 _SCAN_BYTES: Final = 128 << 10
-"""What a scan takes from that budget besides its page."""
+"""The fixed cost of a scan in the read budget, in addition to its page."""
 _PAGE_FACTOR: Final = 8
-"""A byte of a page counts for so many: a page of small records takes long for its size."""
+"""The cost of a page's byte in the read budget: pages of small records are slow for their size."""
 
 ReadMany = Callable[[Sequence[bytes]], list[bytes | None]]
-"""Finds the records of some keys."""
+"""Returns the records of some keys."""
 
 
 def found(state: PartitionState, request: ReadRequest) -> bytes:
-    """The encoded answer to `request`: a page, or as many of the first records as have room.
+    """Returns the encoded result of `request`: a page, or as many of its first records as fit.
 
-    Keys whose lifetime is over, as far as the log tells, are not there.
+    Omits keys that have expired according to the logged clock.
     """
     if request.scan is not None:
         return encode_page(state.scan(request.scan))
@@ -56,7 +55,7 @@ def found(state: PartitionState, request: ReadRequest) -> bytes:
 
 
 def first_records(read: ReadMany, keys: list[bytes]) -> list[bytes | None]:
-    """The records that `read` finds under the first keys, as many as there is room for."""
+    """Reads the records of `keys` in order, and stops once they fill a response."""
     if len(keys) <= KEYS_AT_ONCE:
         return read(keys)
     records: list[bytes | None] = []
@@ -71,7 +70,7 @@ def first_records(read: ReadMany, keys: list[bytes]) -> list[bytes | None]:
 
 
 def encoded(records: Sequence[bytes | None]) -> bytes:
-    """The encoded `records`: as many of the first ones as there is room for, at least one."""
+    """Encodes as many of the first `records` as fit in a response, but at least one."""
     result = encode_optional_list(records)
     if len(result) <= ANSWER_BYTES_MAX:
         return result
@@ -84,12 +83,13 @@ def encoded(records: Sequence[bytes | None]) -> bytes:
 
 
 VIEWS_MAX: Final = 64
-"""A node keeps so many views for one user, or two for each of its partitions where that is more.
-While a view is open, the disk does not get back the room of deleted keys."""
+"""A node's limit on open views per user, or two per local partition if that is more. An open view
+keeps the disk space of deleted keys from being reclaimed.
+"""
 VIEW_SHARES: Final = 8
-"""All users together may have this many times the views of one."""
+"""All users together may open this many times the limit of one user."""
 IDLE_TICKS_MAX: Final = 600
-"""A view is closed after so many ticks without a question: 30 s with the usual tick of 50 ms."""
+"""A view is closed after this many idle ticks: 30 s at the usual tick of 50 ms."""
 
 GONE: Final = Answer(
     Status.EXPIRED,
@@ -101,22 +101,24 @@ CLOSED: Final = Answer(Status.OK, encode_page(_NOTHING))
 
 
 class ScanViews:
-    """See the module. Time is in ticks."""
+    """The views that a node keeps open for consistent scans. Time is measured in ticks."""
 
     def __init__(self, shared: Shared) -> None:
         self._replicas = shared.replicas
         self._admission = shared.admission
         self._ticks = 0
-        # Each with the tick of its last use, and its user. The one that was used last stands last.
+        # Each view with the tick of its last use and its user, least recently used first.
         self._views: dict[tuple[GroupId, int], tuple[PartitionView, int, str]] = {}
 
     def __len__(self) -> int:
-        """How many there are."""
+        """Returns the number of open views."""
         return len(self._views)
 
     def open(self, group: GroupId, state: PartitionState, scan: Scan, user: str) -> Answer:
-        """Opens a view of the present `state`, unless it is open, and answers with its first page.
-        To be called when a read of `state` would be linearizable."""
+        """Opens the scan's view of `state`, unless it is already open, and returns its first page.
+
+        Call this only when a read of `state` would be linearizable.
+        """
         if (group, scan.view) not in self._views:
             views_max = max(VIEWS_MAX, 2 * len(self._replicas))
             own = sum([owner == user for _view, _last, owner in self._views.values()])
@@ -129,8 +131,11 @@ class ScanViews:
         return self.answer(group, scan)
 
     def answer(self, group: GroupId, scan: Scan) -> Answer:
-        """Answers from a view that was opened before. A node that has none and does not lead names
-        the leader: a call that failed may have led the caller here, away from its view."""
+        """Serves `scan` from a view that was opened earlier.
+
+        A follower without that view redirects to the leader: a failed call may have sent the client
+        to the wrong node.
+        """
         key = (group, scan.view)
         found = self._views.pop(key, None)
         if found is None:
@@ -145,17 +150,17 @@ class ScanViews:
             return CLOSED
         self._views[key] = view, self._ticks, user
         page = _NOTHING if scan.view_action is ViewAction.KEEP else view.scan(scan)
-        # The index lets the caller's session go on from what the view has shown.
+        # The index lets the client's session continue from what the view has shown.
         where = view.applied_index, view.term, view.revision
         return Answer(Status.OK, encode_page(page), "", None, *where)
 
     def drop(self, group: GroupId) -> None:
-        """Lets go of those of `group`: its replica is closed."""
+        """Closes the views of `group`, whose replica has closed."""
         for key in [key for key in self._views if key[0] == group]:
             self._views.pop(key)[0].close()
 
     def tick(self) -> None:
-        """Time passes: lets go of those that nothing is asked of."""
+        """Closes the views that have been idle for too long."""
         self._ticks += 1
         while self._views:
             key, (view, last, _user) = next(iter(self._views.items()))
@@ -165,13 +170,13 @@ class ScanViews:
             view.close()
 
     def close(self) -> None:
-        """Lets go of all."""
+        """Closes all views."""
         while self._views:
             self._views.popitem()[1][0].close()
 
 
 class ReadServer:
-    """See the module."""
+    """Serves confirmed linearizable reads, within the read budget of each turn."""
 
     def __init__(
         self, views: ScanViews, expirer: KeyExpirer, held: IntentReads, budget: TurnBudget
@@ -182,10 +187,10 @@ class ReadServer:
         self._held = held
 
     def serve(self, replica: Replica) -> None:
-        """Answers the readable reads of `replica`, if they are few with one read of the engine."""
+        """Serves the ready reads of `replica`, with a single engine read if they have few keys."""
         requests = replica.take_readable()
         if replica.state is None:
-            # For the meta group: a replica wants to know how much is committed.
+            # In the meta group, reads only serve read index requests.
             for request in requests:
                 request.settle(Answer(Status.OK, index=replica.core.applied))
             return
@@ -241,7 +246,7 @@ class ReadServer:
     def _page(
         self, replica: Replica, state: PartitionState, request: ReadRequest, scan: Scan
     ) -> int:
-        """Answers a scan, unless it has to go on later. Returns the bytes of the answer."""
+        """Answers a scan, unless it must continue later. Returns the size of the response."""
         answer: Answer | None
         if scan.view_action is ViewAction.OPEN:
             answer = self._views.open(replica.group, state, scan, request.user)
@@ -264,8 +269,10 @@ class ReadServer:
 def _scan(
     replica: Replica, state: PartitionState, request: ReadRequest, scan: Scan
 ) -> Answer | None:
-    """The answer to a scan. None if it has met nothing but many keys whose lifetime is over: it
-    goes on with the next round, in a view of the present state."""
+    """Returns the response to a scan, or None if it has found only a long run of expired keys.
+
+    The scan then continues in the next round, in a view of the current state.
+    """
     source = request.view or state
     try:
         page = source.scan(scan, PASSED_MAX)

@@ -1,8 +1,8 @@
-"""Short pauses of a partition's writes, so that a scan can find a state that really existed.
+"""Briefly pauses a partition's writes, so that a scan can read a state that really existed.
 
-While transactions over several partitions hold keys in its range, a scan needs the partition to
-stand still for as long as it takes to ask their homes (intent_reads.py). During a pause the leader
-proposes no writes of clients and no expiries. They wait in their queues, and reads go on.
+If a scan meets intents, the partition must not change while the scan checks the status of their
+transactions (intent_reads.py). During a pause the leader proposes no client writes and no expiries.
+These stay queued, and reads continue.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest
 
 PAUSE_S_MAX: Final = 1.0
-"""A pause takes a few round trips as a rule. Afterwards, writes go on for at least as long."""
+"""The longest pause; most take a few round trips. Writes then run for at least as long."""
 
 
 @dataclass(slots=True)
@@ -27,7 +27,7 @@ class _Pause:
 
 
 class WritePauses:
-    """Begins and ends the pauses of the partitions led here, by `Replica.is_paused`."""
+    """Starts and ends the write pauses of the partitions led here, through `Replica.is_paused`."""
 
     def __init__(self, shared: Shared) -> None:
         self._monotonic_s = shared.monotonic_s
@@ -37,7 +37,7 @@ class WritePauses:
         """When each partition may pause again."""
 
     def begin(self, replica: Replica, scan: ReadRequest) -> None:
-        """Pauses the writes of `replica` until `scan` is answered, unless they paused just now."""
+        """Pauses the writes of `replica` until `scan` is answered, unless a pause just ended."""
         group, now_s = replica.group, self._monotonic_s()
         if group in self._pauses:
             self._pauses[group].scans.append(scan)

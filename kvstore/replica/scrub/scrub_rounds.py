@@ -1,13 +1,12 @@
-"""The leader's part of a scrub: puts a mark into the log, gathers what the members have read there,
-and decides.
+"""The leader's part of a scrub: logs a mark, collects the members' hashes, and decides.
 
 ```
- due, or asked for ──▶ mark proposed ──▶ answers of all that can be heard, ──▶ verdict
-                                         or the time is up
+ due, or requested ──▶ mark proposed ──▶ hashes of all reachable members,  ──▶ verdict
+                                         or a timeout
 ```
 
-A round belongs to one leadership: when that ends, so does the round, without a verdict. The next
-leader goes on from the last verdict that it has heard.
+A round ends without a verdict if its leader loses leadership. The next leader schedules its rounds
+from the last verdict that it has heard of.
 """
 
 from __future__ import annotations
@@ -25,28 +24,30 @@ from kvstore.replica.context import Shared
 from kvstore.replica.replica import Replica
 
 ASKED_MAX: Final = 2
-"""A leader runs so many rounds at a time that were asked for: its peers read for other leaders,
-too. A round that is merely due runs alone, and only while nobody asks for one."""
+"""The limit on a leader's concurrent requested rounds, since its peers also hash for other leaders.
+A periodic round runs alone, and only while no round is requested.
+"""
 TIMEOUT: Final = 8
-"""Members may take so many times as long as the leader: others may come first there."""
+"""Members may take this many times as long as the leader, since they may hash other groups first.
+"""
 GRACE_TICKS: Final = 100
-"""And so many more."""
+"""Extra time for members, on top of TIMEOUT."""
 _LOOK_TICKS: Final = 10
-"""Between two looks for what is due."""
+"""Ticks between checks for due scrubs."""
 _SPREAD: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
 class ScrubResult:
-    """A round that has ended."""
+    """The result of a finished scrub round."""
 
     term: Term
     index: Index
     verdict: Verdict
     hashes: Mapping[MemberId, int | None]
-    """By member that answered; None: it could not read its state."""
+    """The hash of each member that responded; None if the member could not read its state."""
     members: tuple[MemberId, ...]
-    """In order."""
+    """Sorted by id."""
 
 
 @dataclass(slots=True)
@@ -57,11 +58,11 @@ class _Round:
     hashes: dict[MemberId, int | None] = field(default_factory=dict)
     age_ticks: int = 0
     ticks_max: int | None = None
-    """Known once the leader itself is done."""
+    """The round's timeout, set once the leader has finished its own hash."""
 
 
 class ScrubRounds:
-    """See the module. Time is in ticks."""
+    """Runs the scrub rounds of the groups that this node leads. Time is measured in ticks."""
 
     def __init__(
         self,
@@ -69,8 +70,10 @@ class ScrubRounds:
         interval_ticks: int | None,
         decided: Callable[[Replica, ScrubResult], None],
     ) -> None:
-        """`interval_ticks` between two rounds of a group; None: only when asked. `decided` hears of
-        every verdict after the members."""
+        """`interval_ticks` is the time between a group's rounds; None scrubs only on request.
+
+        `decided` is called with each verdict, after the verdict is queued for the members.
+        """
         self._interval_ticks = interval_ticks
         self._replicas = shared.replicas
         self._admission = shared.admission
@@ -78,41 +81,41 @@ class ScrubRounds:
         self._touch = shared.scheduler.touch
         self._decided = decided
         self._ticks = 0
-        # In the order in which they were asked for.
+        # Requested rounds, in order of request.
         self._asked: dict[GroupId, None] = {}
         self._rounds: dict[GroupId, _Round] = {}
         self._due: dict[GroupId, int] = {}
         self._results: dict[GroupId, ScrubResult] = {}
 
     def ask(self, group: GroupId) -> None:
-        """Begins a round of `group`, which is led here, as soon as there is room for it."""
+        """Requests a round of `group`, which this node leads. It starts when a slot is free."""
         self._asked[group] = None
 
     def is_under_way(self, group: GroupId) -> bool:
-        """Whether a round of `group` was asked for or has begun, and not ended."""
+        """Whether a round of `group` is requested or running."""
         return group in self._asked or group in self._rounds
 
     @property
     def under_way(self) -> list[GroupId]:
-        """The groups that have one."""
+        """The groups with a running round."""
         return list(self._rounds)
 
     def result(self, group: GroupId) -> ScrubResult | None:
-        """The last verdict of this node as the leader of `group`."""
+        """Returns the last verdict that this node reached as the leader of `group`."""
         return self._results.get(group)
 
     def heard(self, group: GroupId) -> None:
-        """A round of `group` has ended, here or elsewhere: the next is due an interval later."""
+        """Schedules the next round of `group` after one has ended, on any node."""
         if self._interval_ticks is not None:
             self._due[group] = self._ticks + self._interval_ticks
 
     def drop(self, group: GroupId) -> None:
-        """The replica of `group` is closed."""
+        """Forgets `group`, whose replica has closed."""
         for known in (self._asked, self._rounds, self._due, self._results):
             known.pop(group, None)
 
     def tick(self) -> None:
-        """Ends rounds whose time is up, and begins what is due."""
+        """Ends the rounds that have timed out, and starts requested or due ones."""
         self._ticks += 1
         for group, round_ in list(self._rounds.items()):
             if not self._still_leads(group, round_.term):
@@ -126,7 +129,7 @@ class ScrubRounds:
             self._begin_due()
 
     def on_hash(self, group: GroupId, message: ScrubHash) -> None:
-        """Takes a member's answer, this node's own among them, and answers it."""
+        """Records a member's hash, which may be this node's own, and acknowledges it."""
         round_, replica = self._rounds.get(group), self._replicas[group]
         if round_ is None or (round_.term, round_.index) != (message.term, message.index):
             if message.sender != replica.me:
@@ -141,7 +144,7 @@ class ScrubRounds:
         self._end_if_complete(group, round_)
 
     def give_up(self, group: GroupId) -> None:
-        """This node itself will not answer."""
+        """Notes that this node will report no hash of its own for `group`."""
         round_ = self._rounds.get(group)
         if round_ is not None:
             self._set_limit(round_, self._replicas[group].me)
@@ -179,7 +182,7 @@ class ScrubRounds:
         self._decided(replica, result)
 
     def _begin_asked(self) -> None:
-        """Begins rounds that were asked for, if need be in place of one that is merely due."""
+        """Starts requested rounds. A requested round replaces a periodic one of its group."""
         for group in list(self._asked):
             under_way = [each for each, round_ in self._rounds.items() if round_.was_asked]
             if not self._replicas[group].is_leader:
@@ -196,12 +199,12 @@ class ScrubRounds:
                     return
 
     def _due_groups(self, interval: int) -> list[GroupId]:
-        """Those led here, what is overdue the longest first."""
+        """Returns the groups led here that are due for a scrub, most overdue first."""
         led: list[tuple[int, GroupId]] = []
         for group, replica in self._replicas.items():
             due = self._due.get(group)
             if due is None:
-                # Not all at once after a start.
+                # Stagger the first scrubs after a start.
                 share = len(self._due) % _SPREAD + 1
                 due = self._due[group] = self._ticks + interval * share // _SPREAD
             if replica.is_leader and due <= self._ticks:
@@ -221,7 +224,7 @@ class ScrubRounds:
         return True
 
     def _repeat(self, group: GroupId, message: ScrubHash) -> None:
-        """Answers one that asks after the round."""
+        """Answers a hash that arrives after its round has ended."""
         result = self._results.get(group)
         if result is not None and (result.term, result.index) == (message.term, message.index):
             self._say(group, _reply_of(result, message.to, message.sender))
@@ -229,7 +232,7 @@ class ScrubRounds:
             self._reply(group, message, Outcome.FORGOTTEN)
 
     def _reply(self, group: GroupId, message: ScrubHash, outcome: Outcome) -> None:
-        """Answers without a verdict."""
+        """Sends a reply without a verdict."""
         me, to, term, index = message.to, message.sender, message.term, message.index
         self._say(group, ScrubReply(me, to, term, index, outcome, None, is_named=False))
 

@@ -3,15 +3,15 @@
 ```
  leader        mark ──▶ log                        hashes ──▶ verdict (cluster/scrub.py)
                                                    ▲               │
- each replica  mark applied ──▶ engine view ──▶ hash, at a pace    └──▶ those named: quarantine
+ each replica  mark applied ──▶ engine view ──▶ hash, throttled    └──▶ if diverged: quarantine
 ```
 
-A mark that is applied opens a view of the state of exactly its index: the host applies up to the
-mark, and only then what follows. Only a mark of the leader that still leads, applied the first time
-that it can be, is answered: one that a start or a late follower comes across opens nothing.
+A *mark* is a log entry. The host stops applying at a mark, and opens a view of the state at exactly
+that index. Only a new mark from the current term is hashed: marks that are replayed after a
+restart, or that a lagging follower finds from earlier terms, are ignored.
 
-If the verdict names a replica, its node puts the state into quarantine, durably, and stops at once.
-So nobody reads that state any more, and the replica neither sends nor votes.
+If the verdict names a replica as diverged, its node durably quarantines the state and stops at
+once. The state is then never read again, and the replica neither sends messages nor votes.
 """
 
 from __future__ import annotations
@@ -35,34 +35,34 @@ from kvstore.replica.scrub.state_hasher import Pace, Reading, StateHasher
 from kvstore.storage.state.position import load_generation, quarantine
 
 READINGS_MAX: Final = 16
-"""So many views may be open at a time: each keeps files of the engine from being deleted."""
+"""The limit on open views: each keeps the engine from deleting files."""
 RESEND_TICKS: Final = 10
 ASK_TICKS: Final = 100
-"""Between two questions after a verdict that is late."""
+"""Ticks between requests for a verdict that is late."""
 SILENCE_TICKS_MAX: Final = 1000
-"""After which an answer that nobody takes is forgotten."""
+"""A hash that gets no verdict is dropped after this many ticks."""
 
 _log = structlog.get_logger("kvstore.scrub")
 
 
 @dataclass(frozen=True, slots=True)
 class ScrubPolicy:
-    """How often and how fast; times in ticks. See NodeSettings."""
+    """How often and how fast a node scrubs, derived from NodeSettings. Times are in ticks."""
 
     interval_ticks: int = 432_000
     bytes_per_tick: int = 52_428
-    """0: only what is asked for is scrubbed."""
+    """The read rate of periodic scrubs; 0 turns them off."""
     full_bytes_per_tick: int = 419_430
-    """For what is asked for."""
+    """The read rate of requested scrubs."""
     hurry_ticks: int = 36_000
-    """After each so many ticks a reading goes on twice as fast, up to the full pace."""
+    """The read rate of a scrub doubles after each such period, up to the full rate."""
     reading_ticks_max: int = 288_000
-    """After which a reading is given up."""
+    """Hashing a state is abandoned after this many ticks."""
 
 
 @dataclass(slots=True)
 class ScrubRecord:
-    """The last scrub of one group whose end this node has heard of."""
+    """The last finished scrub of one group that this node knows of."""
 
     term: Term
     index: Index
@@ -71,7 +71,7 @@ class ScrubRecord:
 
 
 class Scrubber:
-    """See the module."""
+    """Hashes this node's replicas at scrub marks, reports the hashes, and acts on verdicts."""
 
     def __init__(self, shared: Shared, policy: ScrubPolicy) -> None:
         self._policy = policy
@@ -82,55 +82,57 @@ class Scrubber:
         self._pace = Pace(policy.bytes_per_tick, policy.full_bytes_per_tick, policy.hurry_ticks)
         self._readings: dict[GroupId, Reading] = {}
         self._old: dict[GroupId, tuple[Term, Index]] = {}
-        """The last entry of each log at the start. A later leader may reuse its index."""
+        """The term and index of each log's last entry at startup. A later leader may reuse the
+        index.
+        """
         self._ticks = 0
         interval_ticks = policy.interval_ticks if policy.bytes_per_tick else None
         self.rounds: Final = ScrubRounds(shared, interval_ticks, self._on_decided)
         self.records: Final[dict[GroupId, ScrubRecord]] = {}
         self.ended = 0
-        """Scrubs that this node has heard the end of."""
+        """The number of finished scrubs that this node knows of."""
         self.mismatches = 0
-        """Those of them that found one."""
+        """The number of those scrubs that found a mismatch."""
 
     @property
     def readings(self) -> int:
-        """How many views are open."""
+        """The number of open views."""
         return sum([reading.hash is None for reading in self._readings.values()])
 
     @property
     def agreed(self) -> int:
-        """Groups whose last scrub all members agreed in."""
+        """The number of groups in whose last scrub all members agreed."""
         return sum(record.outcome is Outcome.AGREED for record in self.records.values())
 
     @property
     def ticks_since_last(self) -> int | None:
-        """Since the last scrub whose end this node has heard of; None where there was none."""
+        """Ticks since the last finished scrub that this node knows of; None if there is none."""
         last = max((record.tick for record in self.records.values()), default=None)
         return None if last is None else self._ticks - last
 
     def age_ticks(self, record: ScrubRecord) -> int:
-        """Since that scrub ended."""
+        """Returns the ticks since the scrub of `record` ended."""
         return self._ticks - record.tick
 
     def add_replica(self, replica: Replica) -> None:
-        """Takes up `replica`: what its log holds already is old."""
+        """Registers `replica`. Marks that are already in its log will be ignored."""
         last = replica.log.last_index()
         self._old[replica.group] = replica.log.term(last), last
 
     def drop_replica(self, group: GroupId) -> None:
-        """The replica of `group` is closed."""
+        """Forgets `group`, whose replica has closed."""
         self._drop(group)
         self._old.pop(group, None)
         self.records.pop(group, None)
         self.rounds.drop(group)
 
     def on_applied(self, replica: Replica, entry: Entry) -> None:
-        """`entry` was applied, and nothing after it."""
+        """Starts hashing if `entry`, the last applied entry, is a mark."""
         if is_mark(entry):
             self._open(replica, entry)
 
     def receive(self, group: GroupId, message: ScrubHash | ScrubReply) -> None:
-        """Takes what another node says of a scrub."""
+        """Handles a scrub message from a peer."""
         if group not in self._replicas:
             return
         if isinstance(message, ScrubHash):
@@ -139,7 +141,7 @@ class Scrubber:
             self._on_reply(group, message)
 
     def tick(self) -> None:
-        """Time passes."""
+        """Continues hashing, resends unanswered hashes, and advances the leader's rounds."""
         self._ticks += 1
         if self._readings:
             self._read()
@@ -147,14 +149,14 @@ class Scrubber:
         self.rounds.tick()
 
     def close(self) -> None:
-        """Lets go of all views."""
+        """Closes all views."""
         for group in list(self._readings):
             self._drop(group)
 
     # This replica's own state
 
     def _open(self, replica: Replica, entry: Entry) -> None:
-        """Opens a view as of `entry`, a mark, if somebody waits for it."""
+        """Opens a view as of the mark `entry`, if a leader can still be waiting for its hash."""
         group = replica.group
         if (entry.term, entry.index) <= self._old[group] or entry.term != replica.core.term:
             return
@@ -186,7 +188,7 @@ class Scrubber:
                 self._on_unreadable(*where, reading.problem)
 
     def _report(self, group: GroupId, term: Term, index: Index, found: int | None) -> None:
-        """Says what was read to whoever leads in the mark's term."""
+        """Reports the hash to the leader, if the mark's term is still current."""
         replica = self._replicas[group]
         core = replica.core
         if core.term != term or core.leader is None:
@@ -257,7 +259,7 @@ class Scrubber:
         self.rounds.heard(group)
 
     def _on_named(self, group: GroupId, index: Index, own: int | None, right: int | None) -> None:
-        """This state differs from the majority's. If it could not be read, the node has left."""
+        """Quarantines a state that differs from the majority's. An unreadable one already is."""
         if own is not None and right is not None and own != right:
             self._quarantine(
                 group,
@@ -278,11 +280,11 @@ class Scrubber:
         )
 
     def _quarantine(self, group: GroupId, reason: str) -> None:
-        # The engine may be too damaged to keep it, or full; the node stops all the same.
+        # The engine may be too damaged or too full to record the quarantine. Stop anyway.
         with contextlib.suppress(KVStoreError, OSError):
             quarantine(self._engine, group, reason)
         if not self._shared.participation.is_over:
-            self._shared.outbox.send()  # the others learn of the verdict
+            self._shared.outbox.send()  # so that the others learn the verdict
             self._shared.participation.leave(CorruptionError(reason))
 
 

@@ -1,7 +1,7 @@
-"""Reads states page by page for their hashes, at a pace that leaves the node to its users.
+"""Hashes states page by page, at a rate that leaves the node's capacity to clients.
 
-A page holds the event loop while it is read, so it is small. One state is read at a time; those
-that are asked for at full pace come first.
+Pages are small because reading one blocks the event loop. One state is read at a time, and
+requested scrubs, which run at the full rate, go first.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from kvstore.storage.engine.keys import Section, replica_end, replica_prefix, se
 PAGE_BYTES: Final = 64 << 10
 _PAGE_KEYS_MAX: Final = 1024
 _SINGLE_RECORDS: Final = 2
-"""Sections of a state that come before its data."""
+"""The number of single-record sections that precede a state's data."""
 
 
 class StateHasher:
-    """The hash of one replica's state as it is when this is made.
+    """Hashes one replica's state as of the moment this object is created.
 
-    XXH3 over the records of the state in key order (codec/state_transfer.py). Each replica has its
-    own generation, so that is left out. The configuration is left out, too: a replica has it on
-    record after a snapshot, but not if it never saw it change.
+    The hash is XXH3 over the state's records in key order (codec/state_transfer.py). It excludes
+    the generation, which differs between replicas, and the configuration, which a replica records
+    after a snapshot but not if it never saw a change.
     """
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
@@ -39,10 +39,10 @@ class StateHasher:
         self._configuration_key = section_prefix(group, generation, Section.CONFIGURATION)
         self._digest = xxhash.xxh3_64()
         self.hash: int | None = None
-        """None until all is read."""
+        """None until the whole state is read."""
 
     def read(self, bytes_max: int) -> int:
-        """Reads a page; returns its bytes. Raises what the engine raises."""
+        """Hashes the next page, and returns its size. Engine errors propagate."""
         page = self._pages.next(bytes_max)
         keys, values = page.keys, page.values
         if self._configuration_key in keys[:_SINGLE_RECORDS]:
@@ -56,13 +56,13 @@ class StateHasher:
         return len(data)
 
     def close(self) -> None:
-        """Lets go of the view."""
+        """Closes the view."""
         self._pages.close()
 
 
 @dataclass(slots=True)
 class Reading:
-    """A replica's state, as of one mark, on its way to a hash."""
+    """The progress of hashing one replica's state as of one mark."""
 
     group: GroupId
     term: Term
@@ -72,41 +72,43 @@ class Reading:
     problem: CorruptionError | None = None
     """Why the state cannot be read."""
     age_ticks: int = 0
-    """Since the mark was applied."""
+    """Ticks since the mark was applied."""
     silent_ticks: int = 0
-    """Since all was read, or the leader was heard of last."""
+    """Ticks since the hash was finished."""
     is_heard: bool = False
-    """Whether the leader has said that it knows."""
+    """Whether the leader has acknowledged the hash."""
 
     @property
     def hash(self) -> int | None:
-        """None until all is read."""
+        """The hash; None until the whole state is read."""
         return self.hasher.hash
 
 
 class Pace:
-    """How much may be read, in bytes a tick.
+    """Limits the bytes that scrubs read per tick.
 
-    Nobody knows the size of a state before it is read, and its view keeps old files of the engine.
-    So a reading that takes long goes on faster and faster, up to the full pace.
+    The size of a state is unknown in advance, and its view pins old engine files. So a reading that
+    takes long speeds up, until it reaches the full rate.
     """
 
     def __init__(self, bytes_per_tick: int, full_bytes_per_tick: int, hurry_ticks: int) -> None:
-        """The pace of a reading doubles every `hurry_ticks` of its age."""
+        """The rate of a reading doubles every `hurry_ticks`."""
         self._bytes_per_tick = bytes_per_tick
         self._full_bytes_per_tick = max(full_bytes_per_tick, bytes_per_tick)
         self._hurry_ticks = hurry_ticks
-        # Below 0 after a page that was larger than what was left.
+        # Negative after a page that exceeded the remaining credit.
         self._credit_bytes = 0
 
     def tick(self, readings: Iterable[Reading]) -> list[Reading]:
-        """Reads on; returns the readings that are complete now, or the one that has met a problem.
-        Raises what else the engine raises."""
+        """Reads one tick's worth; returns the finished readings, or the one that hit corruption.
+
+        Other engine errors propagate.
+        """
         left = [reading for reading in readings if reading.hash is None]
         hurried = [reading for reading in left if reading.at_full_pace]
         allowed = self._full_bytes_per_tick
         if left and not hurried:
-            # Beyond 32 doublings it has long been the full pace.
+            # The full rate is reached long before 32 doublings.
             doublings = min(left[0].age_ticks // self._hurry_ticks, 32)
             allowed = min(allowed, self._bytes_per_tick << doublings)
         self._credit_bytes = min(0, self._credit_bytes) + allowed

@@ -1,1 +1,4 @@
-"""Sends, receives and installs the snapshots that bring a replica up to date."""
+"""Sends, receives and installs the snapshots that bring a replica up to date.
+
+A snapshot passes through sender.py, receiver.py and installer.py, in this order.
+"""

@@ -1,14 +1,14 @@
-"""Puts a state that has arrived in the place of the one that there is (dissertation 5.3).
+"""Replaces a replica's state with a received snapshot (Raft dissertation, 5.3).
 
 ```
- term and vote ──▶ generation switched ──▶ engine.flush ──▶ bounds, with all else  ──▶ installed
+ term and vote ──▶ generation switched ──▶ engine.flush ──▶ bounds, with the rest  ──▶ installed
  persisted         in one engine batch                      of the bundle, persisted
 ```
 
-Later bundles of the group wait meanwhile. State and log cannot change in one step, as they are in
-two places. So the generation names the snapshot from which it was made. If a start finds the
-generation switched and the bounds not yet written, it completes the installation (`recovery`). If
-the generation is not switched, everything is as before.
+The group's later bundles wait meanwhile. The state and the log are stored separately, so they
+cannot change atomically. The generation therefore records the snapshot that it came from. If a
+restart finds the generation switched but the bounds not yet written, it completes the installation
+(replica/recovery.py). If the generation is not switched, nothing has changed.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from kvstore.storage.state.position import Generation, encode_generation
 
 
 class SnapshotInstaller:
-    """See the module."""
+    """Replaces a replica's state and log with a received snapshot, in crash-safe steps."""
 
     def __init__(
         self, shared: Shared, pipeline: LogPipeline, switched: Callable[[Replica], None]
@@ -42,8 +42,9 @@ class SnapshotInstaller:
         self._switched = switched
         self.steps: Final = EngineSteps(shared.stores, shared.participation)
         self.installing = 0
-        """How many installations are under way. Until they end, the commit log must keep all
-        segments, since it does not have the new bounds of those groups yet."""
+        """The number of installations in progress. Until they end, the commit log must keep all
+        segments, because it does not have the new bounds of those groups yet.
+        """
 
     def begin(
         self,
@@ -52,15 +53,17 @@ class SnapshotInstaller:
         hard_state: HardState | None,
         generation: int,
     ) -> None:
-        """Installs `snapshot`, whose state is in `generation`. `hard_state` is of the same bundle,
-        which the pipeline must not have yet."""
+        """Starts installing `snapshot`, whose data is in `generation`.
+
+        `hard_state` comes from the same bundle, which must not be in the pipeline yet.
+        """
         group = replica.group
         self.installing += 1
         replica.is_installing = True
         replica.log.install(Bounds(snapshot.index, snapshot.term))
         records: list[Record] = []
         if hard_state is not None:
-            # Its commit index is of a log that is not on disk yet.
+            # Its commit index refers to a log that is not on disk yet.
             state = HardState(hard_state.term, hard_state.vote, Index(0))
             records.append(Record(group, RecordKind.HARD_STATE, encode_hard_state(state)))
         switch = partial(self._switch, replica, snapshot, generation)
@@ -94,7 +97,7 @@ class SnapshotInstaller:
 
 
 def drop_other_generations(engine: Engine, group: GroupId, current: int) -> None:
-    """Deletes what is left of states that were replaced, or did not arrive whole."""
+    """Deletes the remains of replaced states and of incomplete snapshots."""
     batch = engine.new_batch()
     for start, end in (
         (replica_prefix(group, 0), replica_prefix(group, current)),

@@ -1,7 +1,7 @@
-"""Takes in states that leaders send: beside the current state, in the group's next generation.
+"""Receives snapshots into a group's next generation, alongside its current state.
 
-Nobody reads the new state until it is installed (`state_installer`). Each chunk is one write to the
-engine. If a stream breaks off, the next stream or the next start deletes the keys that it left.
+The new state is not read until it is installed (installer.py). Each chunk is one engine write. If a
+stream breaks off, the next stream or the next restart deletes the keys that it left.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.state.position import load_generation, load_position_of
 
 STREAMS_MAX: Final = 2
-"""To one node at a time."""
+"""The limit on snapshots that a node receives at the same time."""
 SILENCE_TICKS_MAX: Final = 200
-"""After which a stream is forgotten."""
+"""A stream is dropped after this many ticks without a chunk."""
 
 
 @dataclass(slots=True)
@@ -37,7 +37,7 @@ class _Stream:
     number: int
     request: SnapshotRequest
     generation: int
-    """Where it is written."""
+    """The generation that the snapshot is written to."""
     digest: xxhash.xxh3_64
     expected: int = 0
     partial: bytearray = field(default_factory=bytearray)
@@ -47,21 +47,21 @@ class _Stream:
 
 
 class SnapshotReceiver:
-    """See the module."""
+    """Writes incoming snapshot chunks to the engine, and offers complete snapshots to the core."""
 
     def __init__(self, shared: Shared) -> None:
         self._shared = shared
         self._engine = shared.stores.engine
         self.streams: Final[dict[GroupId, _Stream]] = {}
-        """States that are arriving, or are there and not yet installed."""
+        """The snapshots that are arriving, or are complete and not yet installed."""
 
     @property
     def bytes_held(self) -> int:
-        """Bytes of records whose end has not arrived."""
+        """The bytes buffered for incomplete records."""
         return sum(len(stream.partial) for stream in self.streams.values())
 
     def on_chunk(self, group: GroupId, chunk: StateChunk) -> None:
-        """Takes the chunk if it is the next one, and answers which chunk comes next."""
+        """Writes `chunk` if it is next in sequence, and replies with the next expected number."""
         stream = self.streams.get(group)
         if stream is None or stream.number != chunk.stream:
             if chunk.sequence:
@@ -70,7 +70,7 @@ class SnapshotReceiver:
             try:
                 stream = self._begin(group, chunk, stream)
             except ResourceExhausted:
-                stream = None  # it would not find room either
+                stream = None  # the snapshot would not fit either
             if stream is None:
                 self._answer(group, chunk, 0, refused=True)
                 return
@@ -90,8 +90,10 @@ class SnapshotReceiver:
         self._answer(group, chunk, stream.expected)
 
     def take(self, group: GroupId, snapshot: SnapshotMeta) -> int:
-        """The generation that holds the whole state of `snapshot`, which is now the caller's.
-        Raises InvariantViolation where there is none."""
+        """Hands the complete `snapshot` over to the caller, and returns its generation.
+
+        Raises InvariantViolation if that snapshot has not been received.
+        """
         stream = self.streams.get(group)
         if stream is None or not stream.is_whole or stream.request.snapshot != snapshot:
             raise InvariantViolation(f"group {group} has no state of the snapshot {snapshot}")
@@ -99,7 +101,7 @@ class SnapshotReceiver:
         return stream.generation
 
     def drop_whole(self, group: GroupId) -> None:
-        """The core has no use for the state that is there."""
+        """Discards a complete snapshot of `group` that the core did not need."""
         stream = self.streams.get(group)
         if stream is not None and stream.is_whole:
             self.drop(group)
@@ -108,26 +110,26 @@ class SnapshotReceiver:
         """Forgets the stream of `group`, and deletes the keys that it has written."""
         stream = self.streams.pop(group, None)
         if stream is not None:
-            # Without room it stays for the next stream, or the next start, to delete.
+            # On a full disk, the keys stay until the next stream or restart deletes them.
             with contextlib.suppress(ResourceExhausted):
                 self._clear(group, stream.generation)
 
     def tick(self) -> None:
-        """Forgets streams that have broken off."""
+        """Drops the streams that have timed out."""
         for group, stream in list(self.streams.items()):
             stream.silent_ticks += 1
             if stream.silent_ticks >= SILENCE_TICKS_MAX:
                 self.drop(group)
 
     def _begin(self, group: GroupId, chunk: StateChunk, other: _Stream | None) -> _Stream | None:
-        """Begins a stream with `chunk`, its first; None: the state is not wanted."""
+        """Starts a stream with its first chunk; returns None if the snapshot is refused."""
         replica = self._shared.replicas.get(group)
         has_room = self._shared.space.space is Space.ENOUGH
         if replica is None or replica.is_installing or not has_room:
             return None
         core = replica.core
         if chunk.term < core.term or chunk.snapshot.index <= core.commit:
-            # It needs no state for its answer, which the leader has to hear.
+            # The core can respond without the data, and the leader needs that response.
             self._tell_core(replica, chunk.request)
             return None
         if other is not None:
@@ -147,13 +149,12 @@ class SnapshotReceiver:
         return stream
 
     def _tell_core(self, replica: Replica, request: SnapshotRequest) -> None:
-        """The state that `request` describes is whole, or not needed."""
+        """Passes `request` to the core, once its snapshot is complete or known to be unneeded."""
         replica.core.step(request)
         self._shared.scheduler.touch(replica)
 
     def _take(self, group: GroupId, stream: _Stream, chunk: StateChunk) -> None:
-        """Writes the records that `chunk` completes. When that is refused, it is as if the chunk
-        had not come."""
+        """Writes the records that `chunk` completes. If the engine refuses, nothing changes."""
         partial, held = stream.partial, len(stream.partial)
         partial += chunk.data
         keys, values, end = whole_records(partial)
@@ -175,7 +176,7 @@ class SnapshotReceiver:
         stream.expected += 1
 
     def _check(self, group: GroupId, stream: _Stream, state_hash: int) -> None:
-        """Raises CorruptionError unless what has arrived is what was sent."""
+        """Raises CorruptionError unless the received snapshot matches what was sent."""
         if stream.partial or stream.digest.intdigest() != state_hash:
             raise CorruptionError("a state has not arrived as it was sent")
         position = load_position_of(self._engine, group, stream.generation)

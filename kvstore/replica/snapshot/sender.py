@@ -1,11 +1,11 @@
-"""Sends applied states to followers that need what was compacted (dissertation 5.3).
+"""Sends snapshots to followers that need compacted entries (Raft dissertation, 5.3).
 
-A state is read from a view of the engine, chunk by chunk, as the receiver acknowledges them. A few
-chunks are under way at a time (`Window`); they are kept until they are acknowledged, and sent again
-when nothing is heard for a while. When nothing is heard for long, the core is told that it failed,
-and sends another: no stream is ever resumed by another one.
+A snapshot is read from a view of the engine, chunk by chunk, as the receiver acknowledges them. A
+few chunks are in flight at a time (`Window`). They are kept until acknowledged, and resent after a
+short silence. After a long silence the sender reports a failure to the core, which starts a new
+snapshot: streams are never resumed.
 
-All streams together have a highest pace, for disks and networks that others use, too.
+All streams share one rate limit, because others use the disks and the network too.
 """
 
 from __future__ import annotations
@@ -30,28 +30,29 @@ from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.state.position import load_position
 
 STREAMS_MAX: Final = 2
-"""Under way from one node."""
+"""The limit on snapshots that a node sends at the same time."""
 RESEND_TICKS: Final = 10
 SILENCE_TICKS_MAX: Final = 100
-"""After so long without an acknowledgement, the sender gives up. The receiver has as long to
-install the state after the last chunk."""
+"""The sender gives up after this many ticks without an acknowledgement. The receiver has the same
+time to install the snapshot after the last chunk.
+"""
 _PAGE_KEYS_MAX: Final = 512
-"""In a chunk. Each takes time at both ends, in which a node does nothing else."""
+"""Keys per chunk. Each key takes time on both nodes, during which their event loops are blocked."""
 
 
 class StateReader:
-    """The stream of one state. A chunk is a page of whole records, or a piece of a large one."""
+    """Cuts a snapshot into chunks: pages of whole records, or pieces of a large record."""
 
     def __init__(self, view: EngineView, prefix: bytes, chunk_bytes: int) -> None:
         self._pages = ViewPages(view, prefix, _PAGE_KEYS_MAX)
         self._chunk_bytes = chunk_bytes
         self._page = b""
         self._cut = 0
-        """So much of the page is read."""
+        """The bytes of the current page that were already returned."""
         self._digest = xxhash.xxh3_64()
 
     def next(self) -> tuple[bytes, int | None]:
-        """The next chunk of the stream, and on the last one the hash of all."""
+        """Returns the next chunk, and with the last chunk the hash of the whole stream."""
         if self._cut == len(self._page):
             page = self._pages.next(self._chunk_bytes)
             self._page = encode_records(len(self._pages.prefix), page.keys, page.values)
@@ -63,7 +64,7 @@ class StateReader:
         return data, self._digest.intdigest() if is_last else None
 
     def close(self) -> None:
-        """Lets go of the view."""
+        """Closes the view."""
         self._pages.close()
 
 
@@ -74,7 +75,7 @@ class _Stream:
     reader: StateReader
     window: Window = field(default_factory=Window)
     under_way: deque[tuple[StateChunk, float]] = field(default_factory=deque)
-    """Chunks that are not acknowledged, and when they were sent."""
+    """The unacknowledged chunks, each with the time at which it was sent."""
     sequence: int = 0
     """The number of the next chunk to be read."""
     is_read: bool = False
@@ -86,13 +87,13 @@ class _Stream:
 
 
 class SnapshotSender:
-    """See the module."""
+    """Streams snapshots of this node's replicas to followers, with retries and a rate limit."""
 
     def __init__(self, shared: Shared, random: Random) -> None:
         self._engine = shared.stores.engine
         self._chunk_bytes = shared.stores.snapshot_chunk_bytes
         self._bytes_per_tick = shared.stores.snapshot_bytes_per_tick
-        # Below 0 after a chunk that was larger than what was left.
+        # Negative after a chunk that exceeded the remaining credit.
         self._credit_bytes = self._bytes_per_tick
         self._monotonic_s = shared.monotonic_s
         self._replicas = shared.replicas
@@ -100,15 +101,15 @@ class SnapshotSender:
         self._random = random
         self._streams: dict[tuple[GroupId, MemberId], _Stream] = {}
         self.sent_bytes = 0
-        """The size of all states so far."""
+        """The total snapshot bytes sent so far, excluding resends."""
 
     @property
     def streams(self) -> int:
-        """How many states are being read."""
+        """The number of snapshots that are still being read."""
         return sum(not stream.is_read for stream in self._streams.values())
 
     def begin(self, replica: Replica, request: SnapshotRequest) -> None:
-        """Sends the applied state of `replica`, if it is still the one that `request` describes."""
+        """Starts sending the state of `replica`, if it is still at the index in `request`."""
         group = replica.group
         position = load_position(self._engine, group)
         if position.applied_index != request.snapshot.index:
@@ -126,7 +127,7 @@ class SnapshotSender:
         self._fill(group, stream)
 
     def on_ack(self, group: GroupId, ack: StateAck) -> None:
-        """Goes on with what comes next."""
+        """Handles an acknowledgement, and sends the next chunks."""
         key = (group, ack.sender)
         stream = self._streams.get(key)
         if stream is None or stream.number != ack.stream:
@@ -143,9 +144,9 @@ class SnapshotSender:
         self._fill(group, stream)
 
     def tick(self) -> None:
-        """Sends unacknowledged chunks again, and gives up streams that are silent for long."""
+        """Resends unacknowledged chunks, and gives up on streams that have timed out."""
         self._credit_bytes = min(0, self._credit_bytes) + self._bytes_per_tick
-        # The stream that has waited for longest comes first.
+        # The stream that has waited longest goes first.
         for key, stream in sorted(self._streams.items(), key=lambda each: -each[1].silent_ticks):
             replica = self._replicas[key[0]]
             if not replica.is_leader or replica.core.term != stream.request.term:
@@ -163,17 +164,17 @@ class SnapshotSender:
                     self._send(key[0], chunk)
 
     def forget_peer(self, peer: ReplicaId) -> None:
-        """`peer` has connected, and may have lost the part of a state that it had."""
+        """Fails the streams to `peer`, which has reconnected and may have lost their chunks."""
         for key in [key for key in self._streams if replica_of(key[1]) == peer]:
             self._give_up(key)
 
     def drop(self, group: GroupId) -> None:
-        """Ends the streams of `group`: its replica is closed."""
+        """Ends the streams of `group`, whose replica has closed."""
         for key in [key for key in self._streams if key[0] == group]:
             self._drop(key)
 
     def close(self) -> None:
-        """Lets go of all views."""
+        """Ends all streams, and closes their views."""
         for key in list(self._streams):
             self._drop(key)
 

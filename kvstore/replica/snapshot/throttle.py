@@ -1,4 +1,4 @@
-"""How fast a state is sent, so that clients come first."""
+"""Flow control for snapshots, which gives client traffic priority."""
 
 from __future__ import annotations
 
@@ -6,22 +6,22 @@ from typing import Final
 
 CHUNKS_MAX: Final = 2
 PROMPT_S: Final = 0.002
-"""An acknowledgement is prompt if it takes at most so much longer than the fastest one."""
+"""An acknowledgement is prompt if it takes at most this much longer than the fastest one."""
 TIMEOUT_TICKS: Final = 1200
-"""A minute by default."""
+"""The minimum window grows by one chunk after each such period: a minute by default."""
 
 
 class Window:
-    """How many chunks of one stream may be under way, sent and not acknowledged.
+    """The number of unacknowledged chunks that one stream may have in flight.
 
-    While acknowledgements are prompt, the stream goes on at once, and the next chunk is read while
-    one is written. After a late one it rests until the next tick, and then sends one. So an idle
-    machine copies at full speed, and one that is busy with clients copies little.
+    While acknowledgements are prompt, the stream continues at once, and the next chunk is read
+    while one is written. After a late acknowledgement the stream pauses until the next tick, and
+    then sends one chunk. So an idle machine copies at full speed, and a busy one copies slowly.
 
-    With each minute that a large state takes, the stream sends one more after a rest. For the log
-    has to be kept until the end, and that has to come.
+    For each minute that a snapshot takes, the stream sends one more chunk after a pause. The log
+    cannot be compacted until the transfer ends, so the transfer must not drag on.
 
-    The way to a distant node makes all acknowledgements slow, and none of them late.
+    A distant node makes all acknowledgements equally slow, so none of them counts as late.
     """
 
     def __init__(self) -> None:
@@ -32,17 +32,17 @@ class Window:
 
     @property
     def chunks(self) -> int:
-        """How many there may be now."""
+        """The number of chunks that may be in flight now."""
         return 0 if self._rests else self._size
 
     def on_ack(self, took_s: float) -> None:
-        """A chunk was acknowledged, so long after it was sent."""
+        """Adjusts the window to an acknowledgement that took `took_s`."""
         self._fastest_s = min(self._fastest_s, took_s)
         self._rests = took_s > self._fastest_s + PROMPT_S
         least = 1 + self._ticks // TIMEOUT_TICKS
         self._size = least if self._rests else max(least, CHUNKS_MAX)
 
     def tick(self) -> None:
-        """Time passes."""
+        """Advances time, and ends any pause."""
         self._ticks += 1
         self._rests = False

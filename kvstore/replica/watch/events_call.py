@@ -1,4 +1,4 @@
-"""One call for the events of some partitions, and what it gets."""
+"""One long-poll call for the events of some partitions, and its response."""
 
 from __future__ import annotations
 
@@ -16,51 +16,51 @@ from kvstore.replica.watch.key_ranges import KeyRanges
 from kvstore.storage.state.partition_state import PartitionState
 
 ANSWER_BYTES_MAX: Final = 4 << 20
-"""An answer has so many bytes of events, or those of one log entry. Callers ask again."""
+"""The size limit of a response, unless it holds a single entry's events. Clients poll again."""
 
 
 @unique
 class EventsStatus(IntEnum):
-    """The numbers are those of PartitionEvents.Status in proto/."""
+    """The outcome for one partition. The numbers match PartitionEvents.Status in proto/."""
 
     OK = 1
     GONE = 2
-    """The partition keeps no events that far back, or none at all."""
+    """The partition's history does not go back that far, or there is none."""
     ELSEWHERE = 3
-    """No replica here could tell."""
+    """This node has no replica that can answer."""
 
 
 @dataclass(slots=True)
 class FoundEvents:
-    """The answer of one partition."""
+    """One partition's part of a response."""
 
     status: EventsStatus = EventsStatus.OK
     events: list[bytes] = field(default_factory=list)
-    """Those of one log entry each (codec/events.py)."""
+    """The encoded events, one item per log entry (codec/events.py)."""
     through: int = 0
-    """With these the caller has all that it wants up to this revision."""
+    """With these events, the caller has every matching event up to this revision."""
     index: int = 0
-    """The last applied entry when that was all there was; 0: there is more."""
+    """The applied index as of which the events are complete; 0 if there are more."""
     applied_index: int = 0
     """A replica that has applied this entry has all of `events`; 0 if there are none."""
     since: int | None = None
-    """The partition keeps the events of later revisions; None: none."""
+    """The history has the events after this revision; None if there is no history."""
     leader: ReplicaId | None = None
     is_cut: bool = False
-    """There is more than one answer takes."""
+    """Whether there are more events than fit in the response."""
 
     def cut_at(self, revision: int) -> None:
-        """Later events have to be asked for again."""
+        """Truncates the response at `revision`. The caller must poll again for the rest."""
         self.is_cut, self.through = True, revision
 
     @property
     def is_worth_telling(self) -> bool:
-        """Whether the caller has something to do now."""
+        """Whether this result should be sent now: it has events, is truncated or is an error."""
         return bool(self.events) or self.is_cut or self.status is not EventsStatus.OK
 
 
 class EventsCall:
-    """See the module."""
+    """A call for the events in some key ranges after given revisions. Collects the response."""
 
     __slots__ = (
         "_done",
@@ -83,32 +83,34 @@ class EventsCall:
         keys_only: bool = False,
         previous: bool = False,
     ) -> None:
-        """`done` is told when there is an answer."""
+        """`done` is called once `answer` is set."""
         self.after: Final = after
-        """The caller has all events up to these revisions."""
+        """The revision up to which the caller already has all events, by group."""
         self.ranges: Final = ranges
         self.keys_only: Final = keys_only
         self.previous: Final = previous
         self.takes_all: Final = ranges.are_all and not keys_only
-        """It takes the events of an entry as they are kept."""
+        """Whether the call wants events exactly as stored, without filtering."""
         self.found: dict[GroupId, FoundEvents] = {}
-        """What it has got so far."""
+        """The results collected so far."""
         self.bytes = 0
-        """Of all events in `found`."""
+        """The size of all events in `found`."""
         self.answer: list[FoundEvents] = []
-        """Of each partition, in the order of `after`; empty until it is settled."""
+        """The result for each partition, in the order of `after`; empty until settled."""
         self._done = done
 
     def of(self, group: GroupId) -> FoundEvents:
-        """What it has got of `group` so far."""
+        """Returns the result collected so far for `group`."""
         found = self.found.get(group)
         if found is None:
             found = self.found[group] = FoundEvents()
         return found
 
     def give(self, group: GroupId, events: bytes, start: int) -> None:
-        """Takes events that it wants, if there is room in the answer. Before the first of them, it
-        had all up to revision `start`."""
+        """Adds matching events, or truncates the result if they do not fit.
+
+        The call must already have every event up to revision `start`.
+        """
         found = self.of(group)
         if found.is_cut:
             return
@@ -121,7 +123,7 @@ class EventsCall:
         found.events.append(events)
 
     def read(self, state: PartitionState, room: int) -> int:
-        """Takes what the history has for it, from about `room` bytes; returns how many it read."""
+        """Collects matching events from about `room` bytes of history; returns the bytes read."""
         group = state.group
         after = self.after[group]
         if after >= state.revision:
@@ -145,7 +147,7 @@ class EventsCall:
         return sum(map(len, page.records))
 
     def completed(self, replica: Replica, through: int, index: int) -> FoundEvents:
-        """What it gets of a partition that stands at revision `through`, with entry `index`."""
+        """Finishes the result for a partition that is at revision `through` and entry `index`."""
         found = self.of(replica.group)
         if not found.is_cut:
             found.through, found.index = max(self.after[replica.group], through), index
@@ -156,14 +158,14 @@ class EventsCall:
         return found
 
     def settle(self, answer: list[FoundEvents]) -> None:
-        """Takes the whole answer; called once."""
+        """Sets the response, and calls `done`. Must be called only once."""
         self.answer = answer
         self.found = {}
         self._done()
 
 
 class EntryEvents:
-    """The events of one log entry, for all calls that may want some of them."""
+    """The events of one log entry, decoded once and filtered for each call."""
 
     __slots__ = ("_events", "_made", "data")
 
@@ -174,13 +176,13 @@ class EntryEvents:
 
     @property
     def events(self) -> Events:
-        """Decoded when that is first needed."""
+        """The events, decoded on first use."""
         if self._events is None:
             self._events = decode_events(self.data)
         return self._events
 
     def wanted(self, after: int, ranges: KeyRanges) -> list[int]:
-        """The places of those in `ranges` that are later than `after`."""
+        """Returns the positions of the events in `ranges` with a revision above `after`."""
         keys = self.events.keys
         return [
             place
@@ -189,7 +191,7 @@ class EntryEvents:
         ]
 
     def some(self, places: list[int], call: EventsCall) -> bytes:
-        """Those at `places`, as `call` wants them. Calls that want the same share the bytes."""
+        """Encodes the events at `places` for `call`. Calls with equal filters share the bytes."""
         events = self.events
         if (
             len(places) == len(events.revisions)

@@ -1,7 +1,7 @@
-"""A partition with parked calls: reads what is new once for all of them, and hands it out.
+"""Reads a partition's new events once, and distributes them to all calls parked on it.
 
-The calls have all that they want up to one revision, where the next read begins. So progress is
-never ahead of events.
+All parked calls are complete up to one revision, where the next read begins. So reported progress
+is never ahead of the events.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from kvstore.replica.watch.key_ranges import Wishes
 from kvstore.storage.state.partition_state import PartitionState
 
 READ_BYTES = 1 << 20
-"""About so many bytes of history are read at a time. Simulation changes it, so it is not Final."""
+"""The approximate size of one history read. Not Final, because the simulation changes it."""
 LOOK_TICKS: Final = 20
-"""After so long, a call that joins the others has a look for all of them."""
+"""After this many ticks, the next arriving call rechecks the partition for all parked calls."""
 
 
 class Feed:
-    """See the module."""
+    """The calls that are parked on one partition, and the revision up to which they are served."""
 
     __slots__ = (
         *("_group", "_index", "_nothing", "_pickers", "_state", "_takers", "_through"),
@@ -32,10 +32,10 @@ class Feed:
         self.replica = replica
         self.leader = replica.leader
         self.looked_ticks = ticks
-        """When it was last made sure that calls may wait here."""
+        """The tick of the last check that this replica can serve parked calls."""
         self._group = replica.group
         self._state = state
-        # Calls that take all events as they are kept, and all others.
+        # Takers want all events as stored; pickers need filtering.
         self._takers: dict[EventsCall, None] = {}
         self._pickers: dict[EventsCall, None] = {}
         self._through = state.revision
@@ -43,28 +43,31 @@ class Feed:
         self._nothing: FoundEvents | None = None
 
     def __len__(self) -> int:
-        """How many calls are parked."""
+        """Returns the number of parked calls."""
         return len(self._takers) + len(self._pickers)
 
     def calls(self) -> list[EventsCall]:
-        """All of them."""
+        """Returns all parked calls."""
         return [*self._takers, *self._pickers]
 
     def add(self, call: EventsCall) -> None:
-        """Parks a call that has all that it wants by now."""
+        """Parks a call that is up to date."""
         (self._takers if call.takes_all else self._pickers)[call] = None
 
     def remove(self, call: EventsCall) -> None:
-        """It waits no longer."""
+        """Unparks `call`."""
         del (self._takers if call.takes_all else self._pickers)[call]
 
     def is_known(self, after: int, ticks: int) -> bool:
-        """Whether a call that has all up to revision `after` may join the others without a look:
-        callers are many, and come back after each event."""
+        """Whether a call at revision `after` may be parked without checking the partition.
+
+        This shortcut matters because there are many callers, and each polls again after every
+        event.
+        """
         return after >= self._through and ticks - self.looked_ticks < LOOK_TICKS
 
     def told_of(self, call: EventsCall) -> FoundEvents:
-        """What `call` has got, and how far that is all. Those that have got nothing share that."""
+        """Returns the result for `call`, with its progress. Calls without events share one."""
         if self._group in call.found or call.after[self._group] > self._through:
             return call.completed(self.replica, self._through, self._index)
         if self._nothing is None:
@@ -75,8 +78,10 @@ class Feed:
         return self._nothing
 
     def read_on(self, wishes: Wishes[EventsCall], told: dict[EventsCall, None]) -> None:
-        """Gives the calls what they want of all that is new; those that get something are `told`.
-        By `wishes`, a key finds who may want it."""
+        """Distributes new events to the parked calls, and adds the recipients to `told`.
+
+        `wishes` finds the calls that may want a key.
+        """
         state = self._state
         revision, index = state.revision, state.settled_index
         try:

@@ -1,13 +1,13 @@
-"""Calls for events: answered at once if there are any, else parked until apply brings one.
+"""Long polls for events: answered at once if there are events, otherwise parked until one comes.
 
 ```
- ask ──▶ read the history after the caller's revisions ──▶ events, or no use to wait: answer
+ ask ──▶ read the history after the caller's revisions ──▶ events, or cannot wait   : answer
                                                       └──▶ none: parked
- applied ──▶ after the round's other answers: read once for all parked calls ──▶ answer who wants it
- time is over, another leader, the replica goes, the node stops ──▶ answer
+ applied ──▶ after the round's other answers: read once for all parked calls ──▶ answer matches
+ timeout, leader change, replica closed or node stopping ──▶ answer
 ```
 
-Every answer says how far it is complete.
+Every response states the revision up to which it is complete.
 """
 
 from __future__ import annotations
@@ -27,14 +27,15 @@ from kvstore.replica.watch.key_ranges import Wishes
 from kvstore.storage.state.partition_state import PartitionState
 
 SIFTED_BYTES = 128 << 10
-"""About so many bytes of history are read at once for a call that wants some keys only: each event
-is looked at. For others: READ_BYTES. Simulation changes it, so it is not Final."""
+"""The approximate size of one history read for a filtered call, which examines every event. Other
+calls use READ_BYTES. Not Final, because the simulation changes it.
+"""
 ANSWERS_AT_ONCE: Final = 64
-"""So many parked calls are answered in one turn of the event loop."""
+"""The number of parked calls that are answered in one turn of the event loop."""
 
 
 class Feeds:
-    """See the module. Partitions without parked calls cost nothing."""
+    """Serves a node's long polls for events. Partitions without parked calls cost nothing."""
 
     def __init__(
         self,
@@ -54,24 +55,24 @@ class Feeds:
         """The partitions with parked calls."""
         self._wishes: Wishes[EventsCall] = Wishes()
         self._news: dict[GroupId, None] = {}
-        """Partitions with parked calls where something was applied."""
+        """The partitions with parked calls that have applied new entries."""
         self._told: dict[EventsCall, None] = {}
-        """Parked calls that have got something, and are to be answered."""
+        """The parked calls that have results and await their response."""
         self._is_answering = False
         self._ticks = 0
         self._is_closed = False
-        # Parked calls, and the tick at which their time is over.
+        # The parked calls, each with its deadline tick.
         self._expires: dict[EventsCall, int] = {}
         self._expiring: dict[int, dict[EventsCall, None]] = {}
 
     def __len__(self) -> int:
-        """How many calls are parked."""
+        """Returns the number of parked calls."""
         return len(self._expires)
 
-    # Calls come and go
+    # Arriving and departing calls
 
     def ask(self, call: EventsCall, wait_ticks: int) -> None:
-        """Answers `call` at once, or within so many ticks."""
+        """Answers `call` at once, or within `wait_ticks`."""
         if not self._is_closed:
             with self._participation:
                 self._take(call, wait_ticks)
@@ -79,7 +80,7 @@ class Feeds:
             call.settle([FoundEvents(EventsStatus.ELSEWHERE) for _ in call.after])
 
     def revisions(self, groups: Iterable[GroupId]) -> dict[GroupId, int]:
-        """Where each partition stands here; 0 where none is."""
+        """Returns the local revision of each group; 0 for a group without a replica here."""
         found: dict[GroupId, int] = {}
         for group in groups:
             self._catch_up(group)
@@ -88,14 +89,14 @@ class Feeds:
         return found
 
     def abandon(self, call: EventsCall) -> None:
-        """Nobody waits for `call` any more."""
+        """Unparks `call` without a response, because its caller has gone."""
         if call in self._expires:
             self._leave(call)
 
     def _take(self, call: EventsCall, wait_ticks: int) -> None:
         for group in call.after:
             self._catch_up(group)
-        self._deliver()  # parked calls have all there is, and this one may join them
+        self._deliver()  # bring parked calls up to date, so that this one can join them
         room = READ_BYTES if call.takes_all else SIFTED_BYTES
         answer: list[FoundEvents | None] = []
         for group, after in call.after.items():
@@ -113,14 +114,14 @@ class Feeds:
         call.settle([found or self._told_of(call, group) for group, found in told])
 
     def _look(self, call: EventsCall, group: GroupId, room: int) -> tuple[FoundEvents, int]:
-        """What there is for `call` in a partition, and how many bytes of about `room` were read."""
+        """Reads about `room` bytes of history for `call`; returns the result and bytes read."""
         replica, state = self._here(group)
         if replica is None or state is None:
             return FoundEvents(EventsStatus.ELSEWHERE), 0
         read_bytes = call.read(state, room)
         found = call.completed(replica, state.revision, state.settled_index)
         if replica.leader is None and not found.is_worth_telling:
-            found.status = EventsStatus.ELSEWHERE  # there may be news, and none comes here
+            found.status = EventsStatus.ELSEWHERE  # without a leader, this replica may miss changes
         if not self._histories.ask(replica, previous=call.previous):
             found.status = EventsStatus.GONE if replica.is_leader else EventsStatus.ELSEWHERE
         feed = self.parked.get(group)
@@ -129,7 +130,7 @@ class Feeds:
         return found, read_bytes
 
     def _here(self, group: GroupId) -> tuple[Replica, PartitionState] | tuple[None, None]:
-        """The replica of `group` here that hears what is committed, and its state."""
+        """Returns the local replica of `group` and its state, if the replica is still a member."""
         replica = self._replicas.get(group)
         if replica is None or replica.state is None or replica.me not in replica.members:
             return None, None
@@ -170,29 +171,31 @@ class Feeds:
                 feed.replica.is_watched = False
 
     def _answer(self, calls: Iterable[EventsCall]) -> None:
-        """Answers parked calls with what they have got, and says how far that is all."""
+        """Answers parked calls with their events and progress."""
         for call in calls:
             answer = [self._told_of(call, group) for group in call.after]
             self._leave(call)
             call.settle(answer)
 
     def _told_of(self, call: EventsCall, group: GroupId) -> FoundEvents:
-        """What `call` gets of a partition with parked calls; it may be closed by now."""
+        """Returns the result of a parked call for `group`, whose replica may have closed."""
         feed = self.parked.get(group)
         return FoundEvents(EventsStatus.ELSEWHERE) if feed is None else feed.told_of(call)
 
-    # What happens
+    # Notifications from the host
 
     def on_applied(self, replica: Replica) -> None:
-        """Entries were applied in a partition with parked calls, or it has another state."""
+        """Schedules delivery after a watched partition has applied entries or a snapshot."""
         if not self._news:
-            # The answers of a round leave in the turn after it: these calls are the next.
+            # A round's responses go out in the next turn, and these calls follow them.
             self._call_soon(self._deliver_next)
         self._news[replica.group] = None
 
     def on_leader(self, replica: Replica) -> None:
-        """The leader of a partition with parked calls may be another one, or gone. Callers look for
-        the new one: it hears of changes first."""
+        """Answers the parked calls of a partition if its leader has changed or is gone.
+
+        The callers then look for the new leader, which sees changes first.
+        """
         if self.parked[replica.group].leader != replica.leader:
             self._deliver()
             feed = self.parked.get(replica.group)
@@ -200,14 +203,14 @@ class Feeds:
                 self._answer(feed.calls())
 
     def drop(self, group: GroupId) -> None:
-        """The replica of `group` is closed."""
+        """Answers the calls parked on `group`, whose replica has closed."""
         self._deliver()
         feed = self.parked.pop(group, None)
         if feed is not None:
             self._answer(feed.calls())
 
     def tick(self) -> None:
-        """Time passes: answers the calls that have waited for long enough."""
+        """Answers the calls whose wait has ended."""
         self._ticks += 1
         if self._ticks in self._expiring:
             self._deliver()
@@ -215,12 +218,12 @@ class Feeds:
             del self._expiring[self._ticks]
 
     def close(self) -> None:
-        """The node stops: those who wait, and all who ask from now on, are to ask others."""
+        """Redirects all parked and future calls to other nodes, because this node is stopping."""
         self._is_closed = True
         self.parked.clear()
         self._answer(list(self._expires))
 
-    # News
+    # Delivery
 
     def _deliver_next(self) -> None:
         self._call_soon(self._deliver_soon)
@@ -231,7 +234,7 @@ class Feeds:
                 self._deliver()
 
     def _deliver(self) -> None:
-        """Reads what was applied since calls were parked, and answers those that want it."""
+        """Reads the newly applied events, and answers the parked calls that want them."""
         if not self._news:
             return
         news, self._news = self._news, {}
@@ -242,7 +245,7 @@ class Feeds:
         self._answer_some()
 
     def _answer_some(self) -> None:
-        """Many may wait for one key: whatever else the node does has its turns between them."""
+        """Answers ANSWERS_AT_ONCE calls per turn, so that a popular key cannot block the node."""
         self._answer(list(islice(self._told, ANSWERS_AT_ONCE)))
         if self._told and not self._is_answering:
             self._is_answering = True

@@ -1,11 +1,11 @@
-"""Leaders decide what their partitions keep of their changes, by orders in the log.
+"""History retention: leaders decide which changes a partition keeps, by *orders* in the log.
 
-A partition begins to keep changes when somebody asks for them. It stops when nobody has asked for
-as long as changes are kept: whoever comes back later would not find them anyway. So writers pay for
-the history only while somebody follows it.
+A partition starts recording changes when a client asks for them. It stops when no client has asked
+for a whole retention period: a client that returned later would not find its changes anyway. So
+writers pay for the history only while it is watched.
 
-An order is rare. It notes where the history stands by then, and the history can be cut at such a
-place. A partition where nothing is written is left alone.
+Orders are rare. Each records the current position of the history, where the history can later be
+trimmed. A partition without writes gets no orders.
 """
 
 from __future__ import annotations
@@ -24,24 +24,24 @@ from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.replica import Replica
 
 SHARES: Final = 16
-"""A history is cut by about one of so many parts at a time."""
+"""A history is trimmed in steps of about 1/SHARES of its limits."""
 PREVIOUS_MS: Final = 60_000
-"""Replaced records are kept for so long after somebody has last asked for them."""
+"""Previous values are recorded for this long after a client last asked for them."""
 _LOOK_TICKS: Final = 8
-"""Between two looks at all partitions."""
+"""Ticks between checks of all partitions."""
 
 
 @dataclass(frozen=True, slots=True)
 class HistoryLimits:
-    """How much is kept; the same on all nodes."""
+    """The retention limits of the history, which are the same on all nodes."""
 
     age_ms: int = 900_000
-    """0: nothing."""
+    """The retention period; 0 turns the history off."""
     bytes_max: int = 256 << 20
-    """Of all partitions of the cluster together: each has an equal share."""
+    """The limit for all partitions of the cluster together. Each gets an equal share."""
 
     def of_one(self, partitions: int) -> HistoryLimits:
-        """Those of one among so many partitions."""
+        """Returns the limits for one partition, given the number of partitions."""
         return HistoryLimits(self.age_ms, self.bytes_max // partitions)
 
 
@@ -53,10 +53,10 @@ def next_order(
     is_wanted: bool,
     previous: bool,
 ) -> HistoryOrder | None:
-    """The order that a partition needs now; None: none.
+    """Returns the order that a partition needs now, if any.
 
-    `here` is where it stands, `limits` are its own. `is_wanted`: somebody has asked for changes
-    lately; `previous`: also for the records that they replaced.
+    `here` is the partition's current position, and `limits` are its own share. `is_wanted` means
+    that a client has recently asked for changes, and `previous` that one asked for previous values.
     """
     if head is None:
         return HistoryOrder(keeps=True, previous=previous) if is_wanted else None
@@ -77,7 +77,7 @@ def next_order(
 
 
 def _beginning(head: HistoryHead, here: HistoryPoint, limits: HistoryLimits) -> HistoryPoint:
-    """The point from which on a history is to be kept."""
+    """Returns the oldest point that the history should keep."""
     first, *others = head.points
     for point in others:
         is_old = here.clock_ms - point.clock_ms >= limits.age_ms
@@ -88,19 +88,19 @@ def _beginning(head: HistoryHead, here: HistoryPoint, limits: HistoryLimits) -> 
 
 @dataclass(slots=True)
 class _Reign:
-    """What this node knows of a partition that it leads in one term, by the partition's clock."""
+    """The demand for a partition's history in one term led here. Times use the partition clock."""
 
     term: Term
     asked_ms: int | None
-    """When somebody last asked for changes; None: not lately."""
+    """When a client last asked for changes; None if none has."""
     previous_asked_ms: int | None
-    """The same for replaced records."""
+    """When a client last asked for previous values; None if none has."""
     order: Index = Index(0)
-    """The last order that was proposed."""
+    """The index of the last proposed order."""
 
 
 class Histories:
-    """See the module."""
+    """Tracks the demand for history in the partitions led here, and proposes their orders."""
 
     def __init__(self, shared: Shared, expirer: KeyExpirer, limits: HistoryLimits) -> None:
         self._shared = shared
@@ -110,8 +110,11 @@ class Histories:
         self._ticks = 0
 
     def ask(self, replica: Replica, *, previous: bool) -> bool:
-        """Somebody asks for changes of `replica`, and for `previous` records. Where they are not
-        kept, the leader begins it at once. Returns False if none are, and none will be by this."""
+        """Notes that a client wants the changes of `replica`, and perhaps `previous` values.
+
+        A leader that does not record them yet starts at once. Returns False if there is no history
+        and this call does not start one.
+        """
         state = replica.state
         if state is None or not replica.is_leader:
             return state is not None and state.history.head is not None
@@ -125,7 +128,7 @@ class Histories:
         return head is not None or self._limits.age_ms > 0
 
     def tick(self, *, may_propose: bool) -> None:
-        """Time passes: looks now and then at every partition that is led here."""
+        """Periodically checks whether the partitions led here need an order."""
         self._ticks += 1
         if self._ticks % _LOOK_TICKS or not may_propose:
             return
@@ -137,12 +140,15 @@ class Histories:
                 self._look_at(replica)
 
     def drop(self, group: GroupId) -> None:
-        """The replica of `group` is closed."""
+        """Forgets `group`, whose replica has closed."""
         self._reigns.pop(group, None)
 
     def _reign(self, replica: Replica) -> _Reign:
-        """A new leader does not know who asked the last one: it takes it that all have just asked
-        for what is kept."""
+        """Returns the demand in the current term.
+
+        A new leader does not know who asked its predecessor, so it assumes that whatever is being
+        recorded was just asked for.
+        """
         reign = self._reigns.get(replica.group)
         if reign is None or reign.term != replica.core.term:
             head = None if replica.state is None else replica.state.history.head
@@ -155,7 +161,7 @@ class Histories:
         return reign
 
     def _look_at(self, replica: Replica) -> None:
-        """Proposes what `replica` needs, one order at a time."""
+        """Proposes the order that `replica` needs, unless one is in flight."""
         shared, state, cluster_map = self._shared, replica.state, self._shared.stores.meta.map
         reign = self._reign(replica)
         if (

@@ -1,10 +1,10 @@
-"""Ranges of keys that callers want, and who wants a key.
+"""The key ranges that watch calls want, and an index from keys to those calls.
 
-All keys of a range begin with the same bytes. By these a key finds the few ranges that may have it,
+Each range is indexed by the common prefix of its keys, so a key finds its few candidate ranges
 however many there are.
 
-Callers come back after each event, so coming and going has to be quick. Clients look up more often
-than their watches come and go: their index, `kvstore/client/watch/key_index.py`, is quick at that.
+Calls return after each event, so this index is built for fast insertion and removal. The client's
+index (client/watch/key_index.py) is built for fast lookups instead.
 """
 
 from __future__ import annotations
@@ -14,14 +14,16 @@ from collections.abc import Iterable, Sequence
 from typing import Final, Generic, TypeVar
 
 SHARED_BYTES_MAX: Final = 64
-"""No more is looked at, so a key is looked up at most so many times, and once more."""
+"""The longest indexed prefix. A key needs at most this many lookups, plus one."""
 
 T = TypeVar("T")
 
 
 class KeyRanges:
-    """Ranges of keys, disjoint and in order: from a start, which is included, up to an end, which
-    is not. None: to the last key. Without any range: all keys."""
+    """Sorted, disjoint key ranges, each from an inclusive start to an exclusive end.
+
+    An end of None is unbounded. An empty list of ranges means all keys.
+    """
 
     __slots__ = ("_ends", "_starts", "beginnings")
 
@@ -29,15 +31,15 @@ class KeyRanges:
         self._starts = [start for start, _end in ranges]
         self._ends = [end for _start, end in ranges]
         self.beginnings: Final = tuple(dict.fromkeys(shared(*each) for each in ranges)) or (b"",)
-        """Every key in them begins with one of these."""
+        """Every key in the ranges starts with one of these prefixes."""
 
     @property
     def are_all(self) -> bool:
-        """Whether they have every key."""
+        """Whether the ranges cover all keys."""
         return not self._starts or (self._starts[0] == b"" and self._ends[0] is None)
 
     def has(self, key: bytes) -> bool:
-        """Whether `key` is in one of them."""
+        """Whether `key` is in one of the ranges."""
         if not self._starts:
             return True
         place = bisect_right(self._starts, key) - 1
@@ -48,28 +50,28 @@ class KeyRanges:
 
 
 def shared(start: bytes, end: bytes | None) -> bytes:
-    """What all keys from `start` up to `end`, which is later, begin with."""
+    """Returns the common prefix of all keys in the non-empty range [start, end)."""
     if end is None:
         return b""
     size = min(len(start), len(end), SHARED_BYTES_MAX)
     difference = int.from_bytes(start[:size]) ^ int.from_bytes(end[:size])
     length = size - (difference.bit_length() + 7) // 8
-    # Of the prefix "ab" the range ends at "ac": all its keys begin with "ab", not only with "a".
+    # The range of the prefix "ab" ends at "ac", yet all its keys start with "ab", not just "a".
     if length < size and end[length:] == bytes((start[length] + 1,)):
         length += 1
     return start[:length]
 
 
 class Wishes(Generic[T]):
-    """Who wants which keys."""
+    """An index from key prefixes to the subscribers that may want those keys."""
 
     def __init__(self) -> None:
         self._of: dict[bytes, dict[T, None]] = {}
-        # How many beginnings there are of each length.
+        # The number of prefixes of each length.
         self._lengths: dict[int, int] = {}
 
     def add(self, who: T, beginnings: Iterable[bytes]) -> None:
-        """From now on `who` may want keys that begin so."""
+        """Subscribes `who` to the prefixes `beginnings`."""
         for beginning in beginnings:
             wanting = self._of.get(beginning)
             if wanting is None:
@@ -78,7 +80,7 @@ class Wishes(Generic[T]):
             wanting[who] = None
 
     def remove(self, who: T, beginnings: Iterable[bytes]) -> None:
-        """Takes back what was added."""
+        """Unsubscribes `who` from the prefixes that it was added with."""
         for beginning in beginnings:
             wanting = self._of[beginning]
             del wanting[who]
@@ -91,7 +93,7 @@ class Wishes(Generic[T]):
                 del self._lengths[length]
 
     def of(self, key: bytes) -> list[T]:
-        """Who may want `key`; somebody may be named more than once."""
+        """Returns the subscribers that may want `key`, possibly with duplicates."""
         found: list[T] = []
         for length in self._lengths:
             if length <= len(key):
