@@ -262,8 +262,9 @@ class Compactor:
 
     @property
     def _is_short(self) -> bool:
-        """Whether space is short. Puts are then refused, so no new segment may come to remove old
-        ones.
+        """Whether disk space is short.
+
+        Puts are then refused, so a new segment, which would remove old ones, may never come.
         """
         return self._host.space.space is not Space.ENOUGH
 

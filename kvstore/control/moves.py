@@ -2,7 +2,7 @@
 
 ```
  first commit   map confirmed with   members changed   leadership     the meta group is told:
- of its term ─▶ the meta group    ─▶ (membership.py) ─▶ confirmed   ─▶ the old member deletes its data
+ of its term ─▶ the meta group    ─▶ (membership.py) ─▶ confirmed   ─▶ old member deletes its data
 ```
 
 The local cluster map may be stale. A leader that changed members according to a map from before its
@@ -32,8 +32,7 @@ class Moves:
         self._tell = tell
         self._period_ticks = 2 * host.config.heartbeat_ticks
         self._led_since: dict[GroupId, tuple[Term, float]] = {}
-        """By group: the term in which this node leads, and a time by which it had committed in it.
-        """
+        """By group: the term in which this node leads, and a time after its first commit."""
 
     def may_follow(self, replica: Replica) -> bool:
         """Whether the leader `replica` may change its members to those in the local map."""

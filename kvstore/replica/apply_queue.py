@@ -1,16 +1,16 @@
-"""Committed entries on their way into the engine.
+"""Queues committed entries, and decides when they are applied to the engine.
 
-If a request waits for them, the round that brings them applies them. Otherwise a follower delays
-them, until there are enough or some ticks have passed. So the entries of many rounds share one
-write, one position of each partition and the last results of each session. The oldest go first, a
-few partitions at a time. A follower does not do that while it writes to its log: the leader waits
-for that write, and with it the callers of a whole round.
+Entries that a request waits for are applied in the round that commits them. Otherwise a follower
+delays them until enough have accumulated or some ticks have passed. The entries of many rounds then
+share one engine write, which stores each partition's position and each session's last results only
+once. The oldest go first, a few partitions at a time. A follower avoids applying while it writes to
+its log, because the leader, and with it a whole round of callers, waits for that write.
 
-One turn of the event loop applies about TURN_BYTES_MAX, whoever asks. If more is due, the queue is
-*behind*: the next rounds continue, oldest group first, until nothing waits.
+One turn of the event loop applies about TURN_BYTES_MAX in total. If more is due, the queue is
+*behind*: the next rounds continue, oldest group first, until it is empty.
 
-If the engine has no room, or cannot keep up, entries wait in order, and every tick tries again.
-They are committed, so they have to be applied, and no later entry can be applied before them.
+If the engine is full or stalled, entries wait in order and every tick retries. They are committed,
+so they must be applied, and before any later entry.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from kvstore.storage.apply.applier import RoundWork
 from kvstore.storage.apply.meta_machine import MetaMachine
 
 BUNDLE_BYTES_AIM: Final = 64 << 10
-"""About so many bytes of commands make a bundle, which is applied in one go."""
+"""The target size of a bundle: the commands of one group that are applied together."""
 LEFT_BYTES_MAX: Final = 256 << 10
-"""So many bytes of commands may be delayed, over all groups."""
+"""The limit on delayed command bytes, over all groups."""
 LEFT_TICKS: Final = 4
-"""Entries are delayed for so long, unless there are too many of them."""
+"""How long entries are delayed, unless they exceed LEFT_BYTES_MAX."""
 TURN_BYTES_MAX: Final = 256 << 10
-"""After so many bytes of commands, no further bundle is applied in the same turn."""
+"""After this many command bytes, no further bundle is applied in the same turn."""
 
 
 class _Bundle:
@@ -46,13 +46,13 @@ class _Bundle:
     def __init__(self, entries: list[Entry], size: int, tick: int) -> None:
         self.entries = entries
         self.size = size
-        """The bytes of their commands."""
+        """The total size of the commands."""
         self.tick = tick
-        """When the first of them came."""
+        """The tick at which the first entry arrived."""
 
 
 class ApplyQueue:
-    """See the module. One engine write takes a bundle of each of several groups."""
+    """Applies committed entries in batches: one engine write covers several groups' bundles."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class ApplyQueue:
         on_map: Callable[[], None],
         schedule_round: Callable[[], None],
     ) -> None:
-        """`applied` is told of the last entry that a replica has applied, `on_map` of a new map."""
+        """`applied` is called with a replica's last applied entry, `on_map` after a map change."""
         self._replicas = replicas
         self._apply_round = apply_round
         self._meta = meta
@@ -72,36 +72,38 @@ class ApplyQueue:
         self._budget = TurnBudget(TURN_BYTES_MAX, schedule_round)
         self.is_behind = False
         """Whether entries that were due had to wait for a later turn."""
-        # By group, bundles in order; the group that has waited for longest comes first.
+        # Each group's bundles in log order. The group that has waited longest comes first.
         self._waiting: dict[GroupId, deque[_Bundle]] = {}
         self._bytes = 0
-        # The groups that were given something since the last run.
+        # The groups that received entries since the last run.
         self._new: dict[GroupId, None] = {}
-        # The write to the log that was under way when there was too much; None: there is not.
+        # The log write that was in progress when the delay limit was exceeded, if any.
         self._left_at: int | None = None
         self._ticks = 0
         self.refused_ticks = 0
-        """For how many ticks the engine has refused entries; 0: it takes them."""
+        """The number of ticks for which the engine has refused entries; 0 if it accepts them."""
         self.entries_applied = 0
-        """In all partitions, since the node started."""
+        """The total over all partitions since the node started."""
 
     @property
     def is_refused(self) -> bool:
-        """Whether something waits that the engine has refused."""
+        """Whether entries that the engine has refused are waiting."""
         return self.refused_ticks > 0
 
     @property
     def has_surplus(self) -> bool:
-        """Whether more is delayed than may be."""
+        """Whether the delayed entries have reached LEFT_BYTES_MAX."""
         return self._bytes >= LEFT_BYTES_MAX
 
     def has_backlog(self, group: GroupId) -> bool:
-        """Whether entries of `group` wait for a later turn. Further ones should stay in the log."""
+        """Whether `group` has entries waiting for a later turn; new ones then stay in the log."""
         return self.is_behind and group in self._waiting
 
     def add(self, group: GroupId, entries: Sequence[Entry]) -> None:
-        """Takes committed entries, at least one, that follow those taken before. Entries after a
-        mark are applied only when the mark was seen."""
+        """Queues one or more committed entries, which must follow those queued before.
+
+        A scrub mark ends its bundle, so that the scrubber sees the state exactly at the mark.
+        """
         self._new[group] = None
         bundles = self._waiting.get(group)
         if bundles is None:
@@ -119,13 +121,13 @@ class ApplyQueue:
                 last.size += size
 
     def drop(self, group: GroupId) -> None:
-        """Forgets what waits for `group`: another state covers it, or this node has left it."""
+        """Discards the entries of `group`, after a snapshot or after this node has left it."""
         self._new.pop(group, None)
         for bundle in self._waiting.pop(group, ()):
             self._bytes -= bundle.size
 
     def tick(self) -> None:
-        """Time passes: tries refused entries again, and applies those delayed for long."""
+        """Retries refused entries, or applies the entries whose delay is over."""
         self._ticks += 1
         if self.refused_ticks:
             self.refused_ticks += 1
@@ -134,10 +136,10 @@ class ApplyQueue:
             self._run(self._overdue)
 
     def run(self, write_under_way: int | None = None) -> None:
-        """Applies the entries that a request waits for, and some of the others if there are too
-        many. Does nothing while refused entries wait. To be called once in each round.
+        """Applies the entries that requests wait for, and others if too many are delayed.
 
-        `write_under_way`: the number of the write to the log; None without one.
+        Call this once per round. It does nothing while refused entries wait. `write_under_way` is
+        the sequence number of the log write in progress, if any.
         """
         self._budget.begin_round()
         if self.refused_ticks:
@@ -154,7 +156,7 @@ class ApplyQueue:
             self._run(self._surplus)
 
     def catch_up(self, group: GroupId) -> None:
-        """Applies what waits for `group`, as far as the budget allows: somebody wants to read."""
+        """Applies the delayed entries of `group` for a reader, as far as the budget allows."""
         if group in self._waiting and not self.refused_ticks:
             self._run(lambda: [group] if group in self._waiting else [])
 
@@ -182,12 +184,12 @@ class ApplyQueue:
         return groups
 
     def _is_time(self, write_under_way: int | None) -> bool:
-        """Whether to apply delayed entries now, since there are too many."""
+        """Whether to apply the surplus now: it waits for at most one log write."""
         if self._left_at is None:
             self._left_at = write_under_way
         return write_under_way is None or write_under_way != self._left_at
 
-    # How
+    # Applying
 
     def _run(self, next_groups: Callable[[], list[GroupId]]) -> None:
         try:
@@ -204,7 +206,7 @@ class ApplyQueue:
             self.refused_ticks = 0
         except EngineRefused:
             self.refused_ticks = max(1, self.refused_ticks)
-            self.is_behind = False  # ticks try again, not rounds
+            self.is_behind = False  # ticks retry, not rounds
 
     def _apply_partitions(self, groups: list[GroupId]) -> None:
         """Applies one bundle each of the first `groups`, as many as the budget allows."""
@@ -222,7 +224,7 @@ class ApplyQueue:
             )
         except ResourceExhausted as problem:
             raise EngineRefused from problem
-        # Fewer results than partitions: the first ones were heavier than their commands.
+        # Fewer results than partitions: the first partitions cost more than their commands' size.
         self._budget.spend(size if len(results) == len(work) else TURN_BYTES_MAX)
         for place, (replica, entries) in enumerate(work[: len(results)]):
             self.entries_applied += len(entries)
@@ -250,4 +252,4 @@ class ApplyQueue:
 
 
 class EngineRefused(Exception):
-    """The engine has no room, or cannot keep up; nothing was applied."""
+    """The engine is full or stalled, and nothing was applied."""

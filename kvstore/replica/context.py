@@ -212,7 +212,7 @@ class Scheduler:
         return self._is_scheduled
 
     def take(self) -> dict[GroupId, Replica]:
-        """Returns and clears the replicas with work. Later calls to `touch` go to the next round."""
+        """Returns and clears the replicas with work. A later `touch` is for the next round."""
         dirty, self._dirty = self._dirty, {}
         return dirty
 

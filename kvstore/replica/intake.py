@@ -126,7 +126,7 @@ class Intake:
             self._admission.expire_in(request, self._open_write_ticks)
 
     def _led(self, group: GroupId, request: WriteRequest | ReadRequest) -> Replica | None:
-        """Returns the replica of `group` if it can take `request`; otherwise refuses the request."""
+        """Returns the replica of `group` if it can take `request`; otherwise refuses it."""
         replica = self._replicas.get(group)
         if self._participation.is_over:
             request.settle(STOPPED)

@@ -201,9 +201,7 @@ class SessionRead(ReadRequest):
 
 
 class StaleRead(ReadRequest):
-    """A read of keys or a range that may miss only writes committed in the `max_staleness_s` before
-    it arrived.
-    """
+    """A read of keys or a range, from a state at most `max_staleness_s` old on arrival."""
 
     __slots__ = ("age_ms", "came_s", "max_staleness_s", "min_index")
 

@@ -1,5 +1,5 @@
-"""The applied state of a node: the engine and the state machine on it. Synchronous.
+"""A node's applied state: the storage engine, and the state machine on top of it. Synchronous.
 
-Reading order: `engine` (the protocol), `keys` (every key in it), `partition_state` (what a
-partition answers), `applier` (how a round of log entries changes it), `meta_machine`.
+Read engine/engine.py (the interface), engine/keys.py (the key layout), state/partition_state.py
+(reads), apply/applier.py (writes) and apply/meta_machine.py (the meta group), in this order.
 """

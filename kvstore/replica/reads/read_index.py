@@ -38,7 +38,7 @@ Read = Callable[[GroupId, ReadRequest, int], None]
 
 
 class Points:
-    """One replica's read index requests, and the latest read index (`point`) that it has applied."""
+    """One replica's read index requests, and the latest read index (point) it has applied."""
 
     def __init__(self) -> None:
         self._asked: dict[int, float] = {}

@@ -28,8 +28,7 @@ ASKED_MAX: Final = 2
 A periodic round runs alone, and only while no round is requested.
 """
 TIMEOUT: Final = 8
-"""Members may take this many times as long as the leader, since they may hash other groups first.
-"""
+"""Members may take this many times as long as the leader, as they may hash other groups first."""
 GRACE_TICKS: Final = 100
 """Extra time for members, on top of TIMEOUT."""
 _LOOK_TICKS: Final = 10

@@ -1,12 +1,12 @@
 """Applies committed entries: a whole round, over all groups, as one engine write.
 
-Apply is a function of the log and the state alone, so that every replica comes to the same bytes.
-Data, sessions, applied index and the group's configuration as of it are in the same batch: after a
-crash they fit together, and replay goes on after the applied index.
+Apply depends only on the log and the state, so every replica reaches the same bytes. Data,
+sessions, the applied index and the group's configuration are written in one batch. After a crash
+they are therefore consistent, and replay resumes after the applied index.
 
-Puts and deletes are by far the most frequent, and many keys may end at once: those need only the
-head of the record that they replace (`simple_writes`). A partition that does anything else in a
-round takes the longer way, by `changes`.
+Puts and deletes are by far the most frequent operations, and many keys may expire at once. These
+take a fast path that needs only the header of the replaced record (simple_writes.py). A partition
+with any other operation in the round takes the general path (changes.py).
 """
 
 from __future__ import annotations
@@ -32,33 +32,34 @@ from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.position import encode_position
 
 RoundWork = Sequence[tuple[PartitionState, Sequence[Entry]]]
-"""Each partition at most once, with its committed entries in order."""
+"""The committed entries to apply, in order, by partition. Each partition appears at most once."""
 
 READ_AT_ONCE: Final = 256
-"""Records in one read: their values come along, and may be large."""
+"""Records per engine read. The read also returns their values, which may be large."""
 ROUND_WORK_BYTES = 8 << 20
-"""After its commands have rewritten or returned so many stored bytes, a round takes no further
-partition. A small command can do that to large values."""
+"""Once its commands have rewritten or returned this many stored bytes, a round applies no further
+partition. Even a small command can do that with large values.
+"""
 
 
 class _Way(Protocol):
-    """How the commands of one partition are done in one round."""
+    """An apply path, fast or general, for the commands of one partition in one round."""
 
     revision: int
     clock_ms: int
 
     def apply(self, command: Command, index: Index) -> bytes:
-        """Does `command`, which stands in the entry `index`; returns its result."""
+        """Applies `command`, the entry at `index`, and returns its encoded result."""
 
     def events(self, command: Command, data: bytes, result: bytes) -> bytes:
-        """The events of the last command (codec/events.py): `data`, which came to `result`."""
+        """Returns the events (codec/events.py) of the last command, given its bytes and result."""
 
     def write(self, batch: WriteBatch) -> list[bytes]:
-        """Puts the remaining changes into `batch`; returns the users' keys that they concern."""
+        """Adds any remaining changes to `batch`, and returns the user keys that they change."""
 
 
 class _Part:
-    """The entries of one partition in this round, decoded."""
+    """The decoded entries of one partition in this round."""
 
     __slots__ = ("commands", "engine_keys", "entries", "is_simple", "state")
 
@@ -74,9 +75,9 @@ class _Part:
         self.commands = commands
         """Parallel to the entries; None for one without a command."""
         self.is_simple = is_simple
-        """HEAD_KINDS alone, and nobody asks what they replace."""
+        """Whether the fast path applies: only HEAD_KINDS, no intents, no previous values wanted."""
         self.engine_keys: list[list[bytes]] = []
-        """Parallel to the entries of a simple part: the keys of each, with their prefix."""
+        """On the fast path, the prefixed keys of each entry, parallel to the entries."""
         if is_simple:
             prefix = state.data_prefix
             for command in commands:
@@ -87,16 +88,17 @@ class _Part:
 def apply_round(
     engine: Engine, work: RoundWork, heads: HeadCache | None = None
 ) -> list[list[bytes]]:
-    """Applies `work` with one write; returns the results, entry by entry.
+    """Applies `work` with one engine write, and returns the result of each entry, by partition.
 
-    If the first partitions reach ROUND_WORK_BYTES, the others are not applied and have no results.
+    Once ROUND_WORK_BYTES is reached, the remaining partitions are not applied and have no results.
 
-    A result is encoded as codec/results.py says. It is empty for an empty command, a change of
-    membership or a mark, which change no data. `heads` saves reads: hand in one cache per engine
-    with every call, or with none.
+    Results are encoded as in codec/results.py. An empty command, a membership change or a scrub
+    mark changes no data and has an empty result. `heads` saves reads: pass the engine's one cache
+    on every call, or never.
 
-    Raises what the engine raises. Raises InvariantViolation when an index does not follow the
-    applied one, or a command does not decode: leaders propose none such. Then nothing was applied.
+    Engine errors propagate. Raises InvariantViolation if an entry does not follow the applied
+    index, or if a command does not decode, which no leader proposes. After an error nothing was
+    applied.
     """
     if heads is None:
         heads = HeadCache(0)
@@ -151,7 +153,7 @@ def _apply(engine: Engine, parts: list[_Part], heads: HeadCache) -> list[list[by
 
 
 def latest_configuration(entries: Sequence[Entry]) -> bytes | None:
-    """The last configuration among `entries`, as it is stored; None where there is none."""
+    """Returns the last configuration among `entries`, still encoded; None if there is none."""
     configuration = None
     for entry in entries:
         if entry.kind is EntryKind.MEMBERSHIP:
@@ -160,7 +162,7 @@ def latest_configuration(entries: Sequence[Entry]) -> bytes | None:
 
 
 def _plan(work: RoundWork) -> list[_Part]:
-    """The commands of every entry, decoded."""
+    """Decodes the commands, checks their indexes, and chooses each partition's apply path."""
     if len({state.group for state, _ in work}) != len(work):
         raise InvariantViolation("a partition has two places in one round")
     parts: list[_Part] = []
@@ -193,7 +195,7 @@ def _plan(work: RoundWork) -> list[_Part]:
 
 
 def _load_heads(engine: Engine, parts: list[_Part], heads: HeadCache) -> None:
-    """Loads the heads that the simple parts need; reads those that the cache does not have."""
+    """Loads the record headers that the fast path needs, reading cache misses from the engine."""
     unknown: list[bytes] = []
     for part in parts:
         for keys in part.engine_keys:
@@ -210,9 +212,10 @@ def _load_heads(engine: Engine, parts: list[_Part], heads: HeadCache) -> None:
 
 
 def _apply_entries(part: _Part, way: _Way, history: HistoryChanges | None) -> list[bytes]:
-    """Applies the commands of `part`, each command of a session once; a result per entry.
+    """Applies the commands of `part`, skipping duplicates, and returns one result per entry.
 
-    `history` takes their events; None: none are kept."""
+    Their events go to `history`, unless it is None.
+    """
     state, entries = part.state, part.entries
     results: list[bytes] = []
     for place, command in enumerate(part.commands):
@@ -249,7 +252,7 @@ def _position_after(part: _Part, way: _Way) -> bytes:
 
 
 def _advance(part: _Part, way: _Way) -> None:
-    """The engine has it: the partition stands there now."""
+    """Advances the partition's in-memory state after the engine write has succeeded."""
     state, entries = part.state, part.entries
     state.applied_index = Index(state.applied_index + len(entries))
     state.revision, state.clock_ms = way.revision, way.clock_ms

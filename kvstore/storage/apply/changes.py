@@ -1,8 +1,8 @@
-"""Applies commands that depend on the present records: conditions, transactions, expiry.
+"""The general apply path, for commands that read records: conditions, transactions, expiry.
 
-One `PartitionChanges` takes all commands of one partition in one round, in order. It reads a record
-when that is first needed, and keeps its changes until all commands are done. Only the last record
-of each key goes into the batch. Nothing here reads a clock: the time stands in the entries.
+One `PartitionChanges` applies all commands of one partition in one round, in order. It reads each
+record on first use, and buffers its changes until all commands are done, so only the last record of
+each key enters the batch. Nothing here reads a clock: the time comes from the entries.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ from kvstore.storage.state.history import HistoryChanges
 from kvstore.storage.state.partition_state import PartitionState
 
 WORK_BYTES_MAX: Final = 32 << 20
-"""One command may rewrite or return so many bytes of stored values."""
+"""The limit on the stored bytes that one command may rewrite or return."""
 
 _U64: Final = Struct("<Q")
 _KEEP_TTL: Final = frozenset((Action.INCREMENT, Action.APPEND))
@@ -67,7 +67,10 @@ _WRITES_ONE: Final = bytes((OperationKind.PUT, OperationKind.DELETE, OperationKi
 
 
 class PartitionChanges:
-    """See the module. `revision` and `clock_ms` are the partition's after what was applied."""
+    """Applies any kind of command to one partition, for one round.
+
+    `revision` and `clock_ms` are the partition's values after the commands applied so far.
+    """
 
     __slots__ = (
         "_budget",
@@ -99,7 +102,7 @@ class PartitionChanges:
         self._rules = 0
         self._budget = 0
         self._is_prepared = False
-        """The operations under way were checked by a prepare, and hold their keys."""
+        """Whether the current operations were checked by a prepare, and so hold their keys."""
         self._decoded: dict[bytes, tuple[bytes, Record]] = {}
         """The last record that was decoded for each key: decoding copies the value."""
         self.work_bytes = 0
@@ -108,8 +111,7 @@ class PartitionChanges:
         self.clock_ms = state.clock_ms
 
     def apply(self, command: Command, index: Index) -> bytes:
-        """Does `command`, which stands in the entry `index`; returns its result
-        (codec/results.py)."""
+        """Applies `command`, the entry at `index`, and returns its result (codec/results.py)."""
         self._index, self._rules = index, command.rules
         if command.is_timed:
             self.clock_ms = max(self.clock_ms, command.clock_ms)
@@ -121,16 +123,19 @@ class PartitionChanges:
         return encode_results(revisions, extras if any(extras) else None)
 
     def events(self, command: Command, data: bytes, result: bytes) -> bytes:
-        """The events of the last command: `data`, which came to `result`. Those of puts and deletes
-        are as the short way would have made them, which other replicas may have taken. That way is
-        not open where a key is held, and has an extra for that."""
+        """Returns the events of the last command, given its bytes (`data`) and `result`.
+
+        Puts and deletes yield the same bytes as on the fast path, which other replicas may have
+        taken. The exception is a write to a held key: it has an extra in its result, and no replica
+        takes the fast path for it.
+        """
         keeps_previous = self._history.head is not None and self._history.head.previous
         if keeps_previous or has_extras(result) or command.kinds.translate(None, HEAD_KINDS):
             return self._journal.encoded(keeps_previous=keeps_previous)
         return events_of_command(result[REVISIONS_AT:], data[BODY_AT:])
 
     def write(self, batch: WriteBatch) -> list[bytes]:
-        """Puts everything into `batch`; returns the keys whose records it changes."""
+        """Adds all changes to `batch`, and returns the keys whose records change."""
         state = self._state
         changed: list[bytes] = []
         for key, before, after in self._records.changes():
@@ -151,7 +156,7 @@ class PartitionChanges:
         return changed
 
     def expiries(self) -> Iterable[int]:
-        """The expiry times that `write` gave to records, of those that expire."""
+        """Returns the expiry times of the changed records that have a TTL."""
         return (each for _, _, after in self._records.changes() if (each := _expiry_of(after)))
 
     # --- operations
@@ -159,9 +164,12 @@ class PartitionChanges:
     def _do_all(
         self, operations: Operations, *, stops: bool = False
     ) -> tuple[list[int], list[bytes | None], ChangeAnswer | None]:
-        """Does `operations` in order. Returns the revision of each (0: it changed nothing) and its
-        answer. If it `stops`, it ends at the first that cannot be done, and returns why."""
-        if operations.kinds.translate(None, STEP_KINDS):  # steps name their keys themselves
+        """Applies `operations` in order; returns their revisions, their results and any failure.
+
+        The revision is 0 for an operation that changed nothing. With `stops`, the first operation
+        that fails ends the run, and its failure is returned.
+        """
+        if operations.kinds.translate(None, STEP_KINDS):  # two-phase steps fetch their own keys
             self._records.fetch(operations.keys)
         revisions: list[int] = []
         extras: list[bytes | None] = []
@@ -178,7 +186,7 @@ class PartitionChanges:
     def _do(
         self, kind: int, key: bytes, argument: bytes
     ) -> tuple[bytes | None, ChangeAnswer | None]:
-        """Does one operation; returns its answer, and why it could not be done."""
+        """Applies one operation; returns its result, and its failure if it failed."""
         if kind in _STEPS:
             step = self._steps.apply(kind, argument, self._index, self.clock_ms, self._rules)
             return encode_step_answer(step), None
@@ -210,7 +218,7 @@ class PartitionChanges:
         return extra, None
 
     def _is_held(self, kind: int, key: bytes) -> bool:
-        """Whether a transaction over several partitions stands in the way of an operation."""
+        """Whether an intent on `key` blocks an operation of this `kind`."""
         if kind == OperationKind.GET:
             return self._intents.writer(key) is not None
         return kind in _WRITES_ONE and self._intents.holder(key) is not None
@@ -231,8 +239,7 @@ class PartitionChanges:
             self._journal.note(self.revision, kind, key, b"", stored)
 
     def _expire(self, key: bytes, expiry_ms: int) -> None:
-        """Removes the key if its time has come, and it got no other lifetime since. The lifetime of
-        a key that a transaction holds goes on until that is over."""
+        """Removes `key` if it has expired, unless its TTL has changed or an intent holds it."""
         record = self._record(key)
         if (
             record is not None
@@ -252,7 +259,7 @@ class PartitionChanges:
             return ChangeAnswer(ChangeStatus.BUSY)
         answer = self._act(key, change, old)
         is_done = answer.status is ChangeStatus.DONE
-        # The caller has learnt that the key is absent, and relies on that as on its own write.
+        # The caller learns that the key is absent, and relies on that as it would on its own write.
         is_absent = self._rules > 0 and answer.status is ChangeStatus.ABSENT
         if fence is not None and (is_done or is_absent):
             self._fences.set(fence.lock, max(fence.token, self._token_seen(fence.lock)))
@@ -285,7 +292,7 @@ class PartitionChanges:
         return self._fences.get(lock) or 0
 
     def _afford(self, change: Change, stored: bytes | None) -> bool:
-        """Whether the command may still rewrite or give back this much."""
+        """Charges `change` to the command's work budget; returns False if it does not fit."""
         cost = 0 if stored is None else len(stored)
         rewrites = change.action in (Action.APPEND, Action.TOUCH)
         cost *= rewrites + change.returns_previous
@@ -331,8 +338,10 @@ class PartitionChanges:
     def _do_all_or_none(
         self, operations: Operations, *, keeps: bool
     ) -> tuple[list[int], list[bytes | None], ChangeAnswer | None]:
-        """Does `operations` as `_do_all` does, up to the first that cannot be done. Then nothing
-        has changed, nor where it does not keep the changes."""
+        """Applies `operations` atomically, with the return value of `_do_all`.
+
+        All changes are rolled back if an operation fails, or if `keeps` is false.
+        """
         revision, events = self.revision, len(self._journal)
         self._records.begin()
         self._fences.begin()
@@ -348,7 +357,7 @@ class PartitionChanges:
         return revisions, extras, failure
 
     def _attempt(self, transaction: Transaction, reason: Pass, clock_ms: int) -> StepAnswer:
-        """See Attempt in storage/apply/two_phase.py."""
+        """Implements `two_phase.Attempt`: runs a transaction's part as of `clock_ms`."""
         is_prepared = reason is Pass.REPEAT or reason is Pass.RESOLVE
         keeps = reason is Pass.COMMIT or reason is Pass.RESOLVE
         comparisons = () if is_prepared else transaction.comparisons
@@ -356,7 +365,7 @@ class PartitionChanges:
         for place, each in enumerate(comparisons):
             if not each.holds_for(self._record(each.key)):
                 return StepAnswer(StepStatus.CHANGED, place)
-        # A resolve has to be done, however much its command has used up.
+        # A resolve must succeed, however much of the budget its command has used.
         granted = WORK_BYTES_MAX - self._budget
         if reason is Pass.RESOLVE or (keeps and not self._rules):
             self._budget += granted

@@ -1,4 +1,4 @@
-"""The changes of one command, noted one by one: those of conditions, counters and transactions."""
+"""Records the events of one command on the general apply path, change by change."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.events import Events, TransactionEvents, encode_events
 
 PREVIOUS_BYTES_MAX: Final = 32 << 20
-"""The events of one command have no previous records where those would take more."""
+"""A command's events omit the previous records if those would exceed this size."""
 
 _TRANSACTION_ID: Final = Struct(">IQ")
 
@@ -23,7 +23,7 @@ class _Event(NamedTuple):
 
 
 class Journal:
-    """See the module."""
+    """Collects the events of the current command, and groups them by transaction."""
 
     def __init__(self, group: GroupId) -> None:
         self._group = group
@@ -34,31 +34,33 @@ class Journal:
         return len(self._events)
 
     def clear(self) -> None:
-        """The next command begins."""
+        """Resets the journal for the next command."""
         self._events = []
         self._transactions = []
 
     def note(
         self, revision: int, kind: int, key: bytes, argument: bytes, previous: bytes | None
     ) -> None:
-        """A write has changed `key`, which had the record `previous`."""
+        """Records a write to `key` that replaced the record `previous`."""
         self._events.append(_Event(revision, kind, key, argument, previous))
 
     def note_transaction(self, first: int, name: bytes = b"", writes: int = 0) -> None:
-        """All events from the place `first` on are those of one transaction. One that goes over
-        several partitions has a `name`, and makes so many `writes` in all of them."""
+        """Marks the events from position `first` on as one transaction.
+
+        A multi-partition transaction has a `name`, and makes `writes` writes in all partitions.
+        """
         count = len(self._events) - first
         if count:
-            # Revisions never repeat, so this is no other transaction's.
+            # Revisions never repeat, so this id is unique.
             name = name or _TRANSACTION_ID.pack(self._group, self._events[-1].revision)
             self._transactions.append(TransactionEvents(first, count, writes or count, name))
 
     def take_back(self, first: int) -> None:
-        """Nothing has happened from the place `first` on."""
+        """Discards the events from position `first` on."""
         del self._events[first:]
 
     def encoded(self, *, keeps_previous: bool) -> bytes:
-        """The events as they are kept (codec/events.py)."""
+        """Returns the events in their stored form (codec/events.py)."""
         events = self._events
         previous = [each.previous for each in events] if keeps_previous else None
         if previous and sum(len(each or b"") for each in previous) > PREVIOUS_BYTES_MAX:

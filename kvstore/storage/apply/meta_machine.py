@@ -1,7 +1,7 @@
-"""The meta group's state machine: the cluster map, and the users of the cluster with their roles,
-kept in the engine as of the applied index.
+"""The meta group's state machine: the cluster map, users and roles, stored in the engine.
 
-The two have epochs of their own. Clients follow that of the map, which users do not change.
+The map and the users have separate epochs. Clients follow the map's epoch, which a change of users
+leaves alone.
 """
 
 from __future__ import annotations
@@ -30,19 +30,20 @@ from kvstore.storage.engine.keys import Section, section_prefix
 from kvstore.storage.state.position import encode_position, load_position
 
 _ACCESS: Final = b"access"
-"""Behind the prefix of the section. There is no such record before somebody speaks of users: nodes
-of 0.1.0 hold the same bytes until then."""
+"""The key of the users' record, after the section prefix. The record exists only after the first
+change of users, so until then the state has the same bytes as in release 0.1.0.
+"""
 
 
 class MetaMachine:
-    """Applies the meta group's entries; `map` is None before the cluster was bootstrapped."""
+    """Applies the meta group's entries. `map` is None until the cluster is bootstrapped."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self.reload()
 
     def reload(self) -> None:
-        """Reads anew what is there: another generation may have become the current one."""
+        """Reloads the state from the engine, for example after a snapshot was installed."""
         position = load_position(self._engine, META_GROUP)
         self._generation = position.generation
         self.applied_index = position.applied_index
@@ -52,9 +53,10 @@ class MetaMachine:
         self.access = decode_access(access) if access else Access()
 
     def apply(self, entries: Sequence[Entry]) -> bool:
-        """Applies `entries`, which follow the applied index; says whether the map changed.
+        """Applies `entries`, which must follow the applied index; returns whether the map changed.
 
-        Raises what the engine raises: then nothing was applied."""
+        Engine errors propagate, and then nothing was applied.
+        """
         cluster_map, access = self.map, self.access
         applied_index = self.applied_index
         for entry in entries:
@@ -69,7 +71,7 @@ class MetaMachine:
                 cluster_map = _apply_command(cluster_map, entry)
         batch = self._engine.new_batch()
         batch.put(self._key(Section.STATE), encode_position(applied_index, 0, entries[-1].term))
-        # Empty: applied, but the cluster has not begun.
+        # An empty value means that the cluster is not bootstrapped yet.
         batch.put(self._key(Section.DATA), encode_map(cluster_map) if cluster_map else b"")
         if access is not self.access:
             batch.put(self._key(Section.DATA) + _ACCESS, encode_access(access))
@@ -90,7 +92,7 @@ def _apply_command(cluster_map: ClusterMap | None, entry: Entry) -> ClusterMap |
     try:
         command = decode_meta_command(entry.data)
     except CodecError as problem:
-        # Only a leader proposes here, and it encodes what it proposes.
+        # Only a leader proposes meta commands, and it encodes them itself.
         raise InvariantViolation(f"meta entry {entry.index} is no command") from problem
     return apply(cluster_map, command).state
 

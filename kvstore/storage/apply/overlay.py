@@ -1,4 +1,4 @@
-"""Changes that are not made yet: reads through them see them, and they can be taken back."""
+"""A write buffer over the engine: reads see its pending changes, which can be rolled back."""
 
 from __future__ import annotations
 
@@ -8,21 +8,21 @@ from typing import Final, Generic, TypeVar
 T = TypeVar("T")
 
 _FETCH_MAX: Final = 64
-"""Keys in one read, which holds the node's loop: values may be large."""
+"""Keys per read. A read blocks the event loop, and values may be large."""
 
 
 class Overlay(Generic[T]):
-    """A map over another one that is only read. `begin` opens a part that may be rolled back."""
+    """Pending changes over a read-only map. `begin` sets a savepoint to roll back to."""
 
     def __init__(self, read: Callable[[Sequence[bytes]], Sequence[T | None]]) -> None:
-        """`read` gives the values of keys below, parallel to them."""
+        """`read` returns the underlying value of each key."""
         self._read = read
         self._before: dict[bytes, T | None] = {}
         self._now: dict[bytes, T | None] = {}
         self._part: dict[bytes, T | None] | None = None
 
     def fetch(self, keys: Sequence[bytes]) -> None:
-        """Reads those of `keys` that are not known yet. To be called before `get` of them."""
+        """Loads those of `keys` that are not loaded yet. Must precede `get` of these keys."""
         before = self._before
         unknown = list(dict.fromkeys(key for key in keys if key not in before))
         for start in range(0, len(unknown), _FETCH_MAX):
@@ -30,31 +30,31 @@ class Overlay(Generic[T]):
             before.update(zip(some, self._read(some), strict=True))
 
     def get(self, key: bytes) -> T | None:
-        """The present value of `key`, which was fetched."""
+        """Returns the current value of `key`, which must have been fetched."""
         part = self._part
         if part is not None and key in part:
             return part[key]
         return self._now[key] if key in self._now else self._before[key]
 
     def set(self, key: bytes, value: T | None) -> None:
-        """Changes it; None removes it."""
+        """Sets the value of `key`; None deletes the key."""
         (self._now if self._part is None else self._part)[key] = value
 
     def begin(self) -> None:
-        """Begins a part: `commit` or `rollback` decides about all that is set from now on."""
+        """Sets a savepoint. Later changes are kept by `commit` or discarded by `rollback`."""
         self._part = {}
 
     def commit(self) -> None:
-        """Keeps the part."""
+        """Keeps the changes since `begin`."""
         self._now.update(self._part or {})
         self._part = None
 
     def rollback(self) -> None:
-        """Forgets it."""
+        """Discards the changes since `begin`."""
         self._part = None
 
     def changes(self) -> Iterator[tuple[bytes, T | None, T | None]]:
-        """Key, value before, value now, of all that differ."""
+        """Yields the key, the old value and the new value of each changed key."""
         for key, now in self._now.items():
             before = self._before[key]
             if now != before:

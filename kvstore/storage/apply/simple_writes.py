@@ -1,4 +1,4 @@
-"""The short way of apply, for puts, deletes and expiries: they do not read the old value."""
+"""The fast apply path, for puts, deletes and expiries, which do not need the old value."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _U64: Final = Struct("<Q")
 
 
 class SimpleWrites:
-    """Applies HEAD_KINDS straight into the batch, by the heads of the records they replace."""
+    """Applies HEAD_KINDS directly to the batch, using only the headers of the replaced records."""
 
     __slots__ = ("_batch", "_engine_keys", "_known", "_state", "clock_ms", "revision")
 
@@ -32,8 +32,10 @@ class SimpleWrites:
         engine_keys: list[list[bytes]],
         known: dict[bytes, Head],
     ) -> None:
-        """`engine_keys` has the keys of each entry of this round. `known` has their heads, and is
-        changed for what follows."""
+        """`engine_keys` holds the keys of each entry in this round.
+
+        `known` holds their headers, and is updated in place.
+        """
         self._batch = batch
         self._engine_keys = engine_keys
         self._known = known
@@ -42,7 +44,7 @@ class SimpleWrites:
         self.clock_ms = state.clock_ms
 
     def apply(self, command: Command, index: Index) -> bytes:
-        """Does `command`, which has nothing but HEAD_KINDS."""
+        """Applies `command`, which must contain only HEAD_KINDS, and returns its result."""
         if command.is_timed:
             self.clock_ms = max(self.clock_ms, command.clock_ms)
         put, delete, pack = self._batch.put, self._batch.delete, HEADER.pack
@@ -58,7 +60,7 @@ class SimpleWrites:
             else:
                 version, _, expiry_ms = parts_of(known[key])
                 is_early = kind == _EXPIRE and (
-                    # It was given another lifetime since, or is gone.
+                    # The key has since got another TTL, or is gone.
                     expiry_ms != _U64.unpack(value)[0] or expiry_ms > self.clock_ms
                 )
                 if is_early or not version:
@@ -74,9 +76,9 @@ class SimpleWrites:
         return encode_results(revisions)
 
     def events(self, command: Command, data: bytes, result: bytes) -> bytes:
-        """The events of `command`, whose `data` came to `result`."""
+        """Returns the events of `command`, given its bytes (`data`) and `result`."""
         return events_of_command(result[REVISIONS_AT:], data[BODY_AT:])
 
     def write(self, batch: WriteBatch) -> list[bytes]:
-        """Nothing is left to be written."""
+        """Does nothing, because `apply` has already written to the batch."""
         return []

@@ -1,7 +1,7 @@
-"""Does the steps of transactions over several partitions, as codec/steps.py has them.
+"""Applies the two-phase commit steps (codec/steps.py) of multi-partition transactions.
 
-Steps depend on the log and the state alone, as all that is applied. Each is one log entry at most,
-and none waits: where another transaction stands in the way, the answer names it.
+Like all of apply, a step depends only on the log and the state. Each takes at most one log entry,
+and none waits: if another transaction is in the way, the result names the contested key.
 """
 
 from __future__ import annotations
@@ -43,22 +43,23 @@ class Pass(Enum):
     """The reason for which a transaction's part in one partition is run."""
 
     PREPARE = 1
-    """Checks everything, and takes the changes back."""
+    """Checks everything, and rolls the changes back."""
     COMMIT = 2
     """Checks everything, and keeps the changes."""
     REPEAT = 3
-    """Gives the results of a prepared part once more, and takes the changes back."""
+    """Recomputes the results of a prepared part, and rolls the changes back."""
     RESOLVE = 4
-    """Keeps the changes of a prepared part. Other partitions have done theirs, so nothing may
-    refuse it: its comparisons, conditions and fences were checked by the prepare."""
+    """Keeps the changes of a prepared part. This must not fail, because other partitions have
+    applied theirs. The prepare already checked its comparisons, conditions and fences.
+    """
 
 
 Attempt = Callable[[Transaction, Pass, int], StepAnswer]
-"""Runs a transaction's part, as if the clock showed so many milliseconds."""
+"""Runs a transaction's part with the partition clock at the given milliseconds."""
 
 
 class Steps:
-    """See the module."""
+    """Applies prepare, commit, resolve, abort and forget steps to one partition."""
 
     def __init__(
         self, intents: Intents, txn_statuses: TxnStatuses, journal: Journal, attempt: Attempt
@@ -71,7 +72,7 @@ class Steps:
     def apply(
         self, kind: int, argument: bytes, index: Index, clock_ms: int, rules: int
     ) -> StepAnswer:
-        """Does the step that stands in the entry `index`, at `clock_ms` of the partition."""
+        """Applies the step in the entry at `index`. `clock_ms` is the partition clock."""
         if kind == OperationKind.PREPARE:
             return self._prepare(argument, index, clock_ms, rules)
         if kind == OperationKind.YIELD:
@@ -86,7 +87,7 @@ class Steps:
         return StepAnswer(StepStatus.DONE)
 
     def _prepare(self, argument: bytes, index: Index, clock_ms: int, rules: int) -> StepAnswer:
-        """Holds the keys, unless another transaction does. Asked again, it answers the same."""
+        """Creates an intent, unless another one conflicts. A retry gets the same result."""
         step = decode_prepare(argument)
         intent, reason = self._intents.get(step.id), Pass.PREPARE
         if intent is None:
@@ -100,7 +101,7 @@ class Steps:
         elif rules:
             reason = Pass.REPEAT
         else:
-            # Release 0.2.0 checks it anew, and loses the hold if that fails.
+            # Release 0.2.0 checks the transaction again, and loses the intent if that fails.
             self._intents.set(step.id, None)
         answer = self._attempt(intent.step.transaction, reason, intent.clock_ms)
         if answer.status is not StepStatus.DONE:
@@ -109,7 +110,7 @@ class Steps:
         return StepAnswer(StepStatus.DONE, intent.number, answer.writes, step.id, answer.rest)
 
     def _commit(self, argument: bytes, index: Index, clock_ms: int) -> StepAnswer:
-        """Decides, and does what the transaction does here."""
+        """Commits the transaction in its primary partition, and applies the local part."""
         step = decode_commit(argument)
         txn_status = self._txn_statuses.get(step.id)
         if txn_status is not None:
@@ -128,14 +129,14 @@ class Steps:
             return answer
         writes = min(step.writes + answer.writes, WRITES_MAX)
         self._journal.note_transaction(first, shown_name(step.id), writes)
-        if step.keys:  # else nobody else needs to know
+        if step.keys:  # otherwise no other partition needs the status
             self._txn_statuses.set(
                 step.id, TxnStatus(TxnStatusKind.COMMITTED, index, writes, step.intents, step.keys)
             )
         return StepAnswer(StepStatus.DONE, index, writes, step.id, answer.rest)
 
     def _resolve(self, argument: bytes, rules: int) -> StepAnswer:
-        """Ends a hold, and does what it was for if the transaction committed with it."""
+        """Releases an intent, and applies its writes if the transaction committed with it."""
         step = decode_resolve(argument)
         intent = self._intents.get(step.id)
         if intent is None:
@@ -155,7 +156,7 @@ class Steps:
         return StepAnswer(StepStatus.DONE, intent.number, answer.writes, step.id)
 
     def _abort(self, name: bytes, index: Index) -> StepAnswer:
-        """Decides that a transaction is not to commit, unless it has."""
+        """Aborts a transaction unless it has committed, and returns its status."""
         txn_status = self._txn_statuses.get(name)
         if txn_status is None and not self._txn_statuses.has_room(TXN_STATUSES_MAX):
             return StepAnswer(StepStatus.FULL)

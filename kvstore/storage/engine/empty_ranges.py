@@ -16,8 +16,9 @@ from typing import Final
 RANGES_MAX: Final = 4096
 """Beyond this number, the oldest range is forgotten."""
 SPLITS_MAX: Final = 4
-"""A put splits a range in two. After so many splits the pieces are forgotten: a range that fills up
-again must not cost a scan one jump for each key."""
+"""A put splits a range in two. After this many splits the pieces are forgotten, so that a range
+that fills up again does not cost a scan one jump per key.
+"""
 
 
 class EmptyRanges:
@@ -46,7 +47,7 @@ class EmptyRanges:
         self._replace(first, last, [(start, end)], 0)
 
     def note_puts(self, keys: Iterable[bytes]) -> None:
-        """Takes `keys` out of the ranges, because they have values now."""
+        """Removes `keys` from the empty ranges, because they have values now."""
         bounds = self._bounds
         for key in keys:
             place = bisect_right(bounds, key)
@@ -57,7 +58,7 @@ class EmptyRanges:
                 self._replace(place, place, pieces, splits)
 
     def forget(self, start: bytes, end: bytes) -> None:
-        """Forgets the ranges that overlap this one."""
+        """Forgets the ranges that overlap [start, end)."""
         self._replace(bisect_right(self._bounds, start), bisect_left(self._bounds, end), [], 0)
 
     def clear(self) -> None:
@@ -65,7 +66,7 @@ class EmptyRanges:
         self._replace(0, len(self._bounds), [], 0)
 
     def first_part(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
-        """The lowest part of a range that may hold keys. If there is none, its start ≥ its end."""
+        """Returns the lowest part of a range that may hold keys; if there is none, start ≥ end."""
         bounds = self._bounds
         place = bisect_right(bounds, start)
         if place % 2:
@@ -74,7 +75,7 @@ class EmptyRanges:
         return start, min(end, bounds[place]) if place < len(bounds) else end
 
     def last_part(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
-        """The highest part of a range that may hold keys. If there is none, its start ≥ its end."""
+        """Returns the highest part of a range that may hold keys; if there is none, start ≥ end."""
         bounds = self._bounds
         place = bisect_left(bounds, end)
         if place % 2:
@@ -83,7 +84,7 @@ class EmptyRanges:
         return max(start, bounds[place - 1]) if place else start, end
 
     def parts(self, start: bytes, end: bytes, count_max: int) -> list[tuple[bytes, bytes]]:
-        """The parts of a range that may hold keys. If there are too many, the last are joined."""
+        """Returns the parts of a range that may hold keys, merging any beyond `count_max`."""
         parts: list[tuple[bytes, bytes]] = []
         end = self.last_part(start, end)[1]
         while start < end:
@@ -95,7 +96,7 @@ class EmptyRanges:
     def _replace(
         self, first: int, last: int, ranges: list[tuple[bytes, bytes]], splits: int
     ) -> None:
-        """Puts `ranges` in place of all ranges between two places in the list of bounds."""
+        """Replaces the ranges between two positions in the list of bounds with `ranges`."""
         bounds = self._bounds
         first, last = first - first % 2, last + last % 2
         for start in bounds[first:last:2]:

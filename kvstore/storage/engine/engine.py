@@ -1,8 +1,8 @@
-"""The engine that the state machine needs, an ordered key-value store: a protocol with two makers.
+"""The interface of the storage engine: an ordered key-value store under the state machine.
 
-Nodes use `rocks_engine.RocksEngine`. Tests and the simulation use its twin in memory
-(`proof/simulation/runtime/memory_engine.py`), and one test suite holds both to this page. Keys and
-values are bytes, and keys are ordered as bytes.
+Nodes use `rocks_engine.RocksEngine`. Tests and the simulation use an in-memory implementation
+(proof/simulation/runtime/memory_engine.py), and one test suite checks both against this contract.
+Keys and values are bytes, and keys are ordered bytewise.
 """
 
 from __future__ import annotations
@@ -15,23 +15,27 @@ from kvstore.errors import KVStoreError
 
 
 class EngineStopped(KVStoreError):
-    """The engine takes no writes until it is opened anew, which would help now. Nothing is lost:
-    the commit log has all that the engine had in memory."""
+    """The engine refuses writes until it is reopened, and reopening would succeed now.
+
+    Nothing is lost: the commit log has everything that the engine had in memory.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class EnginePage:
-    """Part of a range, in key order, or in reverse from the last key down. `values` is parallel to
-    `keys`, or empty when only keys were asked for."""
+    """Part of a key range, in ascending or descending order.
+
+    `values` is parallel to `keys`, or empty if only keys were requested.
+    """
 
     keys: list[bytes]
     values: list[bytes]
     more: bool
-    """Whether the range has keys beyond these, in the direction asked for; exact."""
+    """Whether the range has more keys in the direction of the scan. Always exact."""
 
 
 class EngineView(Protocol):
-    """A range of an engine as it was at one moment. Failures are those of Engine."""
+    """A point-in-time view of a key range. Raises the same errors as `Engine`."""
 
     def scan(
         self,
@@ -43,14 +47,17 @@ class EngineView(Protocol):
         keys_only: bool = False,
         reverse: bool = False,
     ) -> EnginePage:
-        """As `Engine.scan`, where both bounds lie in the view's range; `end` None: to its end."""
+        """Returns a page of the view, with the limits and order of `Engine.scan`.
+
+        Both bounds must lie in the view's range. An `end` of None means the end of the view.
+        """
 
     def close(self) -> None:
-        """Lets go of it; a second call does nothing. To be called before the engine's `close`."""
+        """Closes the view. Idempotent; must be called before the engine is closed."""
 
 
 class WriteBatch(Protocol):
-    """Changes that will be made together, in order. Written once, then of no further use."""
+    """Changes to be written atomically, in order. A batch can be written only once."""
 
     def put(self, key: bytes, value: bytes, /) -> None:
         """Sets `key` to `value`."""
@@ -62,28 +69,31 @@ class WriteBatch(Protocol):
         """Removes every key in start ≤ key < end; raises ValueError when start > end."""
 
     def __len__(self) -> int:
-        """The number of changes."""
+        """Returns the number of changes."""
 
     def size_in_bytes(self) -> int:
-        """About how much memory the changes take."""
+        """Returns the approximate memory that the changes take."""
 
 
 class Engine(Protocol):
     """An ordered map from bytes to bytes on this node's disk.
 
-    All calls come from one thread, except `flush`, which may run in another at the same time; only
-    `close` must wait for it. Reads see what `write` has written, and nothing else. A crash loses
-    at most the latest batches, those since a `flush` that returned, each as a whole.
+    All calls come from one thread, except `flush`, which may run concurrently in another; only
+    `close` must wait for it. Reads see exactly what `write` has written. A crash loses at most the
+    latest batches since the last completed `flush`, and only whole batches.
 
-    Failures: CorruptionError when stored bytes are not what was written. ResourceExhausted when the
-    disk is full, the engine cannot keep up, or the system is short of something else: nothing was
-    written, and it can be tried again; no call waits until there is room. EngineStopped when it has
-    to be opened anew for that. OSError when the disk fails. InvariantViolation when the engine was
-    closed or a batch is written twice.
+    Errors:
+
+    - CorruptionError: stored bytes differ from what was written.
+    - ResourceExhausted: the disk is full, the engine cannot keep up, or another resource is short.
+      Nothing was written, and the call can be retried. No call waits for space.
+    - EngineStopped: the engine must be reopened to recover from such a shortage.
+    - OSError: the disk has failed.
+    - InvariantViolation: the engine is closed, or a batch is written twice.
     """
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        """The value of each of `keys`, None where there is none. Keys may repeat."""
+        """Returns the value of each of `keys`, or None if it is missing. Keys may repeat."""
 
     def scan(
         self,
@@ -95,55 +105,59 @@ class Engine(Protocol):
         keys_only: bool = False,
         reverse: bool = False,
     ) -> EnginePage:
-        """The first keys in start ≤ key < end (None: to the last key), and their values; in
-        reverse the last ones, from the end down.
+        """Returns the first keys in start ≤ key < end, with their values.
 
-        At most `limit` of them, and as many as fit in `bytes_max` of keys and values, though at
-        least one. `limit` ≥ 1. Empty when start ≥ end.
+        An `end` of None is unbounded. With `reverse`, returns the last keys, in descending order.
+        The page has at most `limit` (≥ 1) keys, and as many as fit in `bytes_max` of keys and
+        values, but at least one. It is empty if start ≥ end.
         """
 
     def view(self, start: bytes, end: bytes) -> EngineView:
-        """A view of the keys in start ≤ key < end as they are now, for scans from `start` or above.
-        While it is open, the disk does not get back the room of deleted keys."""
+        """Opens a point-in-time view of start ≤ key < end, for scans from `start` or above.
+
+        An open view keeps the disk space of deleted keys from being reclaimed.
+        """
 
     def new_batch(self) -> WriteBatch:
-        """An empty batch for `write` of this engine."""
+        """Returns an empty batch for this engine's `write`."""
 
     def write(self, batch: WriteBatch) -> None:
-        """Makes the changes of `batch`, all or none. Visible on return, durable after `flush`."""
+        """Writes `batch` atomically. It is visible on return, and durable after `flush`."""
 
     def flush(self) -> None:
-        """Returns when all that was written before the call is on stable storage."""
+        """Blocks until everything written before the call is durable."""
 
     def approximate_bytes(self) -> int:
-        """About how much the engine holds, in memory and on disk."""
+        """Returns the approximate size of the data, in memory and on disk."""
 
     def number(self, name: str, /) -> int:
-        """One of RocksDB's own numbers, for operators: its property rocksdb.NAME; 0: none."""
+        """Returns RocksDB's integer property rocksdb.NAME, for operators; 0 if there is none."""
 
     def close(self) -> None:
-        """Lets go of everything; may lose writes not flushed. A second call does nothing."""
+        """Closes the engine, and may lose unflushed writes. Idempotent."""
 
 
 class ViewPages:
-    """All keys with one prefix, and their values, in byte order. Fails as EngineView does."""
+    """Pages through all keys with one prefix in byte order. Raises the errors of `EngineView`."""
 
     def __init__(self, view: EngineView, prefix: bytes, keys_max: int) -> None:
-        """`view` is of all keys with `prefix`; a page has at most `keys_max` of them."""
+        """`view` must cover all keys with `prefix`. A page has at most `keys_max` keys."""
         self._view = view
         self._keys_max = keys_max
         self._next_key = prefix
         self.prefix: Final = prefix
         self.is_read = False
-        """Whether nothing follows the last page."""
+        """Whether the last page has been read."""
 
     def next(self, bytes_max: int) -> EnginePage:
-        """The next page: at most so many bytes, or one key; the keys are whole. Nothing follows if
-        `more` is false, which is exact. Raises InvariantViolation on a key without the prefix."""
+        """Returns the next page: at most `bytes_max`, but at least one key. Keys keep their prefix.
+
+        Raises InvariantViolation on a key without the prefix.
+        """
         page = self._view.scan(self._next_key, limit=self._keys_max, bytes_max=bytes_max)
         keys = page.keys
         if keys:
-            # In order, so all between them begin with it, too.
+            # Keys are sorted, so checking the first and the last is enough.
             if not (keys[0].startswith(self.prefix) and keys[-1].startswith(self.prefix)):
                 raise InvariantViolation("a view of one replica's state shows another's")
             self._next_key = keys[-1] + b"\0"
@@ -151,5 +165,5 @@ class ViewPages:
         return page
 
     def close(self) -> None:
-        """Lets go of the view, before the engine is closed; a second call does nothing."""
+        """Closes the view. Idempotent; must be called before the engine is closed."""
         self._view.close()

@@ -16,11 +16,11 @@ from typing import Final
 from kvstore.storage.engine.keys import is_data_key
 
 REWRITE_RATIO_MAX: Final = 8
-"""A compaction is profitable if it rewrites at most so many bytes for each byte that it frees."""
+"""A compaction is profitable if it rewrites at most this many bytes per byte that it frees."""
 OVERHEAD_BYTES: Final = 16 << 20
 """The fixed cost of a compaction, as bytes to rewrite. It keeps small compactions rare."""
 TOMBSTONE_BYTES: Final = 64
-"""What a deleted record is assumed to take at least, together with its tombstone."""
+"""The assumed minimum size of a deleted record together with its tombstone."""
 TOMBSTONES_MIN: Final = 4096
 """Fewer tombstones of internal records are never worth a compaction. Each write leaves one."""
 
@@ -34,7 +34,7 @@ class TableFile:
     last: bytes
     size: int
     entries: int
-    """Values and tombstones."""
+    """The number of values and tombstones."""
     tombstones: int
 
 
@@ -49,7 +49,7 @@ class Deletes:
     """How many of the tombstones may hide a user's value, which can be of any size."""
 
     def joined(self, other: Deletes) -> Deletes:
-        """These and the `other` deletes in one range."""
+        """Returns the sum of both counts, in one range that covers both."""
         return Deletes(
             min(self.start, other.start),
             max(self.end, other.end),
@@ -69,9 +69,9 @@ class Garbage:
         self._files: list[TableFile] = []
         self._firsts: list[bytes] = []
         self._deletes: dict[int, Deletes] = {}
-        """By the place of their file in `_files`."""
+        """By the position of their file in `_files`."""
         self._all_bytes = self._all_values = 0
-        """Of the files of all levels."""
+        """Totals over the files of all levels."""
         self.set_files(files)
         for file in files:
             end = file.last + b"\0"
@@ -82,7 +82,7 @@ class Garbage:
         return len(self._deletes)
 
     def set_files(self, files: Sequence[TableFile]) -> None:
-        """Takes note of the files that the engine has now."""
+        """Updates the list of files, and reassigns the deletes to them."""
         self._all_bytes = sum([file.size for file in files])
         self._all_values = sum([file.entries - file.tombstones for file in files])
         level = max([file.level for file in files], default=0)
@@ -106,7 +106,7 @@ class Garbage:
             self._deletes[place] = share if known is None else known.joined(share)
 
     def add_keys(self, deleted: Sequence[bytes]) -> None:
-        """Counts deleted keys. Long keys may be cut short."""
+        """Counts deleted keys, which may have been truncated."""
         keys = sorted(deleted)
         at = 0
         while at < len(keys):
@@ -118,7 +118,7 @@ class Garbage:
             at = until
 
     def add_range(self, start: bytes, end: bytes) -> None:
-        """Counts a deleted range. Of a file that is only partly inside, one value is counted."""
+        """Counts a deleted range. A file that is only partly inside counts as one value."""
         for low, high in self._cut(start, end):
             file = self._files[self._place(low)]
             count = file.entries if low <= file.first and file.last < high else 1
@@ -156,26 +156,26 @@ class Garbage:
         return self._deletes.pop(max(places, key=self._freed_bytes)) if places else None
 
     def estimated_bytes(self, values: int) -> int:
-        """The space that so many values of the engine's average size take."""
+        """Estimates the space of `values` values of the engine's average size."""
         return self._all_bytes * min(values, self._all_values) // max(1, self._all_values)
 
     def _is_much(self) -> bool:
-        """Judges the engine as a whole: young values are not in the deepest files yet."""
+        """Whether compacting everything would pay, counting values not yet in the deepest files."""
         values = sum([deletes.values for deletes in self._deletes.values()])
         return _is_profitable(self.estimated_bytes(values), self._all_bytes)
 
     def _freed_bytes(self, place: int) -> int:
-        """Assumes that the deleted values are of the average size in their file."""
+        """Estimates the space freed, assuming deleted values have their file's average size."""
         deletes, file = self._deletes[place], self._files[place]
         value_bytes = file.size // max(1, file.entries)
         return deletes.tombstones * TOMBSTONE_BYTES + deletes.values * value_bytes
 
     def _place(self, key: bytes) -> int:
-        """The place of the file that has `key`, or else of the nearest file below it."""
+        """Returns the position of the file with `key`, or else of the nearest file below it."""
         return max(0, bisect_right(self._firsts, key) - 1)
 
     def _cut(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
-        """The parts of a range that belong to different files."""
+        """Splits a range at the boundaries between files."""
         cuts = self._firsts[self._place(start) + 1 : bisect_left(self._firsts, end)]
         return list(zip([start, *cuts], [*cuts, end], strict=True))
 

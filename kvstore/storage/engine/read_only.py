@@ -1,4 +1,4 @@
-"""Reads the data of a node that does not run, and leaves no trace on the disk."""
+"""Reads the data of a stopped node without changing anything on its disk."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ _LIBRARY_CONFIG: Final = "rocksdict-config.json"
 
 @contextmanager
 def open_read_only(path: str) -> Iterator[Engine]:
-    """The engine in the folder `path`, as of its last flush; it can only be read.
+    """Opens the engine in the directory `path` read-only, as of its last flush.
 
-    It is opened through links in a temporary folder, which takes whatever the library writes.
-    Raises what RocksEngine raises, and OSError.
+    The engine is opened through symbolic links in a temporary directory, which receives whatever
+    the library writes. Raises the errors of RocksEngine, and OSError.
     """
     with TemporaryDirectory(prefix="kvstore-") as scratch:
         for name in os.listdir(path):
@@ -49,37 +49,37 @@ class ReadOnlyFileSystem(SystemFileSystem):
     __slots__ = ()
 
     def open(self, path: str, *, create: bool = False) -> File:
-        """See FileSystem."""
+        """Opens `path` for reading. Raises OSError (EROFS) if asked to `create` it."""
         if create:
             _refuse(path)
         return SystemFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
 
     def remove(self, path: str) -> NoReturn:
-        """Raises OSError, as does every other change."""
+        """Raises OSError (EROFS) instead of removing the file."""
         _refuse(path)
 
     def make_folder(self, path: str) -> NoReturn:
-        """See `remove`."""
+        """Raises OSError (EROFS) instead of creating the directory."""
         _refuse(path)
 
     def remove_folder(self, path: str) -> NoReturn:
-        """See `remove`."""
+        """Raises OSError (EROFS) instead of removing the directory."""
         _refuse(path)
 
     def sync_folder(self, path: str) -> NoReturn:
-        """See `remove`."""
+        """Raises OSError (EROFS) instead of syncing the directory."""
         _refuse(path)
 
     def rename(self, source: str, target: str) -> NoReturn:
-        """Raises OSError."""
+        """Raises OSError (EROFS) instead of renaming the file."""
         _refuse(source)
 
     def lock(self, path: str, holder: bytes) -> NoReturn:
-        """Raises OSError: a lock file says who holds it."""
+        """Raises OSError (EROFS), because taking a lock writes its holder to the file."""
         _refuse(path)
 
     def is_locked(self, path: str) -> bool:
-        """Whether somebody holds the lock at `path` now; holds it itself only to find out."""
+        """Whether a process holds the lock at `path`. Takes a shared lock briefly to find out."""
         try:
             descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:

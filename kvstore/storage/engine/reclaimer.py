@@ -1,10 +1,10 @@
-"""Gives the space of deleted keys back to the disk, by compactions in a thread of its own.
+"""Reclaims the disk space of deleted keys, by compactions in a background thread.
 
 Compaction changes no key or value, so each node decides alone. The work is bounded in three ways:
 
-- A step compacts a few neighboring files, and is followed by a pause of its own length.
-- Steps that free much run within seconds. `garbage.py` says which steps these are.
-- Other steps take at most a hundredth of the time. So the space of every delete comes back.
+- A step compacts a few neighboring files, and is followed by a pause of the same length.
+- Profitable steps, as garbage.py defines them, run within seconds.
+- Other steps take at most 1% of the time, so the space of every delete is reclaimed eventually.
 """
 
 from __future__ import annotations
@@ -23,39 +23,39 @@ from kvstore.storage.engine.garbage import Deletes, Garbage, TableFile
 from kvstore.storage.engine.keys import is_data_key
 
 LOOK_S: Final = 5.0
-"""The least time between two looks for work."""
+"""The minimum time between checks for work."""
 PAUSE_S_MAX: Final = 30.0
-"""The most time between two looks for work."""
+"""The maximum time between checks for work."""
 STEP_BYTES: Final = 64 << 20
-"""About so much of what one step compacts may be live data."""
+"""The approximate limit on live data that one step rewrites."""
 UNPROFITABLE_PAUSE_S: Final = 10.0
-"""The least time between any step and a step that frees little."""
+"""The minimum time between any step and an unprofitable one."""
 
 _COUNT_S: Final = 1.0
-"""Deletes are counted so often, also during pauses."""
+"""The interval at which deletes are counted, even during pauses."""
 _COUNTED_AT_ONCE: Final = 2048
-"""Counting holds the GIL, so the event loop gets a turn after so many keys."""
+"""Counting holds the GIL, so the event loop gets a turn after this many keys."""
 _PAUSE_RATIO: Final = 10
 _UNPROFITABLE_PAUSE_RATIO: Final = 100
 _WAITING_MAX: Final = 1 << 19
-"""So many deleted keys wait to be counted. Beyond that, the oldest are left to RocksDB."""
+"""The limit on deleted keys that wait to be counted. Beyond it, the oldest are left to RocksDB."""
 _KEY_BYTES_MAX: Final = 256
-"""So much of a waiting key is kept: enough to find its file."""
+"""A waiting key is truncated to this length, which is enough to find its file."""
 
 _log = structlog.get_logger("kvstore.node")
 
 
 class Compactable(Protocol):
-    """What the reclaimer needs of an engine. The methods fail as those of Engine do."""
+    """What the reclaimer needs from an engine. The methods raise the errors of `Engine`."""
 
     def table_files(self) -> list[TableFile]:
-        """The files that hold the data now."""
+        """Returns the engine's current table files."""
 
     def compact(self, start: bytes, end: bytes) -> None:
-        """Rewrites the files with keys in the range, without deleted keys. Blocks until then."""
+        """Rewrites the files that overlap the range, without deleted keys. Blocks until done."""
 
     def ask_to_reopen(self) -> None:
-        """Has the next `flush` raise EngineStopped, so that the node opens the engine anew."""
+        """Makes the next `flush` raise EngineStopped, so that the node reopens the engine."""
 
 
 class Reclaimer:
@@ -80,7 +80,7 @@ class Reclaimer:
         self._worked_s = 0.0
         """The duration of the steps since the last long pause."""
         self._values_deleted = 0
-        """By this engine, since its last successful step."""
+        """The number of values deleted since the last successful step."""
         self._files_due_s = 0.0
         self._step_due_s = monotonic_s() + LOOK_S
         self._unprofitable_from_s = monotonic_s() + UNPROFITABLE_PAUSE_S
@@ -88,7 +88,7 @@ class Reclaimer:
         self._thread = Thread(target=self._run, name="kvstore-reclaim", daemon=True)
 
     def note(self, keys: Iterable[bytes], ranges: Iterable[tuple[bytes, bytes]]) -> None:
-        """Takes the keys and ranges that a write has deleted."""
+        """Queues the keys and ranges that a write has deleted, for counting."""
         self._keys.extend([key[:_KEY_BYTES_MAX] for key in keys])
         self._ranges.extend(ranges)
 
@@ -97,7 +97,7 @@ class Reclaimer:
         self._thread.start()
 
     def stop(self, interrupt: Callable[[], None]) -> None:
-        """Ends the thread. `interrupt` aborts a compaction that is under way."""
+        """Stops the thread. `interrupt` aborts a running compaction."""
         self._stopping.set()
         interrupt()
         self._thread.join()
@@ -159,9 +159,12 @@ class Reclaimer:
         return took_s
 
     def _is_worth_reopening(self) -> bool:
-        """After RocksDB has met a full disk, it refuses every compaction whose input is larger than
-        the free space, however small the output. Opening it anew ends that. Only many new deletes
-        justify it, so a node that cannot be helped does not restart again and again."""
+        """Whether to ask for the engine to be reopened after a failed compaction.
+
+        Once RocksDB has hit a full disk, it refuses every compaction whose input exceeds the free
+        space, however small the output, until it is reopened. Only many new deletes justify that,
+        so that a node that cannot be helped does not restart over and over.
+        """
         deleted_bytes = self._garbage.estimated_bytes(self._values_deleted)
         reserve = self._reserve_bytes
         return deleted_bytes >= reserve // 2 and self._free_bytes() < reserve + reserve // 4
@@ -178,5 +181,5 @@ class Reclaimer:
 
 
 def free_bytes_at(path: str) -> int:
-    """The free space of the disk that holds `path`."""
+    """Returns the free space on the disk that holds `path`."""
     return shutil.disk_usage(path).free

@@ -1,23 +1,28 @@
-"""The engine on RocksDB: the only importer of rocksdict.
+"""The RocksDB implementation of `Engine`, and the only module that imports rocksdict.
 
-The write-ahead log of RocksDB is off: the commit log has every write until `flush` made it durable
-here. A batch goes into one memtable as a whole, and memtables reach the disk in order. So a crash
+RocksDB's write-ahead log is off: the commit log keeps every write until `flush` has made it durable
+here. A batch goes into one memtable as a whole, and memtables reach the disk in order, so a crash
 always leaves a prefix of the batches.
 
-What to know of rocksdict 0.3.29: `write` and iterators hold the GIL, `get` of a list and `flush`
-release it; options of a column family are forgotten on reopen unless handed in again; options
-handed to a single call are built anew each time; an iterator ends at a damaged block as at the end
-of the data, and only `status()` tells the two apart; the iterators of a snapshot do not know of it
-(its point reads do), but any iterator shows what there was when it was made; an iterator does not
-keep the options alive in which its bound stands; `set_iterate_lower_bound` sets the upper bound.
+Pitfalls of rocksdict 0.3.29:
 
-On a full disk a flush or compaction fails, and from then on every write and flush fails with the
-same error. RocksDB looks every five seconds for room for a memtable, and recovers by a flush of its
-own. `flush` gets in its way meanwhile, and should come rarely.
+- `write` and iterators hold the GIL; `get` of a list and `flush` release it.
+- The options of a column family are lost on reopening unless they are passed again.
+- Options passed to a single call are rebuilt each time.
+- An iterator stops at a damaged block as it does at the end of the data. Only `status()` tells the
+  two apart.
+- A snapshot's iterators ignore the snapshot, though its point reads do not. However, every iterator
+  shows the data as of its creation.
+- An iterator does not keep alive the options that own its bound.
+- `set_iterate_lower_bound` sets the upper bound.
 
-From all else, such as a quota or too many open files, RocksDB does not recover by itself. Its data
-in memory can still be read, and are in the commit log. So writes are refused as on a full disk, and
-EngineStopped asks for the engine to be opened anew once it would find room.
+On a full disk a flush or compaction fails, and every later write and flush fails with the same
+error. RocksDB checks every five seconds whether a memtable would fit, and then recovers with a
+flush of its own. Calls to `flush` interfere with that, and should be rare meanwhile.
+
+RocksDB does not recover automatically from other shortages, such as a quota or too many open files.
+Its data in memory remains readable, and is also in the commit log. So writes are refused as on a
+full disk, and once the shortage is over, EngineStopped asks for the engine to be reopened.
 """
 
 from __future__ import annotations
@@ -65,19 +70,22 @@ from kvstore.storage.engine.rocks_errors import Recovery, opening_error, operati
 from kvstore.storage.engine.rocks_pages import PageReader
 
 FLUSH_BYTES: Final = 32 << 20
-"""Four flushes are merged at once into all of a level that they touch, be they large or small."""
+"""The size of a flush. Every four flushes, large or small, are merged into all the files of the
+next level that they overlap.
+"""
 MEMTABLES_PER_FLUSH: Final = 4
-"""An insert into a small memtable misses the processor's cache less often, and takes half the time.
-Each further one costs reads another look."""
+"""Inserts into a small memtable have fewer CPU cache misses, and take half the time. Each
+additional memtable costs reads another lookup.
+"""
 MEMTABLE_BYTES: Final = FLUSH_BYTES // MEMTABLES_PER_FLUSH
 MEMTABLES_MAX: Final = 3 * MEMTABLES_PER_FLUSH
 BLOCK_CACHE_BYTES: Final = 32 << 20
 
 _VIEW_PARTS_MAX: Final = 16
 _DELETED_MAX: Final = 2048
-"""After so many deletes the engine looks for runs of tombstones, which takes a few milliseconds."""
+"""After this many deletes the engine looks for runs of tombstones, which takes a few ms."""
 _DELETED_MIN: Final = 16
-"""It looks in the partitions that had at least so many of these deletes."""
+"""Only partitions with at least this many of those deletes are searched."""
 _FOLDER_MODE: Final = 0o700
 _BLOOM_BITS_PER_KEY: Final = 10
 _METADATA_BLOCK_BYTES: Final = 4096
@@ -94,7 +102,7 @@ _MANIFEST_BYTES_MAX: Final = 16 << 20
 
 
 class RocksBatch:
-    """See WriteBatch. `put` is the native method where possible: a batch is on the hot path."""
+    """Implements `WriteBatch`. `put` is the native method where possible, as this is a hot path."""
 
     __slots__ = ("deleted_keys", "deleted_ranges", "native", "put", "put_keys")
 
@@ -110,12 +118,12 @@ class RocksBatch:
             self.put = _listing(native.put, self.put_keys.append)
 
     def delete(self, key: bytes, /) -> None:
-        """See WriteBatch."""
+        """Removes `key` if it exists, and lists it for the reclaimer."""
         self.native.delete(key)
         self.deleted_keys.append(key)
 
     def delete_range(self, start: bytes, end: bytes, /) -> None:
-        """See WriteBatch."""
+        """Removes every key in start ≤ key < end; raises ValueError if start > end."""
         if start > end:
             raise ValueError(f"range {start!r} to {end!r} ends before it starts")
         self.native.delete_range(start, end)
@@ -125,7 +133,7 @@ class RocksBatch:
         return len(self.native)
 
     def size_in_bytes(self) -> int:
-        """See WriteBatch."""
+        """Returns the approximate memory that the changes take."""
         return self.native.size_in_bytes()
 
 
@@ -140,9 +148,9 @@ def _listing(
 
 
 class RocksView:
-    """See EngineView: iterators, which RocksDB keeps as of the moment in which they were made.
+    """Implements `EngineView` with iterators, each of which shows the data as of its creation.
 
-    There is one for each of the `parts` of the range. No keys are between the parts.
+    There is one iterator for each of the `parts` of the range. The gaps between parts have no keys.
     """
 
     def __init__(
@@ -150,7 +158,7 @@ class RocksView:
     ) -> None:
         self._engine = engine
         self._parts = parts
-        # They have to live as long as the iterators: they own the bounds.
+        # The options own the bounds, so they must live as long as the iterators.
         self._options = [_range_options(end) for _, end in parts]
         self._iterators: list[RdictIter] | None = [database.iter(each) for each in self._options]
 
@@ -164,7 +172,7 @@ class RocksView:
         keys_only: bool = False,
         reverse: bool = False,
     ) -> EnginePage:
-        """See EngineView."""
+        """Implements `EngineView.scan`: reads one page across the parts of the view."""
         if self._engine.is_closed or self._iterators is None:
             raise InvariantViolation("a view was used after it or its engine was closed")
         reader = PageReader(limit=limit, bytes_max=bytes_max, keys_only=keys_only, reverse=reverse)
@@ -180,21 +188,21 @@ class RocksView:
         return reader.page
 
     def close(self) -> None:
-        """See EngineView."""
+        """Releases the iterators. Idempotent."""
         self._iterators = None
 
 
 class RocksEngine:
-    """See Engine. `path` is a folder that holds nothing else; it is made where it is missing.
+    """Implements `Engine` on RocksDB in the dedicated directory `path`, created if missing.
 
-    With `read_only` nothing is written to the engine's own files, and `write` raises OSError; but
-    rocksdict rewrites its configuration beside them (`read_only.open_read_only` copes).
+    With `read_only`, the engine's own files are never written, and `write` raises OSError.
+    rocksdict still rewrites its configuration file, which `read_only.open_read_only` avoids.
 
-    With `reserve_bytes`, the free space that the node keeps on the disk, a thread gives back the
+    With `reserve_bytes`, the free space that the node keeps on the disk, a thread reclaims the
     space of deleted keys until the engine is closed.
 
-    Opening raises ConfigurationError when the folder is in use or cannot be read by this version,
-    and CorruptionError when its files are damaged.
+    Opening raises ConfigurationError if the directory is in use or this release cannot read it, and
+    CorruptionError if its files are damaged.
     """
 
     def __init__(
@@ -204,7 +212,7 @@ class RocksEngine:
         self._closed = False
         self._wants_reopening = False
         self._recovery = Recovery(path, FLUSH_BYTES, _write_table)
-        # An engine is open as long as there is an iterator.
+        # RocksDB stays open as long as any iterator exists.
         self._views: WeakSet[RocksView] = WeakSet()
         options = _options()
         access = AccessType.read_only() if read_only else AccessType.read_write()
@@ -217,17 +225,17 @@ class RocksEngine:
         write_options = WriteOptions()
         # The stub has a method where there is a property.
         write_options.disable_wal = True  # type: ignore[method-assign, assignment]
-        # A stalled write holds the GIL, and with it the event loop and its heartbeats: it is
-        # refused instead, and made again later.
+        # A stalled write would hold the GIL, and so block the event loop and its heartbeats. It is
+        # refused instead, and retried later.
         write_options.no_slowdown = True
         database.set_write_options(write_options)
         self._database = database
-        # The stub says what get gives for one key; for a list of keys it is a list.
+        # The stub describes get for one key; for a list of keys it returns a list.
         self._get: Callable[[list[bytes]], list[bytes | None]] = database.get  # type: ignore[assignment]
         self._write: Callable[[NativeBatch], None] = database.write
         self._empty = EmptyRanges()
         self._compacted: deque[tuple[bytes, bytes]] = deque(maxlen=RANGES_MAX)
-        """Ranges that have lost their tombstones since the last scan. Jumps gain nothing there."""
+        """Ranges compacted since the last scan. They have no tombstones left to jump over."""
         self._deleted: list[bytes] = []
         """The keys that were deleted since the last `_find_tombstones`."""
         self._reclaimer: Reclaimer | None = None
@@ -236,7 +244,7 @@ class RocksEngine:
             self._reclaimer.start()
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        """See Engine."""
+        """Returns the value of each of `keys`, or None if it is missing."""
         try:
             return self._get(keys)
         except Exception as problem:
@@ -252,7 +260,7 @@ class RocksEngine:
         keys_only: bool = False,
         reverse: bool = False,
     ) -> EnginePage:
-        """See Engine."""
+        """Implements `Engine.scan`: reads one page, jumping over known runs of tombstones."""
         reader = PageReader(limit=limit, bytes_max=bytes_max, keys_only=keys_only, reverse=reverse)
         try:
             self._read(reader, start, end)
@@ -276,7 +284,7 @@ class RocksEngine:
         yield self._database.iter(options)
 
     def view(self, start: bytes, end: bytes) -> RocksView:
-        """See Engine."""
+        """Opens a point-in-time view of start ≤ key < end, without the known empty ranges."""
         # A view cannot record the tombstones that it meets, so scans look for those at its ends.
         with contextlib.suppress(CorruptionError):  # the view raises it when it gets that far
             self.scan(start, end, limit=1, bytes_max=0, keys_only=True)
@@ -289,11 +297,11 @@ class RocksEngine:
         return view
 
     def new_batch(self) -> RocksBatch:
-        """See Engine."""
+        """Returns an empty batch, which lists its puts if they may split empty ranges."""
         return RocksBatch(lists_puts=len(self._empty) > 0)
 
     def write(self, batch: WriteBatch) -> None:
-        """See Engine."""
+        """Writes `batch` atomically, and updates the tracking of tombstones and garbage."""
         if not isinstance(batch, RocksBatch):
             raise TypeError("a batch is written by the engine that made it")
         if batch.put_keys is not None:
@@ -311,8 +319,10 @@ class RocksEngine:
             self._find_tombstones()
 
     def _find_tombstones(self) -> None:
-        """Scans where many keys were just deleted. The runs of tombstones are then recorded piece
-        by piece, and the first reader after a large deletion does not have to walk over all."""
+        """Scans where many keys were just deleted, to record the runs of tombstones early.
+
+        This spares the first reader after a large deletion from walking over all of them.
+        """
         deleted, self._deleted = sorted(filter(is_data_key, self._deleted)), []
         for prefix, group in groupby(deleted, section_of):
             keys = list(group)
@@ -323,7 +333,7 @@ class RocksEngine:
                     )
 
     def flush(self) -> None:
-        """See Engine."""
+        """Makes all earlier writes durable. Raises EngineStopped after `ask_to_reopen`."""
         try:
             self._database.flush()
         except Exception as problem:
@@ -335,11 +345,11 @@ class RocksEngine:
             )
 
     def ask_to_reopen(self) -> None:
-        """See Compactable."""
+        """Makes the next `flush` raise EngineStopped, so that the node reopens the engine."""
         self._wants_reopening = True
 
     def table_files(self) -> list[TableFile]:
-        """See Compactable."""
+        """Returns RocksDB's live SST files."""
         return [
             TableFile(
                 level=file["level"],
@@ -353,10 +363,10 @@ class RocksEngine:
         ]
 
     def compact(self, start: bytes, end: bytes) -> None:
-        """See Compactable. May run in another thread, like `flush`."""
+        """Flushes, and compacts the range. Blocks, and may run in another thread, like `flush`."""
         options = CompactOptions()
         options.set_exclusive_manual_compaction(False)
-        # Otherwise a file that is moved to the deepest level as it is keeps its tombstones.
+        # Otherwise a file that is moved unchanged to the deepest level keeps its tombstones.
         options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
         self._wants_reopening = False
         errors = self.number("background-errors")
@@ -367,11 +377,11 @@ class RocksEngine:
         self._compacted.append((start, end))
 
     def approximate_bytes(self) -> int:
-        """See Engine."""
+        """Returns the size of the live SST files and the memtables."""
         return self.number("live-sst-files-size") + self.number("cur-size-all-mem-tables")
 
     def close(self) -> None:
-        """See Engine."""
+        """Stops the reclaimer, and closes all views and the database. Idempotent."""
         if not self._closed:
             self._closed = True
             if self._reclaimer is not None:
@@ -382,9 +392,9 @@ class RocksEngine:
                 self._database.close()
             except Exception as problem:
                 error = self.error(problem)
-                # It tries to flush, which is not promised: the commit log has it all. Nor is it
-                # news that the engine is damaged: compactions have failed, and so does every write.
-                # Once the reclaimer is interrupted, RocksDB refuses that flush, too.
+                # Closing tries to flush, which may fail harmlessly: the commit log has everything.
+                # Corruption is not news either, as compactions and writes already fail. RocksDB
+                # also refuses this flush once the reclaimer has been interrupted.
                 is_expected = isinstance(error, (ResourceExhausted, CorruptionError))
                 if not is_expected and "Shutdown in progress" not in str(problem):
                     raise error from problem
@@ -395,14 +405,14 @@ class RocksEngine:
         return self._closed
 
     def number(self, name: str, /) -> int:
-        """See Engine."""
+        """Returns the integer property rocksdb.NAME; 0 if there is none."""
         try:
             return self._database.property_int_value(f"rocksdb.{name}") or 0
         except Exception as problem:
             raise self.error(problem) from problem
 
     def _write_error(self, problem: Exception) -> Exception:
-        """As `error`, for what RocksDB met when it last wrote."""
+        """Translates a write error like `error`, but to EngineStopped if reopening would help."""
         error = self.error(problem)
         if isinstance(error, ResourceExhausted) and self._recovery.is_over(str(problem)):
             return EngineStopped(
@@ -412,7 +422,7 @@ class RocksEngine:
         return error
 
     def error(self, problem: Exception) -> Exception:
-        """The exception to raise for one out of rocksdict, whose text alone tells its kind."""
+        """Translates an exception from rocksdict, whose kind shows only in its text."""
         message = str(problem)
         if isinstance(problem, DbClosedError):
             return InvariantViolation("the engine was used after it was closed")
@@ -431,8 +441,10 @@ def _write_table(path: str) -> None:
 
 
 def _close_to_others(path: str) -> None:
-    """Makes the folder if it is missing, and closes it to other users: RocksDB lets everybody read
-    its files. Leaves a folder of another user as it is."""
+    """Creates the directory if needed, and makes it private: RocksDB's files are world-readable.
+
+    Leaves a directory that belongs to another user unchanged.
+    """
     os.makedirs(path, _FOLDER_MODE, exist_ok=True)
     with contextlib.suppress(PermissionError):
         os.chmod(path, _FOLDER_MODE)
@@ -442,7 +454,8 @@ def _range_options(end: bytes | None, skipped_max: int = 0) -> ReadOptions:
     options = ReadOptions()
     options.set_max_skippable_internal_keys(skipped_max)
     if end is not None:
-        # Not only a comparison saved: without it, the iterator walks on through deleted keys.
+        # This saves more than a comparison: without a bound, the iterator walks on through deleted
+        # keys.
         options.set_iterate_upper_bound(end)
     return options
 
@@ -458,15 +471,15 @@ def _options() -> Options:
 
 
 def _bound_memory(options: Options) -> None:
-    """At most MEMTABLES_MAX × MEMTABLE_BYTES + BLOCK_CACHE_BYTES, and what open files take."""
+    """Limits memory to MEMTABLES_MAX × MEMTABLE_BYTES + BLOCK_CACHE_BYTES, plus open files."""
     table = BlockBasedOptions()
     table.set_block_cache(Cache(BLOCK_CACHE_BYTES))
-    # Inside the cache, or they would grow with the data, outside any bound.
+    # Keep index and filter blocks in the cache, or they would grow with the data, unbounded.
     table.set_cache_index_and_filter_blocks(True)
     table.set_pin_l0_filter_and_index_blocks_in_cache(True)
     table.set_bloom_filter(_BLOOM_BITS_PER_KEY, False)
-    # In parts, and not whole: those of one file are larger than a data block by a hundred times,
-    # and the cache is cut into shards of half a MiB, out of which they would push each other.
+    # Partition them: a file's whole index and filter are a hundred times a data block's size, and
+    # would evict each other from the cache's shards of half a MiB.
     table.set_index_type(BlockBasedIndexType.two_level_index_search())
     table.set_partition_filters(True)
     table.set_metadata_block_size(_METADATA_BLOCK_BYTES)
@@ -474,23 +487,23 @@ def _bound_memory(options: Options) -> None:
     table.set_data_block_index_type(DataBlockIndexType.binary_and_hash())
     options.set_block_based_table_factory(table)
     options.set_write_buffer_size(MEMTABLE_BYTES)
-    # A memtable counts a block at once, which the node reports as data.
+    # A memtable counts a whole arena block at once, and the node reports that as data.
     options.set_arena_block_size(_ARENA_BLOCK_BYTES)
     options.set_max_write_buffer_number(MEMTABLES_MAX)
     options.set_min_write_buffer_number_to_merge(MEMTABLES_PER_FLUSH)
-    # One write of large values can fill a memtable many times over: it does not wait for others.
+    # One write of large values can overfill a memtable many times: flush it without waiting.
     options.set_db_write_buffer_size(FLUSH_BYTES)
-    # Before each write comes a read that mostly finds nothing in the memtables.
+    # Each write is preceded by a read that mostly finds nothing in the memtables.
     options.set_memtable_prefix_bloom_ratio(_MEMTABLE_BLOOM_RATIO)
     options.set_memtable_whole_key_filtering(True)
     options.set_max_open_files(_OPEN_FILES_MAX)
 
 
 def _bound_stalls(options: Options) -> None:
-    """A write that would stall is refused (`no_slowdown`), and the round has to be repeated.
+    """Makes write stalls rare, since a stalled write is refused (`no_slowdown`) and repeated.
 
-    So the triggers are far above what compaction reaches when it keeps up at all. Writes are then
-    refused only while all memtables are full, until one is flushed.
+    The triggers are far above the levels that compaction reaches if it keeps up at all. Writes are
+    then refused only while all memtables are full, until one is flushed.
     """
     options.set_max_background_jobs(2)
     options.set_level_zero_slowdown_writes_trigger(_LEVEL0_SLOWDOWN_FILES)
@@ -502,7 +515,7 @@ def _bound_files(options: Options) -> None:
     options.set_level_compaction_dynamic_level_bytes(True)
     options.set_target_file_size_base(_TABLE_FILE_BYTES)
     options.set_max_bytes_for_level_base(_LEVEL_BASE_BYTES)
-    # Written back bit by bit, so that the commit log's sync does not wait behind a whole file.
+    # Sync files incrementally, so that the commit log's sync does not wait behind a whole file.
     options.set_bytes_per_sync(1 << 20)
     options.set_max_manifest_file_size(_MANIFEST_BYTES_MAX)
     options.set_max_log_file_size(_INFO_LOG_BYTES_MAX)

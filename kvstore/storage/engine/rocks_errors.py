@@ -1,4 +1,4 @@
-"""Tells by the text of RocksDB's errors what they mean: it holds the system's own words."""
+"""Classifies RocksDB's errors by their text, which includes the operating system's message."""
 
 from __future__ import annotations
 
@@ -14,25 +14,25 @@ from kvstore.system.file_errors import advice, number_in, refusal
 from kvstore.system.real import SystemFileSystem
 
 _RECOVERS_FROM: Final = frozenset({0, errno.ENOSPC})
-"""Error numbers; 0: it only cannot keep up."""
+"""The error numbers that RocksDB recovers from automatically. 0 stands for a write stall."""
 _REFUSALS_PER_LOOK: Final = 100
-"""A refused write is repeated with every tick, so the node looks for room every few seconds."""
+"""A refused write is retried every tick, so this checks for space every few seconds."""
 
 _log = structlog.get_logger("kvstore.node")
 
 
 class Recovery:
-    """Tells when an engine that refuses writes would take them again if it were opened anew."""
+    """Detects when an engine that refuses writes would accept them again if it were reopened."""
 
     def __init__(self, path: str, table_bytes: int, write_table: Callable[[str], None]) -> None:
-        """The engine needs room for `table_bytes`; `write_table` writes a small table, too."""
+        """The probe allocates `table_bytes`, and calls `write_table` to write a small table."""
         self._path = path
         self._table_bytes = table_bytes
         self._write_table = write_table
         self._refusals = 0
 
     def is_over(self, message: str) -> bool:
-        """Notes another write that was refused with `message`."""
+        """Counts a write that was refused with `message`; returns whether to reopen now."""
         if number_in(message) in _RECOVERS_FROM:
             return False
         self._refusals += 1
@@ -54,7 +54,7 @@ class Recovery:
 
 @contextlib.contextmanager
 def _removed(files: SystemFileSystem, path: str) -> Iterator[None]:
-    """For what makes a file at `path` that nobody needs."""
+    """Removes the temporary file at `path` on exit."""
     try:
         yield
     finally:
@@ -63,7 +63,7 @@ def _removed(files: SystemFileSystem, path: str) -> Iterator[None]:
 
 
 def operating_error(path: str, message: str) -> KVStoreError | OSError:
-    """The exception to raise for an error that an open engine in `path` has met."""
+    """Returns the exception to raise for an error of the open engine in `path`."""
     if "Space limit reached" in message:
         return ResourceExhausted(f"the disk under {path} is full: {message}")
     if "Write stall" in message:
@@ -77,7 +77,7 @@ def operating_error(path: str, message: str) -> KVStoreError | OSError:
 
 
 def opening_error(path: str, problem: Exception) -> KVStoreError:
-    """The exception to raise where the engine in `path` cannot be opened."""
+    """Returns the exception to raise if the engine in `path` cannot be opened."""
     message = str(problem)
     lower = message.lower()
     if "lock hold by current process" in lower or "while lock file" in lower:
@@ -88,7 +88,7 @@ def opening_error(path: str, problem: Exception) -> KVStoreError:
         return ConfigurationError(
             f"{path} was written by another version, which this one cannot read: {message}"
         )
-    if "corruption" in lower or "no such file" in lower:  # one that its manifest names
+    if "corruption" in lower or "no such file" in lower:  # a file in the manifest
         return CorruptionError(
             f"the engine in {path} is damaged; this node's data must be rebuilt from its peers: "
             f"{message}"

@@ -1,8 +1,7 @@
 """Reads pages from RocksDB's iterators, and avoids long runs of tombstones.
 
-A scan uses iterators that give up after SKIPPED_MAX tombstones in a row. When one gives up, the
-scan finds the end of the run, records it (`empty_ranges.py`), and goes on behind it. Later scans
-jump over the run.
+A scan uses iterators that give up after SKIPPED_MAX consecutive tombstones. The scan then finds the
+end of the run, records it (empty_ranges.py), and continues after it. Later scans jump over the run.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from kvstore.storage.engine.empty_ranges import EmptyRanges
 from kvstore.storage.engine.engine import EnginePage
 
 SKIPPED_MAX: Final = 128
-"""Passing so many tombstones takes about as long as a jump, which needs another iterator."""
+"""Skipping this many tombstones takes about as long as a jump, which needs a new iterator."""
 
 
 class RocksIterator(Protocol):
@@ -31,27 +30,28 @@ class RocksIterator(Protocol):
         """Goes to the last key below the iterator's bound."""
 
     def next(self) -> None:
-        """Goes one key up."""
+        """Moves to the next key."""
 
     def prev(self) -> None:
-        """Goes one key down."""
+        """Moves to the previous key."""
 
     def valid(self) -> bool:
-        """Whether the iterator stands at a key."""
+        """Whether the iterator is positioned at a key."""
 
     def key(self) -> bytes:
-        """The key at which the iterator stands."""
+        """Returns the current key."""
 
     def value(self) -> bytes:
-        """The value of that key."""
+        """Returns the current value."""
 
     def status(self) -> None:
-        """Raises if the iterator has stopped for another reason than the end of the keys."""
+        """Raises if the iterator has stopped for any reason other than the end of the keys."""
 
 
 OpenIterator = Callable[[bytes, int], AbstractContextManager[RocksIterator]]
-"""Opens an iterator over the keys below a bound. It gives up after the given number of tombstones
-in a row; 0: never."""
+"""Opens an iterator over the keys below a bound. It gives up after the given number of consecutive
+tombstones, or never if that is 0.
+"""
 
 
 class PageReader:
@@ -122,7 +122,7 @@ class PageReader:
             start, end = (start, high) if reverse else (low, end)
 
     def _read_part(self, open_iterator: OpenIterator, start: bytes, end: bytes) -> bool:
-        """Returns False if the iterator gave up among tombstones."""
+        """Adds the keys of a range; returns False if the iterator gave up among tombstones."""
         with open_iterator(end, SKIPPED_MAX) as iterator:
             try:
                 self.read(iterator, start)
@@ -136,7 +136,7 @@ class PageReader:
 def _record_tombstones(
     empty: EmptyRanges, iterator: RocksIterator, start: bytes, end: bytes, *, at_both_ends: bool
 ) -> None:
-    """Records what lies before the first key of a range and, `at_both_ends`, behind its last."""
+    """Records the empty run before a range's first key and, if `at_both_ends`, after its last."""
     iterator.seek(start)
     iterator.status()
     if not iterator.valid():
@@ -152,8 +152,10 @@ def _record_tombstones(
 def _seek_first(
     iterator: RocksIterator, start: bytes, end: bytes | None
 ) -> tuple[bool, bytes | None]:
-    """Goes to the first key of the range. Returns whether there is one, and the last key; None: the
-    iterator ends there by itself."""
+    """Seeks to the first key of the range; returns whether there is one, and the last key.
+
+    The last key is None if the iterator's own bound ends the range.
+    """
     final = None
     if end is not None:
         final = _key_before(iterator, end)
@@ -166,8 +168,10 @@ def _seek_first(
 def _seek_last(
     iterator: RocksIterator, start: bytes, end: bytes | None
 ) -> tuple[bool, bytes | None]:
-    """Goes to the last key of the range. Returns whether there is one, and the first key: a step
-    below it may lead through any number of deleted keys."""
+    """Seeks to the last key of the range; returns whether there is one, and the first key.
+
+    The caller must stop at the first key: one step further may cross any number of tombstones.
+    """
     iterator.seek(start)
     final = iterator.key() if iterator.valid() else None
     if final is None or (end is not None and final >= end):
@@ -177,7 +181,7 @@ def _seek_last(
 
 
 def _key_before(iterator: RocksIterator, end: bytes | None) -> bytes | None:
-    """The last key before `end`, to which it goes; None where there is none."""
+    """Seeks to the last key before `end`, and returns it; None if there is none."""
     if end is None:
         iterator.seek_to_last()
     else:

@@ -1,20 +1,20 @@
-"""Keys that expire, in the order in which they do; and what readers find of them.
+"""The index of keys by expiry time, and the filters that hide expired keys from readers.
 
 ```
 key      section prefix | u64 expiry ms, big-endian | the user's key          value: empty
 ```
 
-Each partition has its own clock, in milliseconds, which stands in its log. The leader lets it run
-by the node's monotonic clock, from the time in the last entry. It puts the time into entries that
-begin or end a lifetime. So the clock never goes back, and no wall clock is asked. While a partition
-has no leader, its clock stands still: keys live longer then, never shorter.
+Each partition has its own clock, in milliseconds, which is recorded in its log. The leader advances
+it from the last logged time by the node's monotonic clock, and puts the time into entries that set
+a TTL or expire a key. So the clock never goes back, and no wall clock is used. While a partition
+has no leader its clock stands still, so keys may live longer than their TTL, but never shorter.
 
-A key that a transaction over several partitions holds lives until that is over.
+A key that a multi-partition transaction holds does not expire until the intent is resolved.
 
-Readers find no key whose time is over by that clock. It stands in the log, so what one replica
-hides, no other one shows later. An entry of the log removes the key, sooner or later. Until then
-the writes that are applied find it, on every replica alike. So a leader ends the keys that a write
-looks at before it proposes the write (kvstore/replica/expiry.py).
+Readers never see a key that has expired by this clock. Since the clock is in the log, no replica
+later shows a key that another has hidden. A log entry eventually removes the key. Until then,
+applied writes still see it, on every replica alike, so a leader expires the keys that a write
+depends on before it proposes the write (replica/expiry.py).
 """
 
 from __future__ import annotations
@@ -35,42 +35,42 @@ _PAGE_BYTES: Final = 1 << 20
 
 
 def expiry_key(prefix: bytes, expiry_ms: int, key: bytes) -> bytes:
-    """The engine key of the record that says that `key` expires then; `prefix` is the section's."""
+    """Returns the engine key of the index entry for `key`. `prefix` is the section prefix."""
     return prefix + _EXPIRY.pack(expiry_ms) + key
 
 
 class ExpiryIndex:
-    """Which keys of one partition expire next."""
+    """The keys of one partition that have a TTL, in order of expiry."""
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         self._engine = engine
         self.prefix = section_prefix(group, generation, Section.EXPIRY)
         self._end = section_end(group, generation, Section.EXPIRY)
         self._next_ms: int | None = None
-        """No key expires before; None: not known."""
+        """A lower bound on the next expiry time; None if not known."""
 
     @property
     def is_empty(self) -> bool:
-        """Whether no key is to end."""
+        """Whether no key has a TTL."""
         if self._next_ms is None:
             self._next_ms = self._first_ms()
         return self._next_ms == NEVER_MS
 
     def may_be_due(self, clock_ms: int) -> bool:
-        """Whether there may be keys that end at `clock_ms` or before. Reads nothing, as a rule."""
+        """Whether a key may expire at or before `clock_ms`. Usually needs no read."""
         if self._next_ms is None:
             self._next_ms = self._first_ms()
         return self._next_ms <= clock_ms
 
     def note(self, expiry_ms: int) -> None:
-        """A key was given this expiry, and the engine took it."""
+        """Notes an expiry time that has just been written to the engine."""
         if self._next_ms is not None and expiry_ms < self._next_ms:
             self._next_ms = expiry_ms
 
     def due(self, clock_ms: int, limit: int) -> list[tuple[bytes, int]]:
-        """The first keys, `limit` at most, that end at `clock_ms` or before, each with its expiry.
+        """Returns up to `limit` keys that expire by `clock_ms`, earliest first, with their times.
 
-        Reads the engine only where there may be such keys.
+        Reads the engine only if there may be such keys.
         """
         if not self.may_be_due(clock_ms):
             return []
@@ -101,8 +101,10 @@ class ExpiryIndex:
 def living_records(
     keys: Sequence[bytes], records: Sequence[bytes | None], clock_ms: int, held: Container[bytes]
 ) -> list[bytes | None]:
-    """The first `records` of `keys`, with None for those whose lifetime is over at `clock_ms`. The
-    lifetimes of `held` keys go on."""
+    """Returns `records` with None for those that have expired at `clock_ms`.
+
+    `records` may cover only the first `keys`. Keys that are `held` do not expire.
+    """
     return [
         None if record is None or (is_over(record, clock_ms) and keys[at] not in held) else record
         for at, record in enumerate(records)
@@ -110,8 +112,10 @@ def living_records(
 
 
 def living_part(page: EnginePage, clock_ms: int, cut: int, held: Container[bytes]) -> EnginePage:
-    """`page`, which has values, without the keys whose lifetime is over at `clock_ms`. Users' keys
-    follow the first `cut` bytes there. The lifetimes of `held` keys go on."""
+    """Returns `page`, which must have values, without the keys that have expired at `clock_ms`.
+
+    `cut` is the length of the prefix before each user key. Keys that are `held` do not expire.
+    """
     places = [
         at
         for at, record in enumerate(page.values)

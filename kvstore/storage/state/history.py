@@ -1,13 +1,13 @@
-"""The history of a partition: the events of its latest log entries, for the change stream.
+"""The history of a partition: the events of its latest log entries, for watches.
 
 ```
 section prefix                                                  the head (codec/history.py)
 section prefix | u64 revision | u64 bytes, big-endian           the events of one log entry
 ```
 
-`revision` is the last one of the entry, and `bytes` counts all events before it. Apply
-writes both, so the history is the same on all replicas, and travels with the partition. Leaders
-decide how far it goes back (kvstore/replica/watch/history.py), by entries of the log.
+`revision` is the entry's last revision, and `bytes` is the size of all events before it. Apply
+writes both kinds of record, so the history is the same on all replicas and is part of snapshots.
+Leaders decide through log entries how far back it goes (replica/watch/history.py).
 """
 
 from __future__ import annotations
@@ -24,12 +24,11 @@ from kvstore.storage.engine.engine import Engine, WriteBatch
 from kvstore.storage.engine.keys import Section, section_end, section_prefix
 
 RECORDS_MAX = 4096
-"""One read gives so many records. Simulation changes it, so it is not Final."""
+"""The limit on records per read. Not Final, because the simulation changes it."""
 LATEST_BYTES_MAX: Final = 64 << 10
-"""The events of the last round are remembered if they take no more: whoever watches reads them
-next."""
+"""The last round's events are cached up to this size, since watchers will read them next."""
 POINTS_MAX: Final = 256
-"""No more are noted. Leaders trim long before."""
+"""The limit on trim points. Leaders trim the history long before it is reached."""
 
 _REVISION: Final = Struct(">Q")
 _PLACE: Final = Struct(">QQ")
@@ -37,21 +36,21 @@ _PLACE: Final = Struct(">QQ")
 
 @dataclass(frozen=True, slots=True)
 class HistoryPage:
-    """Some events in order, and how far that is all."""
+    """Consecutive events, and the revision up to which they are complete."""
 
     records: list[bytes]
-    """The events of one log entry each (codec/events.py). The first may have earlier ones, too."""
+    """One item per log entry (codec/events.py). The first may include earlier events too."""
     through: int
-    """With these the reader has all events up to this revision that were applied here."""
+    """With these records, the reader has all locally applied events up to this revision."""
     more: bool
-    """Whether later ones follow."""
+    """Whether later events follow."""
 
 
 class History:
-    """The history as of the last entry that the engine has."""
+    """A partition's stored events, as of the last applied entry."""
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
-        """Reads the head; raises CorruptionError where that makes no sense."""
+        """Reads the head record; raises CorruptionError if it is invalid."""
         self._engine = engine
         self.prefix: Final = section_prefix(group, generation, Section.EVENTS)
         self.end: Final = section_end(group, generation, Section.EVENTS)
@@ -61,21 +60,21 @@ class History:
         except CodecError as problem:
             raise CorruptionError(f"the history of group {group} is unreadable") from problem
         self.bytes = self._bytes()
-        """Of all events that were ever kept without a break; those that went are counted, too."""
+        """The size of all events since recording last started, including trimmed ones."""
         self._latest: list[tuple[int, bytes]] = []
-        """The last records, each with its revision."""
+        """The cached latest records, each with its revision."""
         self._latest_after = 0
-        """They are all that is later than this revision."""
+        """The cache has all records after this revision."""
 
     @property
     def since(self) -> int | None:
-        """The events of later revisions are kept; None: none are."""
+        """The revision after which events are kept; None if there is no history."""
         return None if self.head is None else self.head.since
 
     def read(self, after: int, bytes_max: int) -> HistoryPage:
-        """The first events of revisions later than `after`: so many bytes, but one record at least.
+        """Returns the events after revision `after`, up to `bytes_max` but at least one record.
 
-        Raises HistoryGone where some of them are not kept.
+        Raises HistoryGone if some of them are not kept.
         """
         since = self.since
         if since is None or after < since:
@@ -93,7 +92,7 @@ class History:
         return HistoryPage(page.values, through, page.more)
 
     def commit(self, changes: HistoryChanges) -> None:
-        """The engine took `changes`."""
+        """Adopts `changes` after the engine write has succeeded."""
         added = changes.bytes - self.bytes
         self.head, self.bytes = changes.head, changes.bytes
         if changes.added:
@@ -110,7 +109,7 @@ class History:
         return self._place(last.keys[0])[1] + len(last.values[0])
 
     def _place(self, key: bytes) -> tuple[int, int]:
-        """Revision and bytes of the record under `key`."""
+        """Decodes the revision and the byte offset from a record's key."""
         if len(key) != len(self.prefix) + _PLACE.size:
             raise CorruptionError(f"the events under engine key {key!r} are unreadable")
         revision, before = _PLACE.unpack_from(key, len(self.prefix))
@@ -118,7 +117,7 @@ class History:
 
 
 class HistoryChanges:
-    """What one round does to a history. The engine takes all of it or nothing."""
+    """One round's changes to a history, which are written atomically with the round's batch."""
 
     __slots__ = ("_batch", "_end", "_prefix", "added", "added_after", "bytes", "head")
 
@@ -127,15 +126,15 @@ class HistoryChanges:
         self._prefix = history.prefix
         self._end = history.end
         self.head = history.head
-        """None: no events are kept."""
+        """None if no events are kept."""
         self.bytes = history.bytes
         self.added: list[tuple[int, bytes]] = []
         """The new records, each with its revision."""
         self.added_after = 0
-        """The revision before the first of them."""
+        """The revision before the first new record."""
 
     def add(self, before: int, revision: int, events: bytes) -> None:
-        """Keeps the events of an entry, from after `before` up to `revision`."""
+        """Stores the events of one entry, whose revisions are in (before, revision]."""
         if not self.added:
             self.added_after = before
         self.added.append((revision, events))
@@ -143,7 +142,7 @@ class HistoryChanges:
         self.bytes += len(events)
 
     def follow(self, order: HistoryOrder, revision: int, clock_ms: int) -> None:
-        """Does what a leader has ordered; the partition stands at `revision` and `clock_ms`."""
+        """Applies a leader's retention order, with the partition at `revision` and `clock_ms`."""
         if not order.keeps:
             self._batch.delete_range(self._prefix, self._end)
             self.head, self.bytes = None, 0
@@ -159,7 +158,10 @@ class HistoryChanges:
         self._batch.put(self._prefix, encode_head(self.head))
 
     def _trimmed(self, points: tuple[HistoryPoint, ...], through: int) -> tuple[HistoryPoint, ...]:
-        """`points` from that of revision `through` on, if there is one: what came before goes."""
+        """Deletes the events up to the point at revision `through`, if there is such a point.
+
+        Returns the remaining points.
+        """
         for place, point in enumerate(points):
             if place and point.revision == through:
                 first = self._prefix + _REVISION.pack(0)

@@ -1,17 +1,17 @@
-"""Transactions over several partitions, as one partition knows them (docs/transactions.md).
+"""One partition's records of multi-partition transactions (docs/transactions.md).
 
-A *hold* keeps keys as they are for a transaction that this partition has prepared: shared holds
-those that it has read, exclusive ones those that it will write. A *fate* says how a transaction
-ended that this partition decided.
+An *intent* locks keys for a transaction that this partition has prepared: shared for the keys that
+it has read, exclusive for those that it will write. A *transaction status* records the outcome of a
+transaction that this partition has decided.
 
 ```
-holds    section prefix | 16 bytes id      u64 number | u64 clock ms | argument of the prepare
-fates    section prefix | 16 bytes id      codec/steps.py
-         section prefix | floor            a fate, too: its index is the floor
+intents  section prefix | 16 bytes id      u64 number | u64 clock ms | argument of the prepare
+statuses section prefix | 16 bytes id      codec/steps.py
+         section prefix | floor            also a status: its index is the floor
 ```
 
-The *floor* is the last entry whose abort is forgotten. A transaction that may be older than that
-may have been aborted, so it cannot commit.
+The *floor* is the index of the latest abort that has been forgotten. A transaction that may be
+older than the floor may have been aborted, so it cannot commit.
 """
 
 from __future__ import annotations
@@ -43,9 +43,11 @@ from kvstore.storage.engine.keys import Section
 from kvstore.storage.state.round_table import RoundTable
 
 INTENTS_MAX = 4096
-"""Transactions that may hold keys of one partition."""
+"""The limit on transactions that hold keys in one partition."""
 TXN_STATUSES_MAX = 1 << 16
-"""Transactions that one partition remembers. It decides no more while it has so many."""
+"""The limit on statuses that one partition stores. At the limit, old aborts are evicted; without
+any, the partition decides no more transactions.
+"""
 _FLOOR: Final = b"floor"
 _INTENT: Final = Struct("<QQ")
 
@@ -54,13 +56,13 @@ T = TypeVar("T")
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Claims:
-    """What a transaction needs to stay as it is."""
+    """The keys and locks that a transaction needs to stay unchanged."""
 
     read: Sequence[bytes]
-    """Keys that others may read, too."""
+    """The keys that it only reads, which other transactions may read too."""
     written: Sequence[bytes]
     fences: Sequence[tuple[bytes, int]]
-    """Locks under which it writes, with their tokens."""
+    """The locks that fence its writes, each with its token."""
 
     def __init__(
         self,
@@ -75,12 +77,12 @@ class Claims:
 
 @dataclass(init=False, slots=True)  # as in cluster.raft.messages
 class Intent:
-    """See the module."""
+    """A transaction that is prepared in this partition, and holds its keys until it is resolved."""
 
     number: int
-    """The entry that made it. A transaction may hold the same keys twice, one after the other."""
+    """The index of the entry that created the intent. A transaction may prepare more than once."""
     clock_ms: int
-    """The partition's clock then."""
+    """The partition clock at that entry."""
     step: Prepare
     claims: Claims = field(compare=False)
 
@@ -92,7 +94,7 @@ class Intent:
 
 
 def meets_intent(intents: Intents, command: Command) -> bool:
-    """Whether `command` comes from a client that does not know holds, and meets one."""
+    """Whether `command` comes from a client that predates intents, and conflicts with one."""
     if command.knows_intents:
         return False
     if any(key in intents for key in keys_of(command)):
@@ -105,7 +107,7 @@ def meets_intent(intents: Intents, command: Command) -> bool:
 
 
 def claims_in(command: Command) -> list[Claims]:
-    """What each operation of `command` may read and write."""
+    """Returns the keys that each operation of `command` may read and write."""
     found: list[Claims] = []
     for kind, key, argument in zip(command.kinds, command.keys, command.arguments, strict=True):
         transaction = transaction_in(kind, argument)
@@ -119,7 +121,7 @@ def claims_in(command: Command) -> list[Claims]:
 
 
 def claims_of(transaction: Transaction) -> Claims:
-    """What `transaction` may read and write, each key once."""
+    """Returns the keys that `transaction` may read and write, without duplicates."""
     compared = [each.key for each in transaction.comparisons]
     return _claims(compared, [transaction.then, transaction.otherwise])
 
@@ -141,14 +143,14 @@ def _claims(compared: Sequence[bytes], branches: Sequence[Operations]) -> Claims
 
 
 class _IntentForm:
-    """How holds are stored."""
+    """The storage format of intents."""
 
     def encode(self, value: Intent) -> bytes:
-        """See Form."""
+        """Encodes an intent's number, clock and prepare step."""
         return _INTENT.pack(value.number, value.clock_ms) + encode_prepare(value.step)
 
     def decode(self, data: bytes) -> Intent:
-        """See Form."""
+        """Decodes an intent; raises CodecError if `data` is invalid."""
         if len(data) < _INTENT.size:
             raise CodecError(f"a hold of {len(data)} bytes is cut short")
         number, clock_ms = _INTENT.unpack_from(data)
@@ -157,37 +159,37 @@ class _IntentForm:
 
 
 class _TxnStatusForm:
-    """How fates are stored."""
+    """The storage format of transaction statuses."""
 
     def encode(self, value: TxnStatus) -> bytes:
-        """See Form."""
+        """Encodes a transaction status."""
         return encode_txn_status(value)
 
     def decode(self, data: bytes) -> TxnStatus:
-        """See Form."""
+        """Decodes a transaction status; raises CodecError if `data` is invalid."""
         return decode_txn_status(data)
 
 
 class Intents(RoundTable[Intent]):
-    """The transactions that hold keys of one partition, by their ids, and who holds which key."""
+    """The intents of one partition by transaction id, indexed by the keys that they hold."""
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         self._writers: dict[bytes, Intent] = {}
         self._readers: dict[bytes, dict[bytes, Intent]] = {}
         self._fenced: dict[bytes, dict[bytes, list[int]]] = {}
-        """By lock and transaction: the tokens under which it is going to write."""
+        """The fencing tokens of pending writes, by lock and transaction id."""
         super().__init__(engine, group, generation, Section.INTENTS, _IntentForm())
 
     def __contains__(self, key: object) -> bool:
-        """Whether somebody holds `key`."""
+        """Whether any intent holds `key`."""
         return key in self._writers or key in self._readers
 
     def held_keys(self) -> frozenset[bytes]:
-        """All that are held."""
+        """Returns all keys that intents hold."""
         return frozenset([*self._writers, *self._readers])
 
     def holder(self, key: bytes) -> Intent | None:
-        """One that holds `key`, so that nobody else may write it."""
+        """Returns an intent that holds `key`, for reading or writing; None if the key is free."""
         writer = self._writers.get(key)
         if writer is not None:
             return writer
@@ -195,30 +197,36 @@ class Intents(RoundTable[Intent]):
         return None if readers is None else next(iter(readers.values()))
 
     def writer(self, key: bytes) -> Intent | None:
-        """The one that is going to write `key`. Its home knows whether that has happened."""
+        """Returns the write intent on `key`, if any. Its transaction may already have committed."""
         return self._writers.get(key)
 
     @property
     def first_writer(self) -> int:
-        """The number of the oldest hold with something to write; 0: there is none."""
+        """The number of the oldest write intent; 0 if there is none."""
         return min([intent.number for intent in self._writers.values()], default=0)
 
     def is_fenced(self, lock: bytes, token: int) -> bool:
-        """Whether a transaction is going to write under an older token of `lock` than `token`.
-        As release 0.2.0 does, this looks only at the last token of each transaction."""
+        """Whether a transaction is going to write under a token of `lock` older than `token`.
+
+        Like release 0.2.0, this checks only the last token of each transaction.
+        """
         return any(tokens[-1] < token for tokens in self._fenced.get(lock, {}).values())
 
     def has_other_token(self, lock: bytes, token: int) -> bool:
-        """Whether a write under `token` has to wait for a transaction with another token of `lock`.
-        An older token has to write first. A newer one may have committed already."""
+        """Whether a write under `token` must wait for a transaction with another token of `lock`.
+
+        An older token must write first, and a newer one may already have committed.
+        """
         return any(
             other != token for tokens in self._fenced.get(lock, {}).values() for other in tokens
         )
 
     def rival(self, claims: Claims) -> bytes | None:
-        """The first key or lock for which another stands against `claims`; None: they can be
-        granted. Several may share a key, and which of them comes first differs between replicas:
-        so it is not said."""
+        """Returns the first key or lock in `claims` that conflicts with an intent, if any.
+
+        The intent itself is not returned: several may share a key, and their order differs between
+        replicas.
+        """
         for key in claims.written:
             if key in self:
                 return key
@@ -231,7 +239,7 @@ class Intents(RoundTable[Intent]):
         return None
 
     def written_between(self, start: bytes, end: bytes | None) -> list[Intent]:
-        """Those that are going to write a key with start ≤ key < end (None: the last)."""
+        """Returns the write intents on keys in start ≤ key < end. None is unbounded."""
         found = {
             intent.step.id: intent
             for key, intent in self._writers.items()
@@ -269,25 +277,25 @@ def _drop(owners: dict[bytes, dict[bytes, T]], keys: Iterable[bytes], name: byte
 
 
 class TxnStatuses(RoundTable[TxnStatus]):
-    """How the transactions ended that one partition has decided, by their ids."""
+    """The outcomes of the transactions that this partition has decided, by transaction id."""
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         self._aborts: list[tuple[int, bytes]] = []
-        """A heap of all aborts by index and id. It may also have some that are forgotten."""
+        """A heap of all aborts by index and id. It may still contain forgotten ones."""
         super().__init__(engine, group, generation, Section.TXN_STATUSES, _TxnStatusForm())
 
     def transactions(self) -> list[tuple[bytes, TxnStatus]]:
-        """Their ids and fates."""
+        """Returns the id and the status of each transaction."""
         return [(name, txn_status) for name, txn_status in self.items() if name != _FLOOR]
 
     @property
     def floor(self) -> int:
-        """See the module."""
+        """The index of the latest forgotten abort. Older transactions cannot commit."""
         txn_status = self.get(_FLOOR)
         return 0 if txn_status is None else txn_status.index
 
     def has_room(self, most: int) -> bool:
-        """Whether another one may come, with so many at `most`. The oldest aborts make way."""
+        """Whether another status fits under `most`. Evicts the oldest abort if needed."""
         if len(self) < most:
             return True
         while self._aborts:
@@ -298,7 +306,7 @@ class TxnStatuses(RoundTable[TxnStatus]):
         return False
 
     def forget(self, name: bytes, index: int) -> None:
-        """The fate that was decided at `index` is not needed any more."""
+        """Deletes the status of `name` if it was decided at `index`. An abort raises the floor."""
         txn_status = self.get(name)
         if txn_status is None or txn_status.index != index:
             return

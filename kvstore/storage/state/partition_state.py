@@ -1,4 +1,4 @@
-"""The applied state of one partition: what reads are served from."""
+"""The applied state of one partition, from which reads are served."""
 
 from __future__ import annotations
 
@@ -32,21 +32,22 @@ _TOKEN: Final = Struct("<Q")
 
 
 class PartitionState:
-    """Reads one partition, and knows how far it is applied.
+    """Reads one partition's data, and tracks how far its log is applied.
 
-    The engine holds `applied_index`, `revision`, `term` and `clock_ms` beside the data. Only the
-    applier moves them, after the engine took the write. Raises CorruptionError if unreadable.
+    The engine stores `applied_index`, `revision`, `term` and `clock_ms` with the data. Only the
+    applier advances them, after its write has succeeded. Raises CorruptionError if the state is
+    unreadable.
     """
 
     def __init__(self, engine: Engine, group: GroupId, sessions_max: int = SESSIONS_MAX) -> None:
         self.engine = engine
         self.sessions_max = sessions_max
-        """Sessions that it keeps: the same on all replicas, for good."""
+        """The session limit. It must be the same on all replicas, and never change."""
         self.group = group
         self.reload()
 
     def reload(self) -> None:
-        """Reads everything anew: another generation may have become the current one."""
+        """Reloads the state from the engine, for example after a snapshot was installed."""
         group = self.group
         position = load_position(self.engine, group)
         self.generation = position.generation
@@ -55,18 +56,18 @@ class PartitionState:
         self.revision = position.revision
         """The revision of the last write that changed something; 0: none."""
         self.term = position.term
-        """The term of the entry at `applied_index`; 0: not known (Position)."""
+        """The term of the entry at `applied_index`; 0 if an older release wrote the state."""
         self.clock_ms = position.clock_ms
-        """The latest time in an applied entry; see storage/state/expiry.py."""
+        """The partition clock: the latest time in an applied entry (expiry.py)."""
         self._forgotten_through = position.forgotten_through
         self._sessions: SessionTable | None = None
         self.expiries = ExpiryIndex(self.engine, group, position.generation)
         self.history = History(self.engine, group, position.generation)
-        """The latest changes, for those who follow them."""
+        """The recent changes, for watchers."""
         self.intents = Intents(self.engine, group, position.generation)
-        """Transactions over several partitions that hold keys of this one."""
+        """The multi-partition transactions that hold keys in this partition."""
         self.txn_statuses = TxnStatuses(self.engine, group, position.generation)
-        """How those ended that this partition has decided."""
+        """The outcomes of the multi-partition transactions that this partition has decided."""
         self._fence_prefix = section_prefix(group, position.generation, Section.FENCES)
         self.state_key = section_prefix(group, position.generation, Section.STATE)
         self.configuration_key = section_prefix(group, position.generation, Section.CONFIGURATION)
@@ -75,14 +76,17 @@ class PartitionState:
 
     @property
     def settled_index(self) -> Index:
-        """The last applied entry, or an earlier one: after it, a transaction over several
-        partitions may have committed whose writes are not here yet."""
+        """The applied index, or the index before the oldest write intent if that is lower.
+
+        After this index, a multi-partition transaction may have committed whose writes are not
+        applied here yet.
+        """
         first = self.intents.first_writer if len(self.intents) else 0
         return min(self.applied_index, Index(first - 1)) if first else self.applied_index
 
     @property
     def sessions(self) -> SessionTable:
-        """Those of its clients; read when they are first needed."""
+        """The client sessions, loaded on first use."""
         if self._sessions is None:
             self._sessions = SessionTable(
                 self.engine,
@@ -95,49 +99,49 @@ class PartitionState:
 
     @property
     def sessions_read(self) -> SessionTable | None:
-        """The same; None while they are not needed yet."""
+        """The client sessions if they are already loaded; otherwise None."""
         return self._sessions
 
     @property
     def forgotten_through(self) -> Index:
-        """No session that is forgotten by now has written after this entry; see SessionTable."""
+        """The last index at which any evicted session has written (sessions.py)."""
         sessions = self._sessions
         return self._forgotten_through if sessions is None else sessions.forgotten_through
 
     def write_tables(self, batch: WriteBatch) -> None:
-        """Puts into `batch` what a round did to sessions, holds and fates."""
+        """Adds the round's changes of sessions, intents and transaction statuses to `batch`."""
         if self._sessions is not None:
             self._sessions.write(batch)
         self.intents.write(batch)
         self.txn_statuses.write(batch)
 
     def commit_tables(self) -> None:
-        """The engine took it."""
+        """Keeps the round's changes to the tables after the engine write has succeeded."""
         if self._sessions is not None:
             self._sessions.commit()
         self.intents.commit()
         self.txn_statuses.commit()
 
     def roll_back(self) -> None:
-        """It did not."""
+        """Undoes the round's changes to the tables after a failure."""
         if self._sessions is not None:
             self._sessions.rollback()
         self.intents.rollback()
         self.txn_statuses.rollback()
 
     def fence_key(self, lock: bytes) -> bytes:
-        """Where the highest token seen of `lock` is kept."""
+        """Returns the engine key of the highest token seen for `lock`."""
         return self._fence_prefix + lock
 
     def fence_tokens(self, locks: Sequence[bytes]) -> list[int | None]:
-        """The highest token seen of each of `locks`; None: none."""
+        """Returns the highest token seen for each of `locks`; None if there is none."""
         stored = self.engine.get_many([self.fence_key(lock) for lock in locks])
         if any(token is not None and len(token) != _TOKEN.size for token in stored):
             raise CorruptionError(f"a token of the locks {locks!r} is unreadable")
         return [None if token is None else _TOKEN.unpack(token)[0] for token in stored]
 
     def txn_statuses_of(self, names: Sequence[bytes]) -> list[bytes | None]:
-        """What is known of the transactions `names` (codec/steps.py); None: nothing."""
+        """Returns the encoded status (codec/steps.py) of each transaction; None if unknown."""
         txn_statuses: list[TxnStatus | None] = []
         for name in names:
             intent = self.intents.get(name)
@@ -154,7 +158,10 @@ class PartitionState:
     def holders_of(
         self, keys: Sequence[bytes], clock_ms: int, partitions: int
     ) -> list[bytes | None]:
-        """The transactions that hold `keys` at `clock_ms` (codec/steps.py); None: nobody does."""
+        """Returns the encoded holder (codec/steps.py) of each key; None if the key is free.
+
+        The age of each intent is measured at `clock_ms`.
+        """
         found = [self.intents.holder(key) for key in keys]
         return [
             None
@@ -170,20 +177,23 @@ class PartitionState:
         ]
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The stored records of `keys` (codec/record.py), None where there is none."""
+        """Returns the stored record (codec/record.py) of each key, even if expired; else None."""
         prefix = self.data_prefix
         return self.engine.get_many([prefix + key for key in keys])
 
     def living_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The same, as readers find them: without those whose lifetime is over."""
+        """Returns the record of each key as readers see it: None if missing or expired."""
         records = self.get_many(keys)
         if self.expiries.may_be_due(self.clock_ms):
             return living_records(keys, records, self.clock_ms, self.intents)
         return records
 
     def scan(self, scan: Scan, passed_max: int | None = None) -> Page:
-        """A page of stored records that answers `scan`, or their count, without those whose
-        lifetime is over. `more`: the range was not read to its end (`read_page`)."""
+        """Returns a page of unexpired records for `scan`, or their count.
+
+        The page's `more` says that the range was not read to its end. Raises OnlyEnded after
+        `passed_max` consecutive expired keys.
+        """
         prefix = self.data_prefix
         end = self._data_end if scan.end is None else prefix + scan.end
         return read_page(
@@ -197,7 +207,7 @@ class PartitionState:
         )
 
     def view(self, start: bytes = b"", end: bytes | None = None) -> PartitionView:
-        """A view of the keys start ≤ key < end (None: the last) as they are now. To be closed."""
+        """Opens a view of start ≤ key < end (None is unbounded), which the caller must close."""
         prefix = self.data_prefix
         last = self._data_end if end is None else max(prefix + start, prefix + end)
         return PartitionView(
@@ -212,5 +222,5 @@ class PartitionState:
         )
 
     def _over_ms(self) -> int:
-        """The clock, if keys are over and not removed; else 0, and no reader looks at lifetimes."""
+        """Returns the clock if expired keys await removal; else 0, which skips TTL checks."""
         return self.clock_ms if self.expiries.due(self.clock_ms, 1) else 0

@@ -1,4 +1,4 @@
-"""The data of one partition as they were at one moment, for reading them at leisure."""
+"""Point-in-time views of a partition's data, and the paging that all scans share."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from kvstore.storage.state.expiry import living_part
 
 PAGE_KEYS_MAX: Final = 10_000
 PAGE_BYTES_MAX: Final = 4 << 20
-"""The node's only loop reads a page in one go, so these bound how long everybody else waits."""
+"""A page is read without yielding the event loop, so these limits bound how long others wait."""
 
 READ_AT_ONCE: Final = 4096
-"""Keys in one read, where all before them were over."""
+"""Keys per engine read once a scan has found only expired keys."""
 PASSED_MAX: Final = 4 * READ_AT_ONCE
-"""After so many ended keys in a row, which take some 20 ms, others get their turn."""
+"""A scan yields after this many consecutive expired keys, which take about 20 ms."""
 
 _NEXT_PAGE_KEYS_MAX: Final = 4096
 
 
 class OnlyEnded(Exception):
-    """The scan has met many ended keys in a row, up to `last`: others should get their turn."""
+    """A scan has passed many consecutive expired keys, up to `last`, and should yield."""
 
     def __init__(self, last: bytes) -> None:
         super().__init__(f"nothing but ended keys up to {last!r}")
@@ -41,13 +41,12 @@ def read_page(
     revision: int = 0,
     passed_max: int | None = None,
 ) -> Page:
-    """The page of `source` that answers `scan`; users' keys follow `prefix` there, up to `end`.
+    """Returns the page for `scan` from `source`, where user keys follow `prefix` up to `end`.
 
-    Without the keys whose lifetime is over at `over_ms`; 0: there are none. Those of `held` keys go
-    on. Ends at PAGE_KEYS_MAX
-    keys or PAGE_BYTES_MAX bytes where `scan` would have more. It has a key unless the range has
-    none: raises OnlyEnded after `passed_max` keys that are over (None: never). A count says how far
-    it came instead.
+    Omits keys that have expired at `over_ms`, except `held` ones; 0 means that none has expired. A
+    page never exceeds PAGE_KEYS_MAX keys or PAGE_BYTES_MAX bytes, and is empty only if the range
+    is. Raises OnlyEnded after `passed_max` expired keys, unless that is None. A count instead
+    returns the key that it has reached.
     """
     start, cut = prefix + scan.start, len(prefix)
     limit = read_max = min(scan.limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
@@ -81,7 +80,7 @@ def read_page(
 
 
 class PartitionView:
-    """All keys and records that had not ended, page by page. Fails as EngineView does."""
+    """A partition's unexpired records at one point in time. Raises the errors of `EngineView`."""
 
     def __init__(
         self,
@@ -95,21 +94,24 @@ class PartitionView:
         over_ms: int,
         held: frozenset[bytes] = frozenset(),
     ) -> None:
-        """`view` is of all keys with `prefix`. `over_ms` is `clock_ms`; 0: no lifetime was over.
-        The lifetimes of `held` keys went on."""
+        """`view` covers the keys with `prefix`.
+
+        `over_ms` equals `clock_ms`, or is 0 if no key had expired. Keys that are `held` do not
+        expire.
+        """
         self._view = view
         self._over_ms = over_ms
         self._held = held
         self._pages = ViewPages(view, prefix, _NEXT_PAGE_KEYS_MAX)
         self.applied_index = applied_index
-        """The last log entry whose effects are in it."""
+        """The last log entry whose effects are in the view."""
         self.term = term
         self.revision = revision
         self.clock_ms = clock_ms
-        """The partition's clock, as of the last entry that had a time."""
+        """The partition clock, as of the last entry that carried a time."""
 
     def next_page(self, bytes_max: int) -> Page:
-        """The page after the last one in byte order; nothing follows where `more` is false."""
+        """Returns the next page in byte order. The last page has `more` set to false."""
         pages = self._pages
         page, cut = pages.next(bytes_max), len(pages.prefix)
         if self._over_ms:
@@ -119,7 +121,7 @@ class PartitionView:
         return Page([key[cut:] for key in page.keys], page.values, page.more)
 
     def scan(self, scan: Scan, passed_max: int | None = None) -> Page:
-        """A page that answers `scan`, as `PartitionState.scan`, with the view's revision."""
+        """Returns a page of unexpired records for `scan`, with the view's revision."""
         prefix = self._pages.prefix
         return read_page(
             self._view,
@@ -133,5 +135,5 @@ class PartitionView:
         )
 
     def close(self) -> None:
-        """Lets go of it; a second call does nothing. To be called before the engine's `close`."""
+        """Closes the view. Idempotent; must be called before the engine is closed."""
         self._pages.close()

@@ -1,4 +1,4 @@
-"""How far a group's state has come, which copy is the current one, and whether it may be used.
+"""A group's applied position, its current generation, and its quarantine mark.
 
 ```
 position       u8 format = 3 | u64 applied index | u64 revision | u64 term
@@ -10,7 +10,7 @@ generation     u32 generation | u64 index | u64 term                            
 quarantine     why the state must not be used any more, as text in UTF-8
 ```
 
-A state in quarantine can be read; but a scrub has found that it is not what the others have.
+A quarantined state may still be readable, but a scrub has found that it is damaged.
 """
 
 from __future__ import annotations
@@ -34,25 +34,25 @@ _GENERATION: Final = Struct("<IQQ")
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """Where a group's state stands; all 0 before its first entry."""
+    """How far a group's state is applied. All fields are 0 before the first entry."""
 
     generation: int
     applied_index: Index
     revision: int
     term: Term
-    """The term of the entry at the applied index; 0 in a state of an older version."""
+    """The term of the entry at the applied index; 0 if an older release wrote the state."""
     configuration: Configuration | None
-    """The members as of the applied index; None: as the group began, or an older version's."""
+    """The members as of the applied index; None if never changed, or from an older release."""
     clock_ms: int = 0
-    """The latest time that stood in an applied entry; see storage/state/expiry.py."""
+    """The partition clock: the latest time in an applied entry (expiry.py)."""
     forgotten_through: Index = Index(0)
-    """No session that was forgotten has written after this entry; see storage/state/sessions.py."""
+    """The last index at which any evicted session has written (sessions.py)."""
 
 
 def encode_position(
     applied_index: int, revision: int, term: int, clock_ms: int = 0, forgotten_through: int = 0
 ) -> bytes:
-    """The value of the STATE section."""
+    """Encodes a position as the value of the STATE section."""
     return _POSITION.pack(
         _POSITION_FORMAT, applied_index, revision, term, clock_ms, forgotten_through
     )
@@ -60,21 +60,21 @@ def encode_position(
 
 @dataclass(frozen=True, slots=True)
 class Generation:
-    """Which copy of a group's state is the current one."""
+    """Identifies the current copy of a group's state. Each installed snapshot starts a new one."""
 
     number: int = 0
     index: Index = Index(0)
-    """Index of the last entry that its snapshot covered; 0: it was made from the log alone."""
+    """The last index that its snapshot covered; 0 if it was built from the log alone."""
     term: Term = Term(0)
 
 
 def encode_generation(generation: Generation) -> bytes:
-    """The value of the record that says which generation is the current one."""
+    """Encodes the record that names the current generation."""
     return _GENERATION.pack(generation.number, generation.index, generation.term)
 
 
 def load_generation(engine: Engine, group: GroupId) -> Generation:
-    """The current generation of `group`; raises CorruptionError when it makes no sense."""
+    """Reads the current generation of `group`; raises CorruptionError if it is invalid."""
     (stored,) = engine.get_many([generation_key(group)])
     if stored is None:
         return Generation()
@@ -85,12 +85,12 @@ def load_generation(engine: Engine, group: GroupId) -> Generation:
 
 
 def load_position(engine: Engine, group: GroupId) -> Position:
-    """Where `group` stands in `engine`; raises CorruptionError when its records make no sense."""
+    """Reads the current position of `group`; raises CorruptionError if it is invalid."""
     return load_position_of(engine, group, load_generation(engine, group).number)
 
 
 def load_position_of(engine: Engine, group: GroupId, generation: int) -> Position:
-    """Where `generation` of `group` stands, current or not."""
+    """Reads the position of any `generation` of `group`, current or not."""
     try:
         state, configuration = engine.get_many(
             [
@@ -114,7 +114,7 @@ def load_position_of(engine: Engine, group: GroupId, generation: int) -> Positio
 
 
 def _decode(stored: bytes) -> tuple[int, ...]:
-    """All five numbers; raises struct.error or ValueError."""
+    """Decodes the five numbers of a position; raises struct.error or ValueError."""
     older = _OLDER_POSITIONS.get(stored[0]) if stored else None
     if older is not None:
         known = older.unpack(stored)[1:]
@@ -126,7 +126,7 @@ def _decode(stored: bytes) -> tuple[int, ...]:
 
 
 def quarantine(engine: Engine, group: GroupId, reason: str) -> None:
-    """Forbids any further use of the state of `group`; on stable storage on return."""
+    """Durably marks the state of `group` as unusable."""
     batch = engine.new_batch()
     batch.put(quarantine_key(group), reason.encode())
     engine.write(batch)

@@ -1,4 +1,4 @@
-"""A small table that is in memory as a whole, and in the engine under one prefix."""
+"""A small table that is kept entirely in memory, and stored in the engine under one prefix."""
 
 from __future__ import annotations
 
@@ -18,28 +18,30 @@ T = TypeVar("T")
 
 
 class Form(Protocol[T]):
-    """The format of the records."""
+    """The storage format of a table's values."""
 
     def encode(self, value: T) -> bytes:
-        """`value` as it is stored."""
+        """Encodes `value` for storage."""
 
     def decode(self, data: bytes) -> T:
-        """The value in `data`; raises CodecError."""
+        """Decodes a stored value; raises CodecError if `data` is invalid."""
 
 
 class RoundTable(Generic[T]):
-    """What is set belongs to one round, until `commit` when the engine took the batch, or
-    `rollback` when it did not."""
+    """An in-memory table whose changes are provisional until the round's engine write.
+
+    Call `commit` if the write succeeds, and `rollback` if it fails.
+    """
 
     def __init__(
         self, engine: Engine, group: GroupId, generation: int, section: Section, form: Form[T]
     ) -> None:
-        """Reads what there is; raises CorruptionError where it makes no sense."""
+        """Loads the table; raises CorruptionError if a record is invalid."""
         self._form = form
         self._prefix = section_prefix(group, generation, section)
         self._rows: dict[bytes, T] = {}
         self._before: dict[bytes, T | None] = {}
-        """Of those that were set in this round: what they were when it began."""
+        """The previous value of each row that was set in this round."""
         try:
             for key, value in _stored(
                 engine, self._prefix, section_end(group, generation, section)
@@ -54,27 +56,27 @@ class RoundTable(Generic[T]):
         return len(self._rows)
 
     def items(self) -> Iterable[tuple[bytes, T]]:
-        """All names and values."""
+        """Returns all names and values."""
         return self._rows.items()
 
     def get(self, name: bytes) -> T | None:
-        """The value under `name`."""
+        """Returns the value under `name`, if any."""
         return self._rows.get(name)
 
     def set(self, name: bytes, value: T | None) -> None:
-        """Changes it; None removes it."""
+        """Sets the value under `name`; None deletes the row."""
         self._before.setdefault(name, self._rows.get(name))
         self._put(name, value)
 
     def _put(self, name: bytes, value: T | None) -> None:
-        """Changes it in memory."""
+        """Sets a row in memory, without recording how to undo that."""
         if value is None:
             self._rows.pop(name, None)
         else:
             self._rows[name] = value
 
     def write(self, batch: WriteBatch) -> None:
-        """Puts the changes of the round into `batch`."""
+        """Adds the round's changes to `batch`."""
         for name, before in self._before.items():
             now = self._rows.get(name)
             if now is not None and now is not before:
@@ -83,14 +85,14 @@ class RoundTable(Generic[T]):
                 batch.delete(self._prefix + name)
 
     def commit(self) -> None:
-        """The engine took the batch."""
+        """Keeps the round's changes after the engine write has succeeded."""
         if self._before:
             self._before = {}
 
     def rollback(self) -> None:
-        """It did not: all is as when the round began."""
+        """Restores the table to its state at the start of the round."""
         for name in self._before:
-            self._put(name, None)  # first: what came may be in the way of what was there
+            self._put(name, None)  # remove all first: a new row may conflict with an old one
         for name, before in self._before.items():
             self._put(name, before)
         self._before = {}

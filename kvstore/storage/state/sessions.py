@@ -1,22 +1,22 @@
-"""Sessions of clients: the results that make a write that is sent again apply once.
+"""Client sessions: the stored results that make a retried write apply exactly once.
 
 ```
 key      section prefix | 16 bytes client id | u64 sequence, big-endian
 value    u64 index | u64 lowest | result                                        little-endian
 ```
 
-A session is all records of one client (Raft dissertation 6.3; docs/exactly-once.md). Each new
-result is kept until its client says that it will not ask for it again. When there is one session
-too many, the one that has not written for longest is forgotten. Only the log and the state on disk
-decide that, so a replica that starts anew decides the same.
+A session consists of all records of one client (Raft dissertation, 6.3; docs/exactly-once.md). Each
+result is kept until the client says that it will not retry that command. When there are too many
+sessions, the least recently written one is evicted. This depends only on the log and the stored
+state, so a restarted replica decides the same.
 
-A command of a session that is not there may be its first one, or one that was applied before the
-session was forgotten. `forgotten_through` tells them apart: no forgotten session has written after
-that entry. If the client knew of a later one, or of that one, when it opened its session, then it
-was not among them.
+A command from an unknown session may be the session's first, or a retry of one that was applied
+before the session was evicted. `forgotten_through` tells them apart: no evicted session has written
+after that index. If the client already knew that index or a later one when it opened its session,
+the session cannot have been evicted.
 
-A large result of an idle session is replaced by the refusal FORGOTTEN when a leader says so in the
-log (replica/old_results.py). The session stays, so the command is still not applied twice.
+A leader can log an entry that replaces the large results of idle sessions with the refusal
+FORGOTTEN (replica/old_results.py). The session stays, so the command is still not applied twice.
 """
 
 from __future__ import annotations
@@ -34,10 +34,11 @@ from kvstore.storage.engine.engine import Engine, WriteBatch
 from kvstore.storage.engine.keys import Section, section_end, section_prefix
 
 SESSIONS_MAX: Final = 2048
-"""A partition keeps so many sessions. All nodes of a cluster need the same number, for good: a
-replica with another one would come to another state."""
+"""The limit on sessions per partition. It must be the same on all nodes and never change: a replica
+with another limit would reach a different state.
+"""
 WINDOW: Final = 256
-"""Sequences of one session whose results are kept, at most."""
+"""The limit on results kept per session."""
 
 _SEQUENCE: Final = Struct(">Q")
 _VALUE: Final = Struct("<QQ")
@@ -51,19 +52,19 @@ class _Session:
     lowest: int = 1
     last_index: int = 0
     kept: list[int] = field(default_factory=list)
-    """Sequences, in the order in which they were applied."""
+    """The sequence numbers with a stored result, in the order in which they were applied."""
     large: tuple[int, ...] = ()
-    """The sequences among them whose results are large."""
+    """The sequence numbers in `kept` whose results are large."""
 
     def copy(self) -> _Session:
         return _Session(self.lowest, self.last_index, list(self.kept), self.large)
 
 
 class SessionTable:
-    """The sessions of one partition, as of the last entry that the engine has.
+    """The client sessions of one partition, as of the last applied entry.
 
-    New results belong to one round, until `commit` when the engine took the batch, or `rollback`
-    when it did not. Results are read from the engine, and only when a client asks again.
+    New results are provisional until the round's engine write: call `commit` if it succeeds, and
+    `rollback` if it fails. Results are read from the engine, and only when a client retries.
     """
 
     def __init__(
@@ -74,16 +75,16 @@ class SessionTable:
         forgotten_through: Index,
         sessions_max: int = SESSIONS_MAX,
     ) -> None:
-        """Reads what there is; raises CorruptionError where it makes no sense."""
+        """Loads the sessions; raises CorruptionError if a record is invalid."""
         self._engine = engine
         self._sessions_max = sessions_max
         self._prefix = section_prefix(group, generation, Section.SESSIONS)
         self._sessions: dict[bytes, _Session] = {}
-        """The one that has not written for longest comes first."""
+        """By client id, least recently written first."""
         self._fresh: dict[tuple[bytes, int], bytes] = {}
-        """Records of this round, which the engine does not have yet, by client and sequence."""
+        """This round's records that are not in the engine yet, by client and sequence number."""
         self._gone: list[tuple[bytes, int]] = []
-        """Those that it has, and is not to have any more."""
+        """The stored records that this round deletes."""
         self._undo: dict[bytes, _Session | None] = {}
         self._undo_forgotten = self.forgotten_through = forgotten_through
         self._load(section_end(group, generation, Section.SESSIONS))
@@ -93,20 +94,20 @@ class SessionTable:
 
     @property
     def results_max(self) -> int:
-        """The most results that any session has. Looks at all of them: for checks."""
+        """The largest number of results in any session. Scans all sessions, so only for checks."""
         return max((len(session.kept) for session in self._sessions.values()), default=0)
 
     # --- a round
 
     def commit(self) -> None:
-        """Ends the round: the engine took the batch."""
+        """Keeps the round's changes after the engine write has succeeded."""
         self._undo = {}
         self._undo_forgotten = self.forgotten_through
         self._fresh = {}
         self._gone = []
 
     def rollback(self) -> None:
-        """It did not: nothing has happened since the last `commit`."""
+        """Undoes all changes since the last `commit`."""
         if not self._undo:
             return
         for client, session in self._undo.items():
@@ -118,10 +119,10 @@ class SessionTable:
         self.commit()
 
     def answer(self, stamp: RequestId, applied: Index) -> bytes | None:
-        """The result of a command that must not be applied (again); None: it must be.
+        """Returns the stored result or a refusal for a request id; None if it must be applied.
 
-        `applied` is the index before the command. Changes nothing: a command that is not applied
-        leaves no trace for a replica that starts anew.
+        `applied` is the index before the command. This changes nothing, because a command that is
+        not applied leaves no trace that a restarted replica could see.
         """
         session = self._sessions.get(stamp.client)
         if session is None:
@@ -137,7 +138,7 @@ class SessionTable:
         return None
 
     def keep(self, stamp: RequestId, index: Index, result: bytes) -> None:
-        """Notes that the command at `index`, for which `answer` was None, came to `result`."""
+        """Stores the `result` of the command at `index`, for which `answer` returned None."""
         client = stamp.client
         session = self._sessions.pop(client, None)
         self._note(client, session)
@@ -154,7 +155,7 @@ class SessionTable:
             session.large = tuple([each for each in session.large if each >= session.lowest])
         if is_large(result):
             session.large += (stamp.sequence,)
-        self._sessions[client] = session  # behind all others
+        self._sessions[client] = session  # now the most recently written
         self._fresh[client, stamp.sequence] = _VALUE.pack(index, session.lowest) + result
 
     def has_large_results(self, through: Index) -> bool:
@@ -169,19 +170,19 @@ class SessionTable:
                 head = _VALUE.pack(session.last_index, session.lowest)
                 record = head + encode_refusal(CommandOutcome.FORGOTTEN, through)
                 for sequence in session.large:
-                    self._gone.append((client, sequence))  # `_drop` may take the new record back
+                    self._gone.append((client, sequence))  # `_drop` may discard the new record
                     self._fresh[client, sequence] = record
                 session.large = ()
 
     def write(self, batch: WriteBatch) -> None:
-        """Puts all changes since the last `commit` into `batch`, but what came and went."""
+        """Adds the net changes since the last `commit` to `batch`."""
         for client, sequence in self._gone:
             batch.delete(self._key(client, sequence))
         for (client, sequence), record in self._fresh.items():
             batch.put(self._key(client, sequence), record)
 
     def _drop(self, client: bytes, sequences: Sequence[int], below: int) -> list[int]:
-        """Lets go of the results of those of `sequences` that are lower; returns the others."""
+        """Drops the results of the `sequences` less than `below`, and returns the others."""
         left: list[int] = []
         for sequence in sequences:
             if sequence >= below:
@@ -212,7 +213,7 @@ class SessionTable:
             raise CorruptionError(f"the result of sequence {sequence} is not where it was put")
         return value[_VALUE.size :]
 
-    # --- what is on disk
+    # --- loading
 
     def _load(self, end: bytes) -> None:
         cut = len(self._prefix)
@@ -241,4 +242,4 @@ class SessionTable:
 
 
 _NOBODY: Final = _Session()
-"""A session that has not written yet; never changed."""
+"""An empty session for clients that have not written yet. Never modified."""
