@@ -1,7 +1,7 @@
 """The leader's part of a scrub: logs a mark, collects the members' hashes, and decides.
 
 ```
- due, or requested ──▶ mark proposed ──▶ hashes of all reachable members,  ──▶ verdict
+ due, or requested ──▶ mark proposed ──▶ hashes of all reachable members, ──▶ verdict
                                          or a timeout
 ```
 

@@ -1,7 +1,7 @@
 """Long polls for events: answered at once if there are events, otherwise parked until one comes.
 
 ```
- ask ──▶ read the history after the caller's revisions ──▶ events, or cannot wait   : answer
+ ask ──▶ read the history after the caller's revisions ──▶ events, or no use to wait: answer
                                                       └──▶ none: parked
  applied ──▶ after the round's other answers: read once for all parked calls ──▶ answer matches
  timeout, leader change, replica closed or node stopping ──▶ answer
@@ -96,7 +96,7 @@ class Feeds:
     def _take(self, call: EventsCall, wait_ticks: int) -> None:
         for group in call.after:
             self._catch_up(group)
-        self._deliver()  # bring parked calls up to date, so that this one can join them
+        self._deliver()  # parked calls have all there is, and this one may join them
         room = READ_BYTES if call.takes_all else SIFTED_BYTES
         answer: list[FoundEvents | None] = []
         for group, after in call.after.items():

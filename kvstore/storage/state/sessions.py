@@ -170,7 +170,7 @@ class SessionTable:
                 head = _VALUE.pack(session.last_index, session.lowest)
                 record = head + encode_refusal(CommandOutcome.FORGOTTEN, through)
                 for sequence in session.large:
-                    self._gone.append((client, sequence))  # `_drop` may discard the new record
+                    self._gone.append((client, sequence))  # `_drop` may take the new record back
                     self._fresh[client, sequence] = record
                 session.large = ()
 
