@@ -30,7 +30,7 @@ LATE_S = 3.0
 
 
 @unique
-class TxnStatus(Enum):
+class Fate(Enum):
     """Of one Batch call."""
 
     ANSWERED = auto()
@@ -93,12 +93,12 @@ class MemoryChannel:
 class World:
     """See the module. Calls beyond the last fate are answered."""
 
-    def __init__(self, txn_statuses: Iterator[TxnStatus], seed: int = 0, nodes: int = 3) -> None:
+    def __init__(self, fates: Iterator[Fate], seed: int = 0, nodes: int = 3) -> None:
         self.cluster = FakeCluster(nodes)
         for node in self.cluster.nodes.values():
             node._held.close()
         self.random = Random(seed)
-        self.txn_statuses = txn_statuses
+        self.fates = fates
         self.sent: list[kv_pb2.BatchRequest] = []
         """All Batch calls with writes."""
         self.timeouts_s: list[float] = []
@@ -134,44 +134,44 @@ class World:
             return node.honest(request)
         self.sent.append(request)
         self.timeouts_s.append(timeout_s)
-        txn_status = next(self.txn_statuses, TxnStatus.ANSWERED)
+        fate = next(self.fates, Fate.ANSWERED)
         await asyncio.sleep(0.001)
-        match txn_status:
-            case TxnStatus.REFUSED:
+        match fate:
+            case Fate.REFUSED:
                 return self._all(request, kv_pb2.SECTION_STATUS_UNAVAILABLE)
-            case TxnStatus.INVALID:
+            case Fate.INVALID:
                 return self._all(request, kv_pb2.SECTION_STATUS_INVALID)
-            case TxnStatus.FULL:
+            case Fate.FULL:
                 return self._refuse(request, CommandOutcome.WINDOW_FULL)
-            case TxnStatus.GIVEN_UP:
+            case Fate.GIVEN_UP:
                 return self._refuse(request, CommandOutcome.FORGOTTEN)
-            case TxnStatus.NOT_RECEIVED:
+            case Fate.NOT_RECEIVED:
                 raise CallFailed(Code.UNAVAILABLE, "connection lost")
-            case TxnStatus.LATE:
+            case Fate.LATE:
                 self.loop.call_later(self.random.uniform(0, LATE_S), self._apply, request)
                 raise CallFailed(Code.UNAVAILABLE, "connection lost")
-            case TxnStatus.SLOW:
+            case Fate.SLOW:
                 await asyncio.sleep(min(timeout_s / 2, self.random.uniform(0, 3)))
-            case TxnStatus.MOVED:
+            case Fate.MOVED:
                 for partition in request.partition_ids:
                     leader = self.random.choice(list(self.cluster.nodes))
                     self.cluster.partitions[partition].leader = leader
-            case TxnStatus.FORGOTTEN:
+            case Fate.FORGOTTEN:
                 self._forget(request)
         response = node.honest(request)
-        match txn_status:
-            case TxnStatus.TWICE:
+        match fate:
+            case Fate.TWICE:
                 delay_s = self.random.uniform(0, LATE_S)
                 self.loop.call_later(delay_s, self._apply, self._done(request, response))
-            case TxnStatus.UNKNOWN:
+            case Fate.UNKNOWN:
                 self.forced += sum(s == kv_pb2.SECTION_STATUS_OK for s in response.statuses)
                 return self._all(request, kv_pb2.SECTION_STATUS_UNKNOWN)
-            case TxnStatus.LOST | TxnStatus.LOST_AND_FORGOTTEN:
+            case Fate.LOST | Fate.LOST_AND_FORGOTTEN:
                 self.forced += sum(s == kv_pb2.SECTION_STATUS_OK for s in response.statuses)
-                if txn_status is TxnStatus.LOST_AND_FORGOTTEN:
+                if fate is Fate.LOST_AND_FORGOTTEN:
                     self._forget(request)
                 raise CallFailed(Code.UNAVAILABLE, "connection lost")
-            case TxnStatus.HANGS:
+            case Fate.HANGS:
                 await asyncio.sleep(timeout_s)
                 raise CallFailed(Code.DEADLINE_EXCEEDED, "no answer")
         return response

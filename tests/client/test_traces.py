@@ -16,7 +16,7 @@ from opentelemetry.sdk.trace.sampling import ALWAYS_OFF
 from kvstore import AsyncClient, Client, ClientTraces, NotANumber, Put
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client.fake_cluster import FakeCluster
-from tests.client.memory_world import TxnStatus, World
+from tests.client.memory_world import Fate, World
 
 
 class Program:
@@ -125,7 +125,7 @@ def test_nodes_are_told_of_sampled_calls_only(sampled: bool) -> None:
 
 
 def test_retries_are_events() -> None:
-    program, world = Program(), World(iter((TxnStatus.REFUSED, TxnStatus.LOST)))
+    program, world = Program(), World(iter((Fate.REFUSED, Fate.LOST)))
 
     async def main() -> None:
         async with world.client(traces=program.traces) as kv:

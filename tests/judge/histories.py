@@ -88,10 +88,10 @@ def _take_effect(
     asked: Operation,
     returned_ns: int,
 ) -> Operation:
-    txn_status = random.random()
-    if txn_status < shape.failed:
+    fate = random.random()
+    if fate < shape.failed:
         return replace(asked, outcome=Ending.FAIL, returned_ns=returned_ns)
-    is_unknown = txn_status < shape.failed + shape.unknown
+    is_unknown = fate < shape.failed + shape.unknown
     before = registers.get(asked.key)
     applies = asked.op in (Kind.PUT, Kind.DELETE) or (
         asked.op is Kind.CAS and asked.expected == before

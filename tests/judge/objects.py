@@ -45,10 +45,10 @@ def _schedule(random: Random, shape: ObjectShape) -> list[Times]:
 
 def _ends(random: Random, shape: ObjectShape, returned_ns: int) -> tuple[Ending, int | None, bool]:
     """How a write ends, and whether it takes effect."""
-    txn_status = random.random()
-    if txn_status < shape.failed:
+    fate = random.random()
+    if fate < shape.failed:
         return Ending.FAIL, returned_ns, False
-    if txn_status < shape.failed + shape.unknown:
+    if fate < shape.failed + shape.unknown:
         return Ending.UNKNOWN, None, random.random() < 0.5
     return Ending.OK, returned_ns, True
 
@@ -114,8 +114,8 @@ def good_sets(random: Random, shape: ObjectShape) -> History:
     ):
         key = b"s%d" % random.randrange(shape.keys)
         members = held.setdefault(key, set())
-        txn_status = random.random()
-        if txn_status < shape.reads:
+        fate = random.random()
+        if fate < shape.reads:
             outputs = tuple(sorted(members))
             history.add(
                 Operation(
@@ -125,7 +125,7 @@ def good_sets(random: Random, shape: ObjectShape) -> History:
             )
             continue
         ending, end_ns, happens = _ends(random, shape, returned_ns)
-        is_removal = txn_status > 0.85 and bool(members)
+        is_removal = fate > 0.85 and bool(members)
         element = random.choice(sorted(members)) if is_removal else b"%d" % number
         if happens and is_removal:
             members.discard(element)

@@ -69,10 +69,10 @@ def serial_history(random: Random, load: Load) -> list[Operation]:
     for number in range(load.transactions):
         moment = 10 * number + 10 * load.overlap
         begin, end = (random.randrange(1, 10 * load.overlap) for _ in range(2))
-        txn_status = random.random()
+        fate = random.random()
         ending = Ending.OK
-        if txn_status < load.unknown + load.failed:
-            ending = Ending.UNKNOWN if txn_status < load.unknown else Ending.FAIL
+        if fate < load.unknown + load.failed:
+            ending = Ending.UNKNOWN if fate < load.unknown else Ending.FAIL
         after = dict(state)
         steps = [_draw(random, load, after, number, place) for place in range(_steps(random, load))]
         if ending is Ending.OK or (ending is Ending.UNKNOWN and random.random() < 0.5):

@@ -179,8 +179,8 @@ def _operation(
     counters: dict[bytes, int],
 ) -> Operation:
     key = b"register/%d" % random.randrange(20)
-    txn_status = random.random()
-    if txn_status < 0.1:
+    fate = random.random()
+    if fate < 0.1:
         name = b"counter/%d" % random.randrange(3)
         if random.random() < 0.5:
             counters[name] = counters.get(name, 0) + 1
@@ -189,13 +189,13 @@ def _operation(
             )
         output = b"%d" % counters.get(name, 0)
         return Operation(client, Kind.GET, name, invoked_ns, Ending.OK, returned_ns, output=output)
-    if txn_status < 0.6:
+    if fate < 0.6:
         return Operation(
             *(client, Kind.GET, key, invoked_ns, Ending.OK, returned_ns),
             output=registers.get(key),
         )
     value = b"%d-%d" % (client, invoked_ns)
-    if txn_status > 0.995:
+    if fate > 0.995:
         return Operation(client, Kind.PUT, key, invoked_ns, Ending.UNKNOWN, input=value)
     registers[key] = value
     return Operation(client, Kind.PUT, key, invoked_ns, Ending.OK, returned_ns, input=value)

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from kvstore.client import AsyncClient
 from kvstore.codec.command import decode_command
 from kvstore.errors import KVStoreError, Outcome
-from tests.client.memory_world import TxnStatus, World
+from tests.client.memory_world import Fate, World
 
 
 class Appending:
@@ -66,16 +66,16 @@ callers = st.tuples(
 )
 
 
-@example([TxnStatus.REFUSED, TxnStatus.TWICE, TxnStatus.INVALID], [(0.0, 0.5, False)], 0)
+@example([Fate.REFUSED, Fate.TWICE, Fate.INVALID], [(0.0, 0.5, False)], 0)
 @given(
-    st.lists(st.sampled_from(TxnStatus), max_size=40),
+    st.lists(st.sampled_from(Fate), max_size=40),
     st.lists(callers, max_size=25),
     st.integers(0, 9),
 )
 def test_each_acknowledged_write_is_applied_once_and_each_unknown_one_at_most_once(
-    txn_statuses: list[TxnStatus], wanted: list[tuple[float, float, bool]], seed: int
+    fates: list[Fate], wanted: list[tuple[float, float, bool]], seed: int
 ) -> None:
-    world = World(iter(txn_statuses), seed)
+    world = World(iter(fates), seed)
     appending = Appending(world)
 
     async def caller(kv: AsyncClient, number: int) -> None:
@@ -108,26 +108,26 @@ def check_stamps(world: World) -> None:
 @pytest.mark.parametrize(
     ("nodes", "forced", "fates"),
     [
-        (1, 3_000, (TxnStatus.LOST, TxnStatus.ANSWERED)),
+        (1, 3_000, (Fate.LOST, Fate.ANSWERED)),
         (
             3,
             2_000,
             (
-                TxnStatus.LOST,
-                TxnStatus.UNKNOWN,
-                TxnStatus.LATE,
-                TxnStatus.TWICE,
-                TxnStatus.REFUSED,
-                TxnStatus.MOVED,
+                Fate.LOST,
+                Fate.UNKNOWN,
+                Fate.LATE,
+                Fate.TWICE,
+                Fate.REFUSED,
+                Fate.MOVED,
             ),
         ),
     ],
     ids=["lost", "mixed"],
 )
 def test_thousands_of_forced_retries_count_nothing_twice(
-    nodes: int, forced: int, txn_statuses: Iterable[TxnStatus]
+    nodes: int, forced: int, fates: Iterable[Fate]
 ) -> None:
-    world = World(cycle(txn_statuses), seed=1, nodes=nodes)
+    world = World(cycle(fates), seed=1, nodes=nodes)
     answers: dict[bytes, list[int]] = {b"key-%d" % number: [] for number in range(8)}
 
     async def count(kv: AsyncClient, key: bytes) -> None:
@@ -150,10 +150,8 @@ def test_thousands_of_forced_retries_count_nothing_twice(
 
 def test_the_state_machine_keeps_little_for_a_client_that_writes_much() -> None:
     random = Random(3)
-    txn_statuses = iter(
-        random.choices([TxnStatus.ANSWERED, TxnStatus.LOST, TxnStatus.REFUSED], [8, 1, 1], k=4000)
-    )
-    world = World(txn_statuses)
+    fates = iter(random.choices([Fate.ANSWERED, Fate.LOST, Fate.REFUSED], [8, 1, 1], k=4000))
+    world = World(fates)
     most = 0
 
     async def write(kv: AsyncClient, number: int) -> None:

@@ -23,7 +23,7 @@ from kvstore.errors import (
 )
 from tests.client import fake_cluster as fake
 from tests.client.fake_cluster import CLUSTER_ID, FakeCluster, dispatcher_of, until
-from tests.client.memory_world import TxnStatus, World
+from tests.client.memory_world import Fate, World
 
 KEY = b"key"
 
@@ -59,29 +59,29 @@ def put(timeout_s: float = 5.0) -> Callable[[AsyncClient], Awaitable[object]]:
 @pytest.mark.parametrize(
     "fates",
     [
-        [TxnStatus.REFUSED],
-        [TxnStatus.UNKNOWN],
-        [TxnStatus.NOT_RECEIVED],
-        [TxnStatus.LOST],
-        [TxnStatus.LATE],
-        [TxnStatus.TWICE],
-        [TxnStatus.SLOW],
-        [TxnStatus.HANGS],
-        [TxnStatus.MOVED],
-        [TxnStatus.FULL],
-        [TxnStatus.FORGOTTEN],
-        [TxnStatus.LOST, TxnStatus.MOVED],
-        [TxnStatus.LOST, TxnStatus.REFUSED, TxnStatus.LOST],
-        [TxnStatus.LOST, TxnStatus.FULL],
-        [TxnStatus.REFUSED, TxnStatus.FORGOTTEN],
-        [TxnStatus.NOT_RECEIVED, TxnStatus.LATE, TxnStatus.TWICE],
+        [Fate.REFUSED],
+        [Fate.UNKNOWN],
+        [Fate.NOT_RECEIVED],
+        [Fate.LOST],
+        [Fate.LATE],
+        [Fate.TWICE],
+        [Fate.SLOW],
+        [Fate.HANGS],
+        [Fate.MOVED],
+        [Fate.FULL],
+        [Fate.FORGOTTEN],
+        [Fate.LOST, Fate.MOVED],
+        [Fate.LOST, Fate.REFUSED, Fate.LOST],
+        [Fate.LOST, Fate.FULL],
+        [Fate.REFUSED, Fate.FORGOTTEN],
+        [Fate.NOT_RECEIVED, Fate.LATE, Fate.TWICE],
     ],
     ids=str,
 )
 def test_what_passes_is_not_seen_and_the_write_is_applied_once(
-    txn_statuses: list[TxnStatus],
+    fates: list[Fate],
 ) -> None:
-    world = World(iter(txn_statuses))
+    world = World(iter(fates))
     assert attempt(world, put())[0] is None
     assert world.cluster.partitions[world.cluster.partition_of(KEY)].revision == 1
 
@@ -89,19 +89,19 @@ def test_what_passes_is_not_seen_and_the_write_is_applied_once(
 @pytest.mark.parametrize(
     ("first", "then", "error"),
     [
-        ([], [TxnStatus.REFUSED], Unavailable),
-        ([], [TxnStatus.FULL], Unavailable),
-        ([], [TxnStatus.LOST], OutcomeUnknown),
-        ([], [TxnStatus.UNKNOWN], OutcomeUnknown),
-        ([], [TxnStatus.HANGS], OutcomeUnknown),
-        ([TxnStatus.LOST], [TxnStatus.REFUSED], OutcomeUnknown),
-        ([TxnStatus.NOT_RECEIVED], [TxnStatus.REFUSED], OutcomeUnknown),
-        ([TxnStatus.LOST], [TxnStatus.FULL], OutcomeUnknown),
-        ([TxnStatus.REFUSED], [TxnStatus.NOT_RECEIVED, TxnStatus.REFUSED], OutcomeUnknown),
+        ([], [Fate.REFUSED], Unavailable),
+        ([], [Fate.FULL], Unavailable),
+        ([], [Fate.LOST], OutcomeUnknown),
+        ([], [Fate.UNKNOWN], OutcomeUnknown),
+        ([], [Fate.HANGS], OutcomeUnknown),
+        ([Fate.LOST], [Fate.REFUSED], OutcomeUnknown),
+        ([Fate.NOT_RECEIVED], [Fate.REFUSED], OutcomeUnknown),
+        ([Fate.LOST], [Fate.FULL], OutcomeUnknown),
+        ([Fate.REFUSED], [Fate.NOT_RECEIVED, Fate.REFUSED], OutcomeUnknown),
     ],
 )
 def test_what_lasts_until_the_deadline_is_definite_unless_any_try_is_in_doubt(
-    first: list[TxnStatus], then: list[TxnStatus], error: type[KVStoreError]
+    first: list[Fate], then: list[Fate], error: type[KVStoreError]
 ) -> None:
     world = World(chain(first, cycle(then)))
     problem, took_s = attempt(world, put(5.0))
@@ -113,16 +113,16 @@ def test_what_lasts_until_the_deadline_is_definite_unless_any_try_is_in_doubt(
 @pytest.mark.parametrize(
     ("fates", "error", "words"),
     [
-        ([TxnStatus.INVALID], InvalidArgument, "as told"),
-        ([TxnStatus.REFUSED, TxnStatus.INVALID], InvalidArgument, "as told"),
-        ([TxnStatus.LOST, TxnStatus.INVALID], OutcomeUnknown, "connection lost.*as told"),
-        ([TxnStatus.NOT_RECEIVED, TxnStatus.INVALID], OutcomeUnknown, "may have been applied"),
-        ([TxnStatus.LOST, TxnStatus.REFUSED, TxnStatus.INVALID], OutcomeUnknown, "connection lost"),
-        ([TxnStatus.GIVEN_UP], OutcomeUnknown, "given the write up"),
-        ([TxnStatus.LOST_AND_FORGOTTEN], SessionExpired, "session of this client in partition"),
-        ([TxnStatus.LOST, TxnStatus.FORGOTTEN], SessionExpired, "connection lost"),
+        ([Fate.INVALID], InvalidArgument, "as told"),
+        ([Fate.REFUSED, Fate.INVALID], InvalidArgument, "as told"),
+        ([Fate.LOST, Fate.INVALID], OutcomeUnknown, "connection lost.*as told"),
+        ([Fate.NOT_RECEIVED, Fate.INVALID], OutcomeUnknown, "may have been applied"),
+        ([Fate.LOST, Fate.REFUSED, Fate.INVALID], OutcomeUnknown, "connection lost"),
+        ([Fate.GIVEN_UP], OutcomeUnknown, "given the write up"),
+        ([Fate.LOST_AND_FORGOTTEN], SessionExpired, "session of this client in partition"),
+        ([Fate.LOST, Fate.FORGOTTEN], SessionExpired, "connection lost"),
         (
-            [TxnStatus.HANGS, TxnStatus.REFUSED, TxnStatus.FORGOTTEN],
+            [Fate.HANGS, Fate.REFUSED, Fate.FORGOTTEN],
             SessionExpired,
             "may have been applied",
         ),
@@ -130,9 +130,9 @@ def test_what_lasts_until_the_deadline_is_definite_unless_any_try_is_in_doubt(
     ids=str,
 )
 def test_what_ends_a_write_before_its_deadline(
-    txn_statuses: list[TxnStatus], error: type[KVStoreError], words: str
+    fates: list[Fate], error: type[KVStoreError], words: str
 ) -> None:
-    world = World(iter(txn_statuses), nodes=1)
+    world = World(iter(fates), nodes=1)
     problem, took_s = attempt(world, put(60.0))
     assert type(problem) is error
     assert took_s < 10
@@ -140,20 +140,20 @@ def test_what_ends_a_write_before_its_deadline(
         raise problem
     is_unknown = issubclass(error, OutcomeUnknown)
     assert problem.outcome is (Outcome.UNKNOWN if is_unknown else Outcome.DEFINITE)
-    assert len(world.sent) <= len(txn_statuses) + 1
+    assert len(world.sent) <= len(fates) + 1
 
 
 # --- how long it takes
 
 
 def test_a_node_that_hangs_costs_two_seconds() -> None:
-    problem, took_s = attempt(World(iter([TxnStatus.HANGS])), put(5.0))
+    problem, took_s = attempt(World(iter([Fate.HANGS])), put(5.0))
     assert problem is None
     assert lane.WRITE_TIMEOUT_S <= took_s < lane.WRITE_TIMEOUT_S + 0.2
 
 
 def test_a_new_leader_costs_a_second_although_the_old_one_hangs() -> None:
-    world = World(iter([TxnStatus.HANGS]))
+    world = World(iter([Fate.HANGS]))
     partition = world.cluster.partitions[world.cluster.partition_of(KEY)]
 
     async def write(kv: AsyncClient) -> None:
@@ -167,7 +167,7 @@ def test_a_new_leader_costs_a_second_although_the_old_one_hangs() -> None:
 
 
 def test_each_try_has_more_time_than_the_one_before_up_to_the_deadline() -> None:
-    world = World(repeat(TxnStatus.HANGS), nodes=1)
+    world = World(repeat(Fate.HANGS), nodes=1)
     attempt(world, put(20.0))
     assert world.timeouts_s[:3] == [pytest.approx(2 * 2**number, rel=0.01) for number in range(3)]
     assert world.timeouts_s[3] == pytest.approx(20 - 2 - 4 - 8, abs=0.2)
@@ -185,7 +185,7 @@ def test_a_large_write_has_more_time() -> None:
 
 def test_a_partition_that_is_kept_back_by_another_goes_on() -> None:
     """The answer to its first section is held up; all others are not."""
-    world = World(iter([TxnStatus.HANGS]))
+    world = World(iter([Fate.HANGS]))
 
     async def write(kv: AsyncClient) -> None:
         first = asyncio.ensure_future(kv.put("{t}first", "", timeout_s=60))
@@ -204,7 +204,7 @@ def test_a_partition_that_is_kept_back_by_another_goes_on() -> None:
 
 
 def test_a_write_in_doubt_is_not_sent_again_when_its_caller_is_gone() -> None:
-    world = World(iter([TxnStatus.UNKNOWN] * 3))
+    world = World(iter([Fate.UNKNOWN] * 3))
 
     async def write(kv: AsyncClient) -> None:
         with pytest.raises(TimeoutError):
@@ -212,7 +212,7 @@ def test_a_write_in_doubt_is_not_sent_again_when_its_caller_is_gone() -> None:
                 await kv.put(KEY, "gone", timeout_s=60)
         await asyncio.sleep(10)
         assert len(world.sent) == 1
-        world.txn_statuses = iter([])
+        world.fates = iter([])
         await kv.put(KEY, "new", timeout_s=60)
 
     assert attempt(world, write)[0] is None
@@ -222,7 +222,7 @@ def test_a_write_in_doubt_is_not_sent_again_when_its_caller_is_gone() -> None:
 
 
 def test_a_forgotten_session_is_followed_by_one_that_says_when_it_began() -> None:
-    world = World(iter([TxnStatus.ANSWERED, TxnStatus.FORGOTTEN]))
+    world = World(iter([Fate.ANSWERED, Fate.FORGOTTEN]))
     partition = world.cluster.partitions[world.cluster.partition_of(KEY)]
 
     async def write(kv: AsyncClient) -> None:
@@ -241,7 +241,7 @@ def test_a_forgotten_session_is_followed_by_one_that_says_when_it_began() -> Non
 def test_a_write_that_two_leaders_refused_is_no_expired_session(seed: int) -> None:
     """The old one hangs until it does not lead any more. The new one has forgotten sessions, so
     that it does not know a new one. Which of them answers first depends on the seed."""
-    world = World(iter([TxnStatus.ANSWERED, TxnStatus.SLOW, TxnStatus.SLOW]), seed)
+    world = World(iter([Fate.ANSWERED, Fate.SLOW, Fate.SLOW]), seed)
     partition = world.cluster.partitions[world.cluster.partition_of(KEY)]
 
     async def write(kv: AsyncClient) -> None:
@@ -273,7 +273,7 @@ def test_without_a_source_of_chance_a_client_draws_from_the_system() -> None:
 
 
 def test_a_forged_token_has_no_write_applied_twice() -> None:
-    world = World(iter([TxnStatus.LOST_AND_FORGOTTEN]))
+    world = World(iter([Fate.LOST_AND_FORGOTTEN]))
     partition = world.cluster.partition_of(KEY)
 
     async def write(kv: AsyncClient) -> None:

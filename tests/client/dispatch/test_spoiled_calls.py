@@ -21,7 +21,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.http2.endings import page_status
 from kvstore.net.status import CallFailed
 from tests.client.fake_cluster import FakeNode
-from tests.client.memory_world import TxnStatus, World
+from tests.client.memory_world import Fate, World
 
 PROXY_BYTES_MAX = 100_000
 
@@ -29,8 +29,8 @@ PROXY_BYTES_MAX = 100_000
 class Picky(World):
     """One node behind a proxy that limits requests. The node refuses what contains "bad"."""
 
-    def __init__(self, *txn_statuses: TxnStatus) -> None:
-        super().__init__(iter(txn_statuses), nodes=1)
+    def __init__(self, *fates: Fate) -> None:
+        super().__init__(iter(fates), nodes=1)
         self.sizes: list[int] = []
         self.bytes_max = PROXY_BYTES_MAX
 
@@ -117,7 +117,7 @@ def test_writes_in_doubt_keep_their_stamps_in_smaller_calls(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(dispatch, "backoff_s", lambda *_: 0.0)  # so they are sent again together
-    world = Picky(TxnStatus.LOST)
+    world = Picky(Fate.LOST)
 
     keys = [key for partition in range(4) for key in world.cluster.keys_of(partition, 1)]
 

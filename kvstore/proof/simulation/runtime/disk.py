@@ -480,10 +480,10 @@ def _apply_torn(change: _Change, content: bytearray, random: Random) -> None:
 
     All of it survives, or nothing, or some of its pieces, each of which may be cut short.
     """
-    txn_status = random.random()
-    if txn_status < 0.3:
+    draw = random.random()
+    if draw < 0.3:
         return
-    if txn_status < 0.5 or change.size is not None:
+    if draw < 0.5 or change.size is not None:
         change.apply(content)
         return
     data = change.data

@@ -26,7 +26,7 @@ _RESEND_S_MAX: Final = 1.0
 """The extra delay of a stream packet that must be retransmitted."""
 DELAY_S_MAX: Final = 3.0
 """The maximum delay of one packet, however slow its link is."""
-_LONG_FALLBACK_ROUTES: Final = 0.2
+_LONG_DELAYS: Final = 0.2
 _LOOPBACK_S: Final = 0.00002
 _NO_LOSS: Final = 1e-6
 """Adding and then subtracting loss rates leaves a rounding error below this."""
@@ -140,12 +140,12 @@ class Network:
         loss = conditions.loss + state.loss
         if loss and random.random() < loss:
             return "lost"
-        txn_status = ""
+        delivery = ""
         now_s = self._kernel.now_ns / NS_PER_S
         arrival_s = now_s + self._delay_s(state)
         if conditions.overtake and random.random() < conditions.overtake:
             arrival_s += self._extra_delay_s(state)
-            txn_status = "held back"
+            delivery = "held back"
         else:
             # Preserve the sending order, as the connection between real nodes does.
             arrival_s = max(arrival_s, state.last_arrival_s)
@@ -153,8 +153,8 @@ class Network:
         self._kernel.after(arrival_s - now_s, deliver)
         if conditions.repeat and random.random() < conditions.repeat:
             self._kernel.after(arrival_s - now_s + self._extra_delay_s(state), deliver)
-            txn_status = "repeated"
-        return txn_status
+            delivery = "repeated"
+        return delivery
 
     def send_on_stream(
         self, source: str, target: str, deliver: Deliver, give_up: Deliver | None = None
@@ -202,7 +202,7 @@ class Network:
 
     def _extra_delay_s(self, state: LinkState) -> float:
         """Returns an extra delay: a short one, or one so long that the peers have moved on."""
-        if self._random.random() < _LONG_FALLBACK_ROUTES:
+        if self._random.random() < _LONG_DELAYS:
             return self._random.uniform(0, DELAY_S_MAX)
         return self._delay_s(state) * 10
 

@@ -100,12 +100,12 @@ class SimulatedLinks:
         stream = self._streams[to]
         ways = self._ways[to]
         target = self._directory.machine_at(ways[self._tries[to] % len(ways)])
-        txn_status = self._network.send_round(
+        delivery = self._network.send_round(
             self._machine, target, lambda: self._arrive(to, stream, target, data)
         )
-        self._loop.kernel.note("send", self._machine, target, len(messages), digest, txn_status)
+        self._loop.kernel.note("send", self._machine, target, len(messages), digest, delivery)
         now_s = self._loop.time()
-        if txn_status != "cut":
+        if delivery != "cut":
             self._cut_since_s.pop(to, None)
         elif now_s - self._cut_since_s.setdefault(to, now_s) >= ANSWER_S and len(ways) > 1:
             self._broke(to, stream)
