@@ -1,5 +1,6 @@
-"""What the cluster decides: consensus, partitioning, membership.
+"""The cluster's decision logic: consensus (raft/), partitioning (partition/), failure detection.
 
-Pure: no I/O, no clock, no threads and no randomness of its own. Time comes in as ticks, chance as a
-`random.Random`, and what has to be done goes out as values. `kvstore` does it.
+This package is pure: it has no I/O, clock, threads or randomness of its own. Callers pass in time
+as ticks and randomness as a `random.Random`. Work to do is returned as values, which the rest of
+`kvstore` carries out. Start with ids.py, then raft/.
 """

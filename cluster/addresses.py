@@ -1,11 +1,11 @@
-"""Where nodes are reached. From level 1 on an address is a hint, and there may be several for one.
+"""Tracks node addresses. From feature level 1 on, an address is a hint and a node may have several.
 
-```
-what counts first    heard from the node itself
-                     told by another node
-                     in the cluster map
-what counts last     in this node's settings
-```
+Addresses are tried in this order:
+
+1. announced by the node itself
+2. reported by another node
+3. recorded in the cluster map
+4. given in this node's settings
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import NODES_MAX, ClusterMap, NodeInfo
 
 _NOWHERE: Final = ":0"
-"""The port of an address that leads nowhere."""
+"""The port that marks a placeholder address, which cannot be connected to."""
 
 
 class AddressBook:
-    """See the module."""
+    """The known addresses of every node, ranked by how far their source can be trusted."""
 
     def __init__(
         self, me: ReplicaId, first: Mapping[ReplicaId, str], named: Mapping[str, str]
     ) -> None:
-        """`first`: those of all nodes, this one among them, before there is a map. `named`: what
-        the settings say, by the names of nodes."""
+        """`first` has the addresses of all nodes, including this one, for use until there is a map.
+        `named` has the addresses from the settings, by node name."""
         self._me = me
         self._first = dict(first)
         self._named = dict(named)
@@ -36,28 +36,28 @@ class AddressBook:
         self._heard: dict[ReplicaId, str] = {}
         self._told: dict[ReplicaId, str] = {}
         self._doubted: dict[ReplicaId, str] = {}
-        """Heard or told before the map said something else."""
+        """Announced or reported addresses that the map has since contradicted."""
 
     @property
     def announced(self) -> str:
         """The address that this node announces. From level 1 on it is empty until the node has
-        found it out: its map may be out of date, and others would believe the node."""
+        determined it: the local map may be stale, and peers would trust a wrong address."""
         has_levels = self._map is not None and self._map.level >= ELASTIC
         return self._heard.get(self._me, "") if has_levels else self.own
 
     @property
     def own(self) -> str:
-        """That of this node, as far as it knows."""
+        """This node's address, as far as the node knows."""
         info = None if self._map is None else self._map.replica(self._me)
         return self._heard.get(self._me) or (
             self._first[self._me] if info is None else info.address
         )
 
     def follow(self, cluster_map: ClusterMap) -> None:
-        """There is a map, or a newer one. Mostly, what is new in it is newer than what was heard.
+        """Adopts a first or newer map, whose changes usually supersede the addresses heard so far.
 
-        A node that is late learns from its log where others were before. So it goes on to try what
-        it heard, after all else.
+        A lagging node replays outdated addresses from its log, however, so superseded addresses are
+        still tried as a last resort.
         """
         before, self._map = self._map, cluster_map
         for known in (self._heard, self._told):
@@ -68,8 +68,11 @@ class AddressBook:
             del self._doubted[replica]
 
     def hear(self, replica: ReplicaId, address: str) -> None:
-        """The node says so itself. A node that was there before is there no more, but for this one:
-        it has found out where it is, and the other one moved away before."""
+        """Records the address that a node announced for itself.
+
+        Any other node's claim to that address is dropped, unless the claim is this node's: this
+        node has verified its own address, so the sender must have moved away earlier.
+        """
         if not address or (replica != self._me and address == self._heard.get(self._me)):
             return
         for other, at in list(self._heard.items()):
@@ -79,25 +82,25 @@ class AddressBook:
             self._heard[replica] = address
 
     def learn(self, replica: ReplicaId, address: str) -> None:
-        """Another node says so. It may know nodes that came while this one was away: perhaps all
-        that are left."""
+        """Records an address reported by a third node. It may belong to a node that joined while
+        this one was down, and such nodes may be the only ones left."""
         if address.endswith(_NOWHERE) or (self._map and self._map.has_replaced(replica)):
             return
         if self.knows(replica) or len(self._told) < NODES_MAX:
             self._told[replica] = address
 
     def ways(self) -> dict[ReplicaId, tuple[str, ...]]:
-        """The addresses at which to try each of the other nodes, in turn."""
+        """Returns the addresses to try for each peer, in order."""
         if self._map is not None and self._map.replica(self._me) is not None:
             ways = {node.replica: self._ways_to(node) for node in self._map.nodes}
-        else:  # it has just joined, and who told it so may be out of date by now
+        else:  # this node has just joined, and its first addresses may be stale by now
             ways = {each: self._in_turn(each, address) for each, address in self._first.items()}
         for replica, address in (*self._heard.items(), *self._told.items()):
             ways.setdefault(replica, (address,))
         return {replica: ways[replica] for replica in sorted(ways) if replica != self._me}
 
     def current(self) -> dict[ReplicaId, str]:
-        """One address for each node, never the same for two."""
+        """Returns one address per node, with no address used twice."""
         found = {self._me: self.own}
         ways = self.ways()
         for replica in sorted(ways, key=lambda each: each not in self._heard):
@@ -120,7 +123,7 @@ class AddressBook:
         return tuple(dict.fromkeys(ways)) or (nowhere(replica),)
 
     def _is_outdated(self, replica: ReplicaId, address: str, before: ClusterMap | None) -> bool:
-        """Whether the map, which is not that of `before` any more, knows better."""
+        """Returns whether the change from map `before` to the current map supersedes `address`."""
         was = None if before is None else before.replica(replica)
         now = None if self._map is None else self._map.replica(replica)
         if was is None or now is None:
@@ -128,15 +131,18 @@ class AddressBook:
         return now.address not in (was.address, address)
 
     def knows(self, replica: ReplicaId) -> bool:
-        """Whether the map has it, or it was there before."""
+        """Returns whether `replica` is in the map or among the initial addresses."""
         known = self._map is not None and self._map.replica(replica) is not None
         return known or replica in self._first
 
 
 def moves_of(cluster_map: ClusterMap, said: Mapping[ReplicaId, str]) -> dict[ReplicaId, str]:
-    """The addresses that `cluster_map` has to be given, by what nodes say of themselves. One whose
-    address another has taken over is nowhere until it says where: no two have the same, as clients
-    of f8b6424 refuse such a map."""
+    """Returns the address changes that `cluster_map` needs, given the addresses that nodes
+    announce.
+
+    A node whose address was taken over by another gets a placeholder until it announces a new one,
+    because clients of release 0.1.0 reject a map with duplicate addresses.
+    """
     taken = {address: replica for replica, address in said.items()}
     moves = {}
     for node in cluster_map.nodes:
@@ -149,5 +155,5 @@ def moves_of(cluster_map: ClusterMap, said: Mapping[ReplicaId, str]) -> dict[Rep
 
 
 def nowhere(replica: ReplicaId) -> str:
-    """An address of this machine that nobody can listen at, another one for each replica."""
+    """Returns a placeholder address for `replica`: a distinct loopback address with port 0."""
     return f"127.{replica >> 16 & 255}.{replica >> 8 & 255}.{replica & 255}{_NOWHERE}"

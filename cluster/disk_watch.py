@@ -1,16 +1,15 @@
-"""Whether the disk under a node answers, judged by its log writes, in ticks; and what a leader does
-whose disk does not.
+"""Detects a stuck disk by timing log writes in ticks, and decides how a leader reacts.
 
 ```
-            a write lasts for stuck_ticks          it has ended
+            a write takes stuck_ticks            the write ends
    QUICK ───────────────────────────────▶ STUCK ─────────────────▶ SLOW
      ▲                                      ▲                       │ │
-     │                                      └── another lasts so ───┘ │
-     └────────────── none of recovery_ticks lasted so long ───────────┘
+     │                                      └─ another write stalls ┘ │
+     └────────────── no write stalls for recovery_ticks ──────────────┘
 ```
 
-A leader does not need its own disk to commit, only a majority (dissertation 10.2.1). But it takes
-nothing in while its own write is under way, so its clients wait for as long as the disk does.
+A leader needs only a majority to commit, not its own disk (dissertation 10.2.1). But it accepts no
+proposals while its own write is in progress, so a stuck disk stalls its clients.
 """
 
 from __future__ import annotations
@@ -24,25 +23,26 @@ from kvstore.cluster.ids import ReplicaId
 
 @unique
 class DiskState(Enum):
-    """See the module."""
+    """The health of a node's disk, judged by how long log writes take."""
 
     QUICK = auto()
     STUCK = auto()
-    """A write is under way for long. What this node promises reaches nobody."""
+    """A write has been in progress for too long, so this node cannot send votes or
+    acknowledgements."""
     SLOW = auto()
-    """It was stuck a moment ago."""
+    """The disk was stuck recently."""
 
 
 @dataclass(frozen=True, slots=True)
 class DiskTimeout:
-    """Times in ticks. Raises ValueError where they do not rise."""
+    """Disk timeouts in ticks. Raises ValueError unless they are in ascending order."""
 
     stuck_ticks: int
-    """How long a write may last."""
+    """How long a write may take before the disk counts as stuck."""
     step_down_ticks: int
-    """How long one has to last until a leader that could not hand over steps down."""
+    """How long a write may take before a leader that could not transfer leadership steps down."""
     recovery_ticks: int
-    """For how long no write must have lasted so long for the disk to be trusted again."""
+    """How long the disk must go without a stuck write to be trusted again."""
 
     def __post_init__(self) -> None:
         if not 1 <= self.stuck_ticks < self.step_down_ticks <= self.recovery_ticks:
@@ -50,12 +50,12 @@ class DiskTimeout:
 
     @classmethod
     def of_elections(cls, election_ticks_max: int) -> DiskTimeout:
-        """In longest election timeouts: 2, 4 and 8."""
+        """Returns timeouts of 2, 4 and 8 times the maximum election timeout."""
         return cls(2 * election_ticks_max, 4 * election_ticks_max, 8 * election_ticks_max)
 
 
 class DiskWatch:
-    """See the module."""
+    """Derives the `DiskState` from the number of ticks that each log write takes."""
 
     __slots__ = ("_timeout", "_wary_ticks", "_write", "_writing_ticks")
 
@@ -67,18 +67,18 @@ class DiskWatch:
 
     @property
     def state(self) -> DiskState:
-        """As of the last tick."""
+        """The disk's state as of the last tick."""
         if self._writing_ticks >= self._timeout.stuck_ticks:
             return DiskState.STUCK
         return DiskState.SLOW if self._wary_ticks else DiskState.QUICK
 
     @property
     def writing_ticks(self) -> int:
-        """How long the write that is under way has lasted."""
+        """How many ticks the current write has taken so far."""
         return self._writing_ticks
 
     def tick(self, write: int | None) -> None:
-        """One tick passed. `write`: the number of the write that is under way."""
+        """Advances by one tick. `write` is the number of the write in progress, if any."""
         if write is not None and write == self._write:
             self._writing_ticks += 1
         else:
@@ -91,14 +91,14 @@ class DiskWatch:
 
 @dataclass(frozen=True, slots=True)
 class HandOver:
-    """Hand leadership over."""
+    """The decision to transfer leadership to replica `to`."""
 
     to: ReplicaId
 
 
 @dataclass(frozen=True, slots=True)
 class StepDown:
-    """Lead no more, whoever comes to lead."""
+    """The decision to step down without waiting for a successor."""
 
 
 def way_out(
@@ -109,14 +109,14 @@ def way_out(
     attempt: int,
     others_can_elect: bool,
 ) -> HandOver | StepDown | None:
-    """What a leader does that should not lead; None: it goes on.
+    """Returns what a leader that is unfit to lead should do, or None if it should keep leading.
 
-    `writing_ticks`: how long its log write under way has lasted. `heirs`: the voters that have
-    nearly all of its log, were heard lately and are fit to lead; they are tried in turn, `attempt`
-    by attempt, since one may not take it. `others_can_elect`: as far as is known, the others are a
-    majority without this one, and could store their votes. Where they are not, and the disk here
-    takes no vote either, nobody else could lead. To give the lead up would only end the reads,
-    which need no disk.
+    `writing_ticks` is the age of the leader's current log write. `heirs` are the voters that are
+    nearly caught up, recently active and fit to lead; each `attempt` picks the next, since a
+    transfer may fail. `others_can_elect` says whether the other voters are believed to form a
+    majority that can persist its votes. If they do not, and the local disk cannot persist a vote
+    either, no other node can be elected. Stepping down would then only stop reads, which need no
+    disk.
     """
     if writing_ticks >= timeout.stuck_ticks and not others_can_elect:
         return None

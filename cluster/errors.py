@@ -1,22 +1,22 @@
-"""Errors of the deciding half."""
+"""Exceptions raised by the `cluster` package."""
 
 from __future__ import annotations
 
 
 class InvariantViolation(Exception):
-    """Something that must never be was seen: the node stops before it can do harm.
+    """A safety invariant is broken, so the node exits before it can do harm.
 
-    Never caught to go on. The message names the invariant and the values that break it.
+    Never catch this to continue. The message names the invariant and the offending values.
     """
 
 
 class MemoryLost(InvariantViolation):
-    """Others know of entries that were persisted here and are here no more: the disk has lost what
-    was acknowledged. Such a replica must not go on under its name."""
+    """The disk lost entries that this replica had acknowledged, as its peers' state shows. The
+    replica must not continue under the same id."""
 
 
 class ProposalRefused(Exception):
-    """A proposal that was not taken: nothing was appended, and nothing will be applied."""
+    """A proposal was rejected: nothing was appended, and nothing will be applied."""
 
 
 class NotLeader(ProposalRefused):
@@ -24,8 +24,8 @@ class NotLeader(ProposalRefused):
 
 
 class TransferInProgress(ProposalRefused):
-    """The leader is handing over and takes no proposals until that ends."""
+    """The leader is transferring leadership and accepts no proposals until the transfer ends."""
 
 
 class TooManyUncommitted(ProposalRefused):
-    """The entries that wait for their commit have reached their bound in bytes."""
+    """The total size of uncommitted entries has reached its limit."""

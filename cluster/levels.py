@@ -1,14 +1,14 @@
-"""Feature levels: what nodes of different releases may do together.
+"""Feature levels: which features a cluster with nodes of different releases may use.
 
-| level | release  | all of the level before, and                                           |
+| level | release  | adds to the previous level                                             |
 | ----- | -------- | ---------------------------------------------------------------------- |
-| 0     | 0.1.0    | a cluster of the nodes with which it began, each at its address        |
-| 1     | 0.2.0    | nodes join, leave and change their addresses; partitions move; not all |
-|       |          | nodes vote in the meta group; transactions over partitions; watches    |
+| 0     | 0.1.0    | a fixed set of nodes at fixed addresses                                |
+| 1     | 0.2.0    | nodes join, leave and change their addresses; partitions move; meta    |
+|       |          | group learners; cross-partition transactions; watches                  |
 | 2     | 0.3.0    | leaders mark commands with the version of the rules that apply them    |
 
-A node announces the level of its release to the others. The cluster's own level stands in its map
-(`ClusterMap.level`). Below it, nothing is stored or sent that nodes of that level cannot read.
+Each node announces the level of its release to its peers. The cluster's own level is recorded in
+the map (`ClusterMap.level`). Nothing is stored or sent that a node of that level cannot read.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from typing import Final
 from kvstore.cluster.ids import ReplicaId
 
 ELASTIC: Final = 1
-"""From this level on the cluster may change its shape."""
+"""From this level on, nodes may join and leave, and partitions may move."""
 VERSIONED_RULES: Final = 2
 """From this level on leaders mark the commands of clients with `RULES` (codec/command.py)."""
 LEVEL: Final = VERSIONED_RULES
-"""The highest that this release knows."""
+"""The highest level that this release supports."""
 
 
 def may_rise(
     level: int, members: Collection[ReplicaId], announced: Mapping[ReplicaId, int]
 ) -> bool:
-    """Whether a cluster of `level` can go to the next: each of its members has announced that.
+    """Returns whether every member has announced a level above `level`, so the cluster may advance.
 
-    One that is silent has to be back first. Its old release may be on the way back to it, and could
-    not read its data any more.
+    An unreachable member blocks the advance: it may come back with its old release, which could no
+    longer read its data.
     """
     return all(announced.get(member, 0) > level for member in members)

@@ -1,7 +1,7 @@
-"""What this node has heard of the others lately: failure detection by ticks.
+"""A tick-based failure detector that tracks when each peer was last heard from.
 
-A guess, good for timing only: to wake the groups that a silent node leads, to say "no majority"
-early. Safety rests on none of it.
+Its results are guesses that affect only timing: they wake the groups that an unreachable node
+leads, and let requests fail early with "no majority". Safety never depends on them.
 """
 
 from __future__ import annotations
@@ -12,15 +12,15 @@ from typing import Final
 from kvstore.cluster.ids import ReplicaId
 
 UNKNOWN_SILENCE_TICKS: Final = 1 << 60
-"""Of one that is not watched: it left, or has joined and is not known here yet."""
+"""The silence reported for an untracked peer: it has left, or this node does not know it yet."""
 
 
 class PeerContacts:
-    """When each peer was last heard of, counted in ticks of the host.
+    """Records when each peer was last heard from, in host ticks.
 
-    A peer is *suspected* when it has been silent for `suspect_after_ticks` ticks, at least 1; one
-    that was never heard of is silent since it is watched. All replicas of a node share its fate, so
-    one count per peer serves every group.
+    A peer is *suspected* once it has been silent for `suspect_after_ticks` ticks (at least 1). A
+    peer that was never heard from counts as silent since tracking began. All replicas on a node
+    fail together, so one counter per peer serves every group.
     """
 
     __slots__ = (
@@ -46,7 +46,8 @@ class PeerContacts:
         self.watch(peers)
 
     def watch(self, peers: Iterable[ReplicaId]) -> None:
-        """Watches exactly `peers` from now on: what is known of those that stay is kept."""
+        """Tracks exactly `peers` from now on, keeping the state of peers that were already
+        tracked."""
         kept = set(peers) - {self._me}
         self._silent_since = {
             peer: self._silent_since.get(peer, self._now) for peer in sorted(kept)
@@ -54,37 +55,37 @@ class PeerContacts:
         self._heard_at = {peer: at for peer, at in self._heard_at.items() if peer in kept}
 
     def is_heard(self, peer: ReplicaId) -> bool:
-        """Whether `peer` was heard of, and is not suspected."""
+        """Returns whether `peer` has been heard from and is not suspected."""
         return self.is_reachable(peer, self._suspect_after_ticks)
 
     @property
     def peers(self) -> Collection[ReplicaId]:
-        """Those that are watched, in order."""
+        """The tracked peers, in ascending order."""
         return self._silent_since.keys()
 
     def heard(self, peer: ReplicaId) -> None:
-        """Something came from `peer`. Ignored when it is not watched: it may have left."""
+        """Records a message from `peer`. Ignores an untracked peer, which may have left."""
         if peer in self._silent_since:
             self._silent_since[peer] = self._heard_at[peer] = self._now
 
     def says_unfit(self, peer: ReplicaId, *, takes_entries: bool, for_ticks: int) -> None:
-        """`peer` says that it should not lead, and perhaps that it stores nothing: believed for
-        that long, and until it says otherwise."""
+        """Records that `peer` is unfit to lead and, unless `takes_entries`, cannot store entries.
+        The report holds for `for_ticks` ticks, or until the peer sends another."""
         self._unfit_until[peer] = self._now + for_ticks
         self._full_until[peer] = self._now if takes_entries else self._now + for_ticks
 
     def is_fit(self, peer: ReplicaId) -> bool:
-        """Whether `peer` has not said lately that it should not lead."""
+        """Returns True unless `peer` recently reported that it is unfit to lead."""
         return self._unfit_until.get(peer, 0) <= self._now
 
     def takes_entries(self, peer: ReplicaId) -> bool:
-        """Whether `peer` has not said lately that it can store nothing."""
+        """Returns True unless `peer` recently reported that it cannot store entries."""
         return self._full_until.get(peer, 0) <= self._now
 
     def tick(self) -> list[ReplicaId]:
-        """One tick passed; returns the peers that have just come to be suspected, in order.
+        """Advances by one tick and returns the newly suspected peers, in ascending order.
 
-        Each is named once, and again only after it was heard of in between.
+        A peer is returned again only if it has been heard from in between.
         """
         self._now += 1
         # Time advances by one, so the silence of every peer passes through this exact value.
@@ -92,23 +93,25 @@ class PeerContacts:
         return [peer for peer, since in self._silent_since.items() if since == begun]
 
     def silent_ticks(self, peer: ReplicaId) -> int:
-        """Ticks since `peer` was last heard of; UNKNOWN_SILENCE_TICKS when it is not watched."""
+        """Returns the ticks since `peer` was last heard from, or UNKNOWN_SILENCE_TICKS if
+        untracked."""
         since = self._silent_since.get(peer)
         return UNKNOWN_SILENCE_TICKS if since is None else self._now - since
 
     def suspects(self, limit_ticks: int | None = None) -> list[ReplicaId]:
-        """Peers silent for `limit_ticks` ticks or more (None: suspect_after_ticks), in order."""
+        """Returns the peers silent for at least `limit_ticks` (default: `suspect_after_ticks`), in
+        ascending order."""
         limit = self._suspect_after_ticks if limit_ticks is None else limit_ticks
         return [peer for peer, since in self._silent_since.items() if self._now - since >= limit]
 
     def reachable(self, replicas: Iterable[ReplicaId], within_ticks: int) -> int:
-        """How many of `replicas` were heard of less than `within_ticks` ticks ago."""
+        """Returns how many of `replicas` were heard from less than `within_ticks` ticks ago."""
         return sum([self.is_reachable(replica, within_ticks) for replica in replicas])
 
     def is_reachable(self, replica: ReplicaId, within_ticks: int) -> bool:
-        """Whether `replica` was heard of less than `within_ticks` ticks ago.
+        """Returns whether `replica` was heard from less than `within_ticks` ticks ago.
 
-        This node always was; a peer never heard of was not, however short the time.
+        Always True for this node, and always False for a peer that was never heard from.
         """
         if replica == self._me:
             return True
@@ -116,5 +119,5 @@ class PeerContacts:
         return at is not None and at > self._now - within_ticks
 
     def may_store(self, replica: ReplicaId, within_ticks: int) -> bool:
-        """Whether `replica` is reachable, and has not said lately that it can store nothing."""
+        """Returns whether `replica` is reachable and, by its latest report, can store entries."""
         return self.takes_entries(replica) and self.is_reachable(replica, within_ticks)

@@ -1,7 +1,7 @@
-"""What replicas make of the hashes of their states at one applied index.
+"""Compares the state hashes that the replicas of a group computed at the same applied index.
 
-The same log makes the same state, so that hashes that differ name damage: of the replicas whose
-hash is not that of a majority, if there is one. Where no hash has a majority nobody is blamed.
+The same log produces the same state, so differing hashes indicate corruption. Replicas that
+disagree with the majority are reported as damaged. If no hash has a majority, no replica is blamed.
 """
 
 from __future__ import annotations
@@ -17,46 +17,46 @@ from kvstore.cluster.raft.quorum import is_majority
 
 @unique
 class Outcome(IntEnum):
-    """How a comparison ended. The numbers are sent: never renumber."""
+    """The result of a comparison. The values are sent over the wire: never renumber them."""
 
     PENDING = 0
-    """It has not: others have still to answer."""
+    """The comparison is still waiting for responses."""
     AGREED = 1
     """All members have the same state."""
     PARTIAL = 2
-    """Those that answered do; not all answered."""
+    """All members that responded have the same state, but some did not respond."""
     DIVERGED = 3
-    """Some are named: a majority has another state, or they cannot read theirs."""
+    """Some members disagree with the majority or cannot read their state."""
     UNDECIDED = 4
-    """They differ, and no state has a majority."""
+    """The states differ, and none has a majority."""
     FORGOTTEN = 5
-    """Nobody compares, or no more."""
+    """The comparison was never started or is no longer tracked."""
 
     @property
     def is_mismatch(self) -> bool:
-        """Whether something is damaged somewhere."""
+        """Whether the outcome shows that some replica is damaged."""
         return self in (Outcome.DIVERGED, Outcome.UNDECIDED)
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What the hashes say together."""
+    """The conclusion drawn from the hashes of all members."""
 
     outcome: Outcome
     hash: int | None
-    """Of the state that is held to be right; None where none is."""
+    """The hash of the state considered correct, or None if there is no such state."""
     named: tuple[MemberId, ...] = ()
-    """DIVERGED: whose state is damaged. UNDECIDED: all that answered. In order."""
+    """The damaged members if DIVERGED, or all members that responded if UNDECIDED. Sorted."""
     silent: tuple[MemberId, ...] = ()
-    """Members that did not answer, in order."""
+    """The members that did not respond, sorted."""
 
 
 def verdict(configuration: Configuration, hashes: Mapping[MemberId, int | None]) -> Verdict:
-    """The verdict on the states of the members of `configuration`, by what they answered.
+    """Returns the verdict on the members of `configuration`, given the hashes that they reported.
 
-    None in place of a hash: that replica could not read its state. Only voters make a majority (of
-    both sets while a change is under way, dissertation 4.3); learners are named like others.
-    Answers of replicas that do not belong to the group count for nothing.
+    A hash of None means that the replica could not read its state. Only voters count toward a
+    majority (of both voter sets during joint consensus, dissertation 4.3), but learners can be
+    reported as damaged too. Hashes from non-members are ignored.
     """
     members = sorted(configuration.members)
     answers = {member: hashes[member] for member in members if member in hashes}

@@ -1,7 +1,7 @@
-"""Which nodes hold which part of the data, and who should lead it.
+"""Partitioning: which nodes hold each part of the data, and which node should lead it.
 
-Read in this order: `ranges` cuts the hash space, `ring` says which nodes should hold a range,
-`map` is what the cluster has agreed on, `placement` makes the first map and decides hand-overs of
-leadership, `meta` is the state machine through which every later map comes about, `regrouping` how
-a group's members follow it.
+Read in this order: `ranges` divides the hash space, `ring` maps ranges to nodes, `map` defines the
+agreed cluster map, `placement` builds the first map and plans leadership transfers, `meta` is the
+state machine that produces every later map, `regrouping` makes each group's membership follow the
+map, and `planner` chooses which partitions move next.
 """

@@ -1,7 +1,6 @@
-"""Chooses where a partition goes, and which partitions move for balance. Shares are by weight.
+"""Chooses target nodes for partitions, and the moves that balance load by node weight.
 
-If several partitions or nodes are equally good, the ring chooses the nearest. So a node that
-returns gets what it had.
+Ties are broken by distance on the hash ring, so a node that returns gets its old partitions back.
 """
 
 from __future__ import annotations
@@ -16,16 +15,16 @@ from kvstore.cluster.partition.outlook import Outlook
 from kvstore.cluster.partition.zones import zone_swaps
 
 _GAP_MIN: Final = 1.99
-"""Between two nodes, in partitions above their shares: 2, but for rounding. A move at a smaller gap
-would only change who has one more, and could go on forever. At this one, the sum of the squares
-falls with each move, so balance comes to rest."""
+"""The smallest load gap between two nodes that justifies a move: 2 partitions, less a margin for
+rounding. With a smaller gap, a move would only shift the extra partition, possibly forever. With
+this gap, each move lowers the sum of squared excesses, so balancing converges."""
 
 
 def place_for(outlook: Outlook, info: PartitionInfo, old: MemberId) -> ReplicaId | None:
-    """The node that should take the place of `old`, or of a replica that is missing.
+    """Returns the node that should replace member `old`, or supply a missing replica.
 
-    None: there is none now, and it was noted why. Zones yield to room: another member in the same
-    zone is better than a node that has too much already.
+    Returns None, and records the reason in `outlook`, if no node qualifies now. Load outranks
+    zones: a second member in the same zone is better than a node that is already above its share.
     """
     if outlook.suited and outlook.nobody_can_receive:
         outlook.is_busy = True
@@ -49,7 +48,7 @@ def place_for(outlook: Outlook, info: PartitionInfo, old: MemberId) -> ReplicaId
     best = min(ranks.values())
     equals = [replica for replica in roomy if ranks[replica] == best]
     least = min(map(outlook.excess, equals))
-    # A node with less than one partition more than the least is as good.
+    # Any node within one partition of the least loaded node is equally good.
     free = [
         replica
         for replica in equals
@@ -62,10 +61,10 @@ def place_for(outlook: Outlook, info: PartitionInfo, old: MemberId) -> ReplicaId
 
 
 def balancing_moves(outlook: Outlook) -> list[Move]:
-    """Moves from those that hold the most above their shares to those that lack the most; then
-    those that spread partitions over zones.
+    """Returns moves from the most overloaded nodes to the most underloaded ones or, once loads are
+    even, moves that spread partitions over zones.
 
-    Leaves partitions alone that miss a member: they have more urgent things to do.
+    Skips partitions with an unavailable or lagging voter, whose repair is more urgent.
     """
     movable = {
         info.partition
@@ -87,7 +86,7 @@ def balancing_moves(outlook: Outlook) -> list[Move]:
 
 
 def _move_to(receiver: ReplicaId, movable: Container[PartitionId], outlook: Outlook) -> Move | None:
-    """The move to `receiver` that does zones the most good, from a node that holds too much."""
+    """Returns the move from an overloaded node to `receiver` that is best for zone diversity."""
     limit = outlook.excess(receiver) + _GAP_MIN
     givers = [node.replica for node in outlook.map.nodes if outlook.excess(node.replica) >= limit]
     best: tuple[int, int, PartitionInfo, ReplicaId] | None = None
@@ -118,6 +117,6 @@ def _move_to(receiver: ReplicaId, movable: Container[PartitionId], outlook: Outl
 
 
 def _zone_loss(info: PartitionInfo, giver: ReplicaId, receiver: ReplicaId, outlook: Outlook) -> int:
-    """How many more pairs of members would be in one zone; below 0: fewer."""
+    """Returns the change in the number of same-zone member pairs. Negative is an improvement."""
     zones = [outlook.zones[replica] for replica in info.replicas if replica != giver]
     return zones.count(outlook.zones[receiver]) - zones.count(outlook.zones[giver])

@@ -1,4 +1,4 @@
-"""Whether a node can be emptied at all: to be asked before it is drained."""
+"""Checks, before a node is drained, that the drain can complete."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ def check_drain(
     groups: Mapping[GroupId, GroupReport],
     settings: PlannerSettings,
 ) -> str:
-    """Why a drain of `node_id` could not end; empty: it can.
+    """Returns the reason why a drain of `node_id` could not complete, or "" if it can.
 
-    Other nodes that are being drained give what they have to the same nodes, so all count.
+    Nodes that are already draining are included, since they compete for the same target nodes.
     """
     result = apply(cluster_map, SetDraining(node_id, True))
     state, node = result.state, cluster_map.node(node_id)
@@ -42,7 +42,7 @@ def check_drain(
 def without_leader(
     cluster_map: ClusterMap, replica: ReplicaId, groups: Mapping[GroupId, GroupReport]
 ) -> PartitionId | None:
-    """A partition of the node that has no leader now, and so could not move; None: all have one."""
+    """Returns a partition of `replica` that cannot move because it has no leader, or None."""
     held = cluster_map.partitions_of(replica)
     return next((partition for partition in held if group_of(partition) not in groups), None)
 
@@ -53,9 +53,10 @@ def _why_no_room(
     groups: Mapping[GroupId, GroupReport],
     settings: PlannerSettings,
 ) -> str:
-    """Tries to find a place for all that is to move, the largest first, where most is free.
+    """Returns why the draining partitions do not fit on other nodes, or "" if they do.
 
-    A node that has just started may not have said how much that is: the planner waits for it.
+    Places the largest partition first, on the node with the most free space. A node that has just
+    started and not yet reported its free space is assumed to have enough; the planner waits for it.
     """
     free_bytes = {
         node.replica: (inf if known.free_bytes is None else known.free_bytes)

@@ -1,4 +1,4 @@
-"""The effects of commands of the meta group: a new map, or none and the reason."""
+"""The result of a meta group command: a new map, or the reason why nothing changed."""
 
 from __future__ import annotations
 
@@ -14,34 +14,34 @@ class Effect(Enum):
     """The effect of a command."""
 
     CHANGED = "changed"
-    """There is a new map, of the next epoch."""
+    """The command produced a new map with the next epoch."""
     UNCHANGED = "unchanged"
-    """The state is already as the command asks."""
+    """The state was already as requested."""
     REFUSED = "refused"
-    """It cannot be done in this state."""
+    """The command is not allowed in this state."""
 
 
 @dataclass(frozen=True, slots=True)
 class MetaResult:
-    """The state after a command, and what came of it."""
+    """The effect of a command, and the state after it."""
 
     state: ClusterMap | None
-    """None: the cluster has not begun."""
+    """The cluster map, or None if the cluster has not been bootstrapped."""
     effect: Effect
     reason: str = ""
     """Why the state did not change; empty when it did."""
 
 
 def changed(state: ClusterMap, **fields: Any) -> MetaResult:
-    """The next epoch, with other `fields`. Raises InvalidMap."""
+    """Returns a result whose map has the next epoch and the given `fields`. Raises InvalidMap."""
     return MetaResult(replace(state, epoch=state.epoch + 1, **fields), Effect.CHANGED)
 
 
 def unchanged(state: ClusterMap, reason: str) -> MetaResult:
-    """The state is already as the command asks."""
+    """Returns the result of a command that is already satisfied."""
     return MetaResult(state, Effect.UNCHANGED, reason)
 
 
 def refused(state: ClusterMap | None, reason: str) -> MetaResult:
-    """The command cannot be done."""
+    """Returns the result of a command that is not allowed in `state`."""
     return MetaResult(state, Effect.REFUSED, reason)

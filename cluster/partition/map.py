@@ -1,7 +1,7 @@
-"""The cluster map: which nodes there are and which of them hold which partition.
+"""The cluster map: the nodes of the cluster, and which of them hold each partition.
 
-A value that the cluster agrees on, in the meta group. Each map has an *epoch*; a map of a higher
-epoch replaces one of a lower. A map that exists is valid: the constructors check.
+The map is an immutable value that the meta group replicates. Each map has an *epoch*, and a higher
+epoch supersedes a lower one. The constructors validate their input, so every instance is valid.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ REPLICATION_FACTOR_MAX: Final = 7
 NODES_MAX: Final = 1024
 WEIGHT_MAX: Final = 64
 NAME_LENGTH_MAX: Final = 255
-"""Characters in a cluster id, a node id or an address."""
+"""The maximum number of characters in a cluster id, a node id or an address."""
 _U32_MAX: Final = (1 << 32) - 1
 _U64_MAX: Final = (1 << 64) - 1
 
 
 class InvalidMap(ValueError):
-    """The parts do not make a cluster map; the message names the part, its value and the rule."""
+    """A cluster map is invalid. The message names the field, its value and the broken rule."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,16 +42,16 @@ class NodeInfo:
     replica: ReplicaId
     node_id: NodeId
     address: str
-    """Where it listens, "host:port"."""
+    """The node's listening address, as "host:port"."""
     life: int = 0
-    """The token that its data directory was given when it was made; 0: not recorded yet. Data of
-    another life are not those of this replica, whatever they say."""
+    """The node's incarnation (`life`): the random token of its data directory, or 0 if not recorded
+    yet. Data from another incarnation never belongs to this replica, whatever id it claims."""
     zone: str = ""
-    """Nodes of one zone fail together, as in a rack. Empty: the node is a zone of its own."""
+    """The node's failure domain, such as a rack. If empty, the node is a zone of its own."""
     weight: int = 1
-    """How much it should hold, relative to the others."""
+    """The node's share of the data, relative to the other nodes."""
     is_draining: bool = False
-    """It is to hold nothing in the end."""
+    """Whether all replicas are to be moved off the node."""
 
     def __post_init__(self) -> None:
         _check_number("replica", self.replica, 1, REPLICA_MAX)
@@ -65,22 +65,22 @@ class NodeInfo:
 
 @dataclass(frozen=True, slots=True)
 class PartitionInfo:
-    """A partition and those that hold it."""
+    """A partition and the members that hold it."""
 
     partition: PartitionId
     members: tuple[MemberId, ...]
-    """The members of its group once that has followed this map, all on different nodes. The first
-    is preferred as leader. Their number is the map's replication factor or, where there are fewer
-    nodes, that of the nodes; it may differ while replicas move."""
+    """The group's target members, all on different nodes. The first is the preferred leader. There
+    are as many as the replication factor or the number of nodes, whichever is less, though the
+    count may differ while replicas move."""
     founders: tuple[ReplicaId, ...] = ()
-    """The voters with which its group began, whatever became of them: their logs do not say it.
-    Those that hold it now, where nothing is said."""
+    """The group's initial voters, which its log does not record. They may have left since. Defaults
+    to the current replicas."""
     leaving: tuple[MemberId, ...] = ()
-    """Those that still hold it, and will not when the group has followed this map."""
+    """The members that still hold the partition, but are being removed from its group."""
     coming: MemberId = MemberId(0)
-    """The one of `members` that came by a move and may not have all data yet; 0: none."""
+    """The one of `members` that a move is adding and that may not have all data yet, or 0."""
     cancelled_at: int = 0
-    """The epoch of the last map that took a move of it back; 0: none did."""
+    """The epoch of the last map that cancelled a move of this partition, or 0."""
     replicas: tuple[ReplicaId, ...] = field(init=False, repr=False, compare=False)
     """The replica ids of `members`, in the same order."""
 
@@ -109,17 +109,17 @@ class PartitionInfo:
 
     @property
     def preferred_leader(self) -> ReplicaId:
-        """Who should lead the partition while it can."""
+        """The replica that should lead the partition whenever it can."""
         return self.replicas[0]
 
     @property
     def holders(self) -> tuple[MemberId, ...]:
-        """Those that have some of its data: its members, and those that are leaving."""
+        """All members that may have data of the partition, including those that are leaving."""
         return (*self.members, *self.leaving)
 
     @property
     def is_moving(self) -> bool:
-        """Whether its group has not followed the last move yet. There is no other meanwhile."""
+        """Whether a move is in progress. No other move of the partition can start meanwhile."""
         return bool(self.leaving or self.coming)
 
     @property
@@ -130,10 +130,10 @@ class PartitionInfo:
 
 @dataclass(frozen=True, slots=True)
 class ClusterSettings:
-    """What holds for every node of the cluster."""
+    """The settings that apply to every node of the cluster."""
 
     partitions: int
-    """Fixed at the first start."""
+    """The number of partitions, fixed when the cluster is created."""
     replication_factor: int
     """How many replicas each partition should have."""
     key_bytes_max: int
@@ -148,30 +148,29 @@ class ClusterSettings:
 
 @dataclass(frozen=True, slots=True)
 class ClusterMap:
-    """One epoch of the cluster. Raises InvalidMap unless the parts fit together.
+    """The cluster's layout at one epoch. Raises InvalidMap if the fields are inconsistent.
 
-    Look-ups take constant time, whatever the size of the map.
+    Lookups take constant time, regardless of the size of the map.
     """
 
     cluster_id: str
-    """Made at the first start; a node of another cluster is told by it."""
+    """Generated when the cluster is created, and used to detect nodes of other clusters."""
     epoch: int
     """1 for the first map, and one more for each change."""
     nodes: tuple[NodeInfo, ...]
-    """In order of their replica ids."""
+    """All nodes, sorted by replica id."""
     partitions: tuple[PartitionInfo, ...]
-    """All of them, in order."""
+    """All partitions, sorted by partition id."""
     settings: ClusterSettings
     next_replica: ReplicaId = ReplicaId(0)
-    """The lowest replica id that was never given; 0, for the constructor: the one above those of
-    `nodes`. It only rises, so that no id is ever given twice."""
+    """The next replica id to assign. It only increases, so ids are never reused. Passing 0 to the
+    constructor selects the highest id in `nodes` plus one."""
     level: int = 0
-    """The feature level of the cluster (cluster/levels.py). A map of level 0 has nothing that
-    f8b6424 does not know."""
+    """The cluster's feature level (cluster/levels.py). Release 0.1.0 can read any level 0 map."""
     meta_voters: tuple[ReplicaId, ...] = ()
-    """Those that vote in the meta group, in order; the other nodes learn. Empty: all vote."""
+    """The meta group's voters, sorted; the other nodes are learners. If empty, all nodes vote."""
     is_paused: bool = False
-    """Partitions are not moved for balance."""
+    """Whether moves for load balancing are paused."""
 
     _by_replica: dict[ReplicaId, NodeInfo] = field(init=False, repr=False, compare=False)
     _by_node_id: dict[NodeId, NodeInfo] = field(init=False, repr=False, compare=False)
@@ -196,17 +195,18 @@ class ClusterMap:
         for info in self.partitions:
             for holder in info.holders:
                 held[replica_of(holder)].append(info.partition)
-        # The way to set a field of a frozen dataclass; these repeat what the others say.
+        # These lookup tables are derived from the other fields. The dataclass is frozen, so they
+        # cannot be assigned directly.
         object.__setattr__(self, "_by_replica", by_replica)
         object.__setattr__(self, "_by_node_id", {node.node_id: node for node in self.nodes})
         object.__setattr__(self, "_held", {replica: tuple(ids) for replica, ids in held.items()})
 
     def replica(self, replica: ReplicaId) -> NodeInfo | None:
-        """The node whose data is `replica`; None when it does not belong to the cluster."""
+        """Returns the node with id `replica`, or None if it is not in the cluster."""
         return self._by_replica.get(replica)
 
     def node(self, node_id: NodeId) -> NodeInfo | None:
-        """The node named `node_id`; None when it does not belong to the cluster."""
+        """Returns the node named `node_id`, or None if it is not in the cluster."""
         return self._by_node_id.get(node_id)
 
     @property
@@ -216,20 +216,21 @@ class ClusterMap:
 
     @property
     def voters(self) -> tuple[ReplicaId, ...]:
-        """Those that vote in the meta group."""
+        """The voters of the meta group."""
         return self.meta_voters or self.members
 
     def has_replaced(self, replica: ReplicaId) -> bool:
-        """Whether `replica` belonged to the cluster, and does no more. It never will again."""
+        """Returns whether `replica` was once in the cluster and has been permanently removed."""
         return replica < self.next_replica and replica not in self._by_replica
 
     def partitions_of(self, replica: ReplicaId) -> tuple[PartitionId, ...]:
-        """The partitions that `replica` holds, in order, those that it is leaving included; empty
-        when it is not in the cluster."""
+        """Returns the partitions that `replica` holds, sorted, including those that it is leaving.
+        The result is empty for an unknown replica."""
         return self._held.get(replica, ())
 
     def replicas_of(self, partition: PartitionId) -> tuple[ReplicaId, ...]:
-        """The replicas of `partition`, the preferred leader first; IndexError when none such."""
+        """Returns the replicas of `partition`, preferred leader first. Raises IndexError if
+        unknown."""
         if partition < 0:
             raise IndexError(f"partition {partition}")
         return self.partitions[partition].replicas
@@ -253,7 +254,7 @@ def _check_name(name: str, text: str) -> None:
 
 
 def _check_plain(cluster_map: ClusterMap) -> None:
-    """Nodes of f8b6424 could not read the rest."""
+    """Raises InvalidMap if the map uses features that release 0.1.0 cannot read."""
     if (
         cluster_map.meta_voters
         or cluster_map.is_paused
@@ -276,7 +277,7 @@ def _check_nodes(nodes: Sequence[NodeInfo], level: int) -> None:
     for node in nodes:
         if node.node_id in node_ids:
             raise InvalidMap(f"nodes: {node.node_id!r} is the name of two nodes")
-        # Later, two may have the same for a moment, as when they swap theirs.
+        # From level 1 on, two nodes may briefly share an address, as when they swap addresses.
         if node.address in addresses and not level:
             raise InvalidMap(f"nodes: {node.address!r} is the address of two nodes")
         node_ids.add(node.node_id)

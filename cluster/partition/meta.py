@@ -1,8 +1,8 @@
-"""The state machine of the meta group: how one cluster map comes from another.
+"""The state machine of the meta group, which derives each cluster map from the previous one.
 
-Pure and total: every command has a result in every state, and the same on every node. A command
-takes effect as a whole or not at all; one that does not says why. A command of a new kind is a new
-dataclass with its function, both in the module of its subject, and a line in `_APPLY`.
+`apply` is pure and total: every command has a result in every state, and that result is the same on
+every node. A command takes effect completely, or not at all and with a reason. To add a command,
+define its dataclass and function in the module for its subject, and add a line to `_APPLY`.
 """
 
 from __future__ import annotations
@@ -69,36 +69,37 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class BootstrapCluster:
-    """Begins the cluster. Several nodes may propose it at once: the first one counts."""
+    """Creates the cluster. If several nodes propose it concurrently, the first proposal wins."""
 
     map: ClusterMap
-    """Of epoch 1."""
+    """The first map, which must have epoch 1."""
 
 
 @dataclass(frozen=True, slots=True)
 class SetPreferredLeaders:
-    """Says who should lead some partitions: each one of the replicas that hold it already."""
+    """Sets the preferred leaders of some partitions. Each must already hold its partition."""
 
     leaders: Mapping[PartitionId, ReplicaId]
 
 
 @dataclass(frozen=True, slots=True)
 class RaiseLevel:
-    """Lets the cluster use what the nodes of one more level know: all of them know it by now."""
+    """Raises the cluster's feature level by one, once every node supports the new level."""
 
     level: int
 
 
 @dataclass(frozen=True, slots=True)
 class SetMetaVoters:
-    """Says who votes in the meta group. One at most goes at a time, and one at most comes."""
+    """Sets the voters of the meta group. At most one voter may be added and one removed at a
+    time."""
 
     voters: tuple[ReplicaId, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class PauseBalance:
-    """Says whether partitions are moved for balance."""
+    """Pauses or resumes moves for load balancing."""
 
     is_paused: bool
 
@@ -123,7 +124,7 @@ MetaCommand = (
 
 
 def apply(state: ClusterMap | None, command: MetaCommand) -> MetaResult:
-    """What `command` makes of `state`. The epoch grows by one exactly when something changed."""
+    """Applies `command` to `state`. The epoch increases by one if and only if the map changes."""
     if isinstance(command, BootstrapCluster):
         return _bootstrap(state, command)
     if state is None:
@@ -196,7 +197,7 @@ def _pause_balance(state: ClusterMap, command: PauseBalance) -> MetaResult:
 
 
 _AT_ANY_LEVEL: Final = (SetPreferredLeaders, RecordLives, ReplaceReplica, RaiseLevel)
-"""The commands that f8b6424 knows, and the one that lets the cluster use the others."""
+"""The commands that release 0.1.0 knows, plus RaiseLevel, which enables the others."""
 _APPLY: Final[Mapping[type[MetaCommand], Callable[[ClusterMap, Any], MetaResult]]] = {
     SetPreferredLeaders: _set_preferred_leaders,
     RaiseLevel: _raise_level,

@@ -12,18 +12,19 @@ _SIZES: Final = (5, 3)
 
 
 def next_voters(outlook: Outlook) -> SetMetaVoters | None:
-    """One voter more, one fewer or another; None when all is well, and while the group follows.
+    """Returns a command that adds, removes or replaces one voter of the meta group.
 
-    If a node that is to vote does not answer, the group may not be able to follow. Then another
-    node takes its place.
+    Returns None if no change is needed, or while the group is still applying the previous change.
+    If a newly chosen voter is unreachable, that change may never complete, so the voter is
+    replaced.
 
-    A voter goes if it is drained, dead or one too many, or shares its zone while a node of a better
-    one could vote. A dead one goes only when another comes: without it, the next to fail would stop
-    the group sooner.
+    A voter is removed if it is draining, dead or surplus, or if it shares its zone while a node in
+    a less crowded zone could vote. A dead voter is removed only together with a replacement, since
+    a smaller group would tolerate fewer further failures.
 
-    The group does not grow while its majority would then depend on the newcomer. The newcomer
-    takes the place of the voter that does not answer instead. When the group shrinks, such a voter
-    goes first, even before one that is drained.
+    The group does not grow if its majority would then depend on the new voter, which replaces an
+    unresponsive voter instead. When the group shrinks, an unresponsive voter is removed first, even
+    before a draining one.
     """
     group, voters = outlook.groups.get(META_GROUP), set(outlook.map.voters)
     if group is None:

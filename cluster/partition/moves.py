@@ -1,15 +1,15 @@
-"""Moves: how a partition comes from one node to another, as commands of the meta group.
+"""The meta group commands that move a replica of a partition from one node to another.
 
 ```
                 members      leaving  coming     the group meanwhile
   before        1 2 3                            1 2 3
   Move 2 → 4    1 3 4'       2        4'         1 2 3, 4' learns; then 1 3 4' vote
   EndMove       1 3 4'                           1 3 4'; node 2 deletes its data
-  or CancelMove 1 3 2        4'        2         1 2 3; 4' is put out, then EndMove
+  or CancelMove 1 3 2        4'        2         1 2 3; 4' is removed, then EndMove
 ```
 
-4' is the member that node 4 is from this map on. A group grows or shrinks where one side is 0. One
-move at a time for each partition: while somebody leaves or comes, there is no other.
+4' is the member id that the move gives to node 4. A move with 0 on one side grows or shrinks the
+group. Each partition has at most one move in progress.
 """
 
 from __future__ import annotations
@@ -29,22 +29,23 @@ NOBODY: Final = MemberId(0)
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """Gives the place of a member to another node."""
+    """Starts replacing member `old` of a partition with a new member on node `new`."""
 
     partition: PartitionId
     old: MemberId
-    """0: nobody goes, and the group grows."""
+    """The member to remove, or 0 to grow the group."""
     new: ReplicaId
-    """0: nobody comes, and the group shrinks."""
+    """The node to add, or 0 to shrink the group."""
 
 
 @dataclass(frozen=True, slots=True)
 class CancelMove:
-    """Takes back the move by which `member` comes, for it cannot catch up; 0: by which nobody does,
-    and those that stay are too few without the one that goes.
+    """Cancels the move that adds `member`, because that member cannot catch up.
 
-    The member that was to go comes back as the same one: it still has its data. The group may have
-    put it out already, and it may not answer: then this can be taken back, too.
+    If `member` is 0, cancels a shrinking move that would leave too few reachable members.
+
+    The departing member returns under its old member id, since it still has its data. If the group
+    has already removed it and it is unreachable, the cancellation can itself be cancelled.
     """
 
     partition: PartitionId
@@ -53,22 +54,22 @@ class CancelMove:
 
 @dataclass(frozen=True, slots=True)
 class EndMove:
-    """Says that the group has followed: `old` is out of it for certain, and `new` votes.
+    """Completes a move: the group has committed the removal of `old`, and `new` is a voter.
 
-    `old` deletes its data then. Both are named as the map has them, 0 where it has nobody: so a
-    late command for an earlier move does not end a later one.
+    `old` then deletes its data. Both members must match the map (0 where it has none), so that a
+    delayed command for an earlier move cannot complete a later one.
     """
 
     partition: PartitionId
     old: MemberId
     new: MemberId
     cancelled_at: int = 0
-    """As the map has it. A move that was taken back twice names the same members again, but the
-    group may have made `old` a voter again in between."""
+    """Must match `PartitionInfo.cancelled_at`. A move that was cancelled twice names the same
+    members again, but the group may have made `old` a voter again in between."""
 
 
 def begin_move(state: ClusterMap, command: Move) -> MetaResult:
-    """See Move."""
+    """Applies `Move`: marks the old member as leaving and adds the new one."""
     info, old, new = partition_in(state, command.partition), command.old, command.new
     if info is None:
         return refused(state, no_partition(state, command.partition))
@@ -81,12 +82,12 @@ def begin_move(state: ClusterMap, command: Move) -> MetaResult:
         return refused(state, reason)
     coming = member_of(new, state.epoch + 1) if new else NOBODY
     staying = [member for member in info.members if member != old]
-    # A member that comes cannot lead yet, and so stands last.
+    # The new member cannot lead yet, so it is listed last.
     return _with_members(state, info, [*staying, *_those(coming)], _those(old), coming)
 
 
 def _why_not_from(info: PartitionInfo, old: MemberId, new: ReplicaId) -> str:
-    """Why `old` cannot give its place to `new`; empty: it can."""
+    """Returns why `old` cannot be replaced by `new`, or "" if it can."""
     if old and old not in info.members:
         return f"member {old} does not hold partition {info.partition}"
     if not new and not old:
@@ -97,7 +98,7 @@ def _why_not_from(info: PartitionInfo, old: MemberId, new: ReplicaId) -> str:
 
 
 def _why_not_to(state: ClusterMap, info: PartitionInfo, new: ReplicaId) -> str:
-    """Why `new` cannot come; empty: it can."""
+    """Returns why `new` cannot join the partition, or "" if it can."""
     node = state.replica(new)
     if not new:
         return ""
@@ -111,7 +112,7 @@ def _why_not_to(state: ClusterMap, info: PartitionInfo, new: ReplicaId) -> str:
 
 
 def cancel_move(state: ClusterMap, command: CancelMove) -> MetaResult:
-    """See CancelMove."""
+    """Applies `CancelMove`: reverses the move in progress."""
     info, member = partition_in(state, command.partition), command.member
     if info is None:
         return refused(state, no_partition(state, command.partition))
@@ -129,7 +130,7 @@ def cancel_move(state: ClusterMap, command: CancelMove) -> MetaResult:
 
 
 def end_move(state: ClusterMap, command: EndMove) -> MetaResult:
-    """See EndMove. The partition then prefers a leader where few others are led."""
+    """Applies `EndMove`, and makes the member with the lowest leader load the preferred leader."""
     info = partition_in(state, command.partition)
     if info is None:
         return refused(state, no_partition(state, command.partition))
@@ -144,12 +145,12 @@ def end_move(state: ClusterMap, command: EndMove) -> MetaResult:
 
 
 def partition_in(state: ClusterMap, partition: PartitionId) -> PartitionInfo | None:
-    """The map's entry for `partition`; None when there is none such."""
+    """Returns the map's entry for `partition`, or None if there is none."""
     return state.partitions[partition] if 0 <= partition < len(state.partitions) else None
 
 
 def no_partition(state: ClusterMap, partition: PartitionId) -> str:
-    """Why `partition` cannot be spoken of."""
+    """Returns the error message for a partition that does not exist."""
     return f"there is no partition {partition}; there are {len(state.partitions)}"
 
 
@@ -174,7 +175,7 @@ def _those(member: MemberId) -> tuple[MemberId, ...]:
 
 
 def _least_burdened(state: ClusterMap, info: PartitionInfo) -> MemberId:
-    """The member to prefer as leader: another one only if that makes loads more even."""
+    """Returns the member to prefer as leader. It changes only if that evens out leader loads."""
     led = Counter(each.preferred_leader for each in state.partitions if each is not info)
     weights = {node.replica: node.weight for node in state.nodes}
 
@@ -182,4 +183,4 @@ def _least_burdened(state: ClusterMap, info: PartitionInfo) -> MemberId:
         replica = replica_of(member)
         return (led[replica] + 1) / weights[replica]
 
-    return min(info.members, key=burden)  # the first of the least: the present one, if it is
+    return min(info.members, key=burden)  # on a tie the first wins, which is the current one

@@ -1,4 +1,4 @@
-"""Nodes that come, change and go, as commands of the meta group."""
+"""The meta group commands that add, change and remove nodes."""
 
 from __future__ import annotations
 
@@ -12,37 +12,37 @@ from kvstore.cluster.partition.map import ClusterMap, NodeInfo, PartitionInfo
 
 @dataclass(frozen=True, slots=True)
 class RecordLives:
-    """Says by which data some replicas are known, from now on and for good."""
+    """Permanently records the incarnation (`life`) of each given replica."""
 
     lives: Mapping[ReplicaId, int]
-    """None of them 0."""
+    """The incarnation of each replica. Never 0."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecordAddresses:
-    """Says where some nodes listen now. Two may have the same for a moment, as when they swap."""
+    """Records new addresses of nodes. Two nodes may briefly share one, as when they swap."""
 
     addresses: Mapping[ReplicaId, str]
 
 
 @dataclass(frozen=True, slots=True)
 class AddNode:
-    """Takes a node into the cluster. It holds nothing yet, and learns what the meta group decides.
+    """Adds a node to the cluster. The node holds no partitions yet, and is a meta group learner.
 
-    The same life again changes nothing, so it may be asked for until it is answered.
+    Repeating the command with the same incarnation changes nothing, so it is safe to retry.
     """
 
     node_id: NodeId
     address: str
     life: int
-    """Not 0."""
+    """The incarnation (`life`) of the new node. Never 0."""
     zone: str
     weight: int
 
 
 @dataclass(frozen=True, slots=True)
 class DescribeNode:
-    """Says in which zone a node is, and how much it should hold."""
+    """Sets the zone and weight of a node."""
 
     replica: ReplicaId
     zone: str
@@ -51,7 +51,7 @@ class DescribeNode:
 
 @dataclass(frozen=True, slots=True)
 class SetDraining:
-    """Says whether a node is to hold nothing in the end."""
+    """Starts or stops draining a node, that is, moving all replicas off it."""
 
     node_id: NodeId
     is_draining: bool
@@ -59,7 +59,7 @@ class SetDraining:
 
 @dataclass(frozen=True, slots=True)
 class RemoveNode:
-    """Forgets a node that holds nothing. Its replica id and its data are never accepted again."""
+    """Removes a node that holds no partitions. Its replica id and data are never accepted again."""
 
     node_id: NodeId
     replica: ReplicaId
@@ -67,20 +67,20 @@ class RemoveNode:
 
 @dataclass(frozen=True, slots=True)
 class ReplaceReplica:
-    """Begins a new life of a node: its replica goes, and a new one takes its place everywhere.
+    """Replaces a node's replica in every group with a new one, for a new incarnation of the node.
 
-    The same life again changes nothing, so it may be asked for until it is answered.
+    Repeating the command with the same incarnation changes nothing, so it is safe to retry.
     """
 
     node_id: NodeId
     replica: ReplicaId
-    """The one that goes."""
+    """The replica to replace."""
     life: int
-    """The life of the new one; not 0."""
+    """The incarnation (`life`) of the new replica. Never 0."""
 
 
 def record_lives(state: ClusterMap, command: RecordLives) -> MetaResult:
-    """See RecordLives."""
+    """Applies `RecordLives`. Refuses to change an incarnation that is already recorded."""
     for replica, life in sorted(command.lives.items()):
         node = state.replica(replica)
         if node is None:
@@ -94,7 +94,7 @@ def record_lives(state: ClusterMap, command: RecordLives) -> MetaResult:
 
 
 def record_addresses(state: ClusterMap, command: RecordAddresses) -> MetaResult:
-    """See RecordAddresses."""
+    """Applies `RecordAddresses`. Refuses the whole command if any replica is unknown."""
     for replica in sorted(command.addresses):
         if state.replica(replica) is None:
             return refused(state, f"replica {replica} does not belong to the cluster")
@@ -108,7 +108,7 @@ def record_addresses(state: ClusterMap, command: RecordAddresses) -> MetaResult:
 
 
 def add_node(state: ClusterMap, command: AddNode) -> MetaResult:
-    """See AddNode. The voters of the meta group stay as they are: a newcomer only learns."""
+    """Applies `AddNode`: assigns the next replica id, leaving the meta group's voters unchanged."""
     for node in state.nodes:
         if command.life == node.life != 0:
             if command.node_id == node.node_id:
@@ -135,7 +135,7 @@ def add_node(state: ClusterMap, command: AddNode) -> MetaResult:
 
 
 def describe_node(state: ClusterMap, command: DescribeNode) -> MetaResult:
-    """See DescribeNode."""
+    """Applies `DescribeNode`: updates the node's zone and weight."""
     if state.replica(command.replica) is None:
         return refused(state, f"replica {command.replica} does not belong to the cluster")
     return _with_nodes(
@@ -150,7 +150,7 @@ def describe_node(state: ClusterMap, command: DescribeNode) -> MetaResult:
 
 
 def set_draining(state: ClusterMap, command: SetDraining) -> MetaResult:
-    """See SetDraining. Refused where too few nodes would be left to hold every replica."""
+    """Applies `SetDraining`. Refuses a drain that would leave too few nodes for all replicas."""
     node = state.node(command.node_id)
     if node is None:
         return refused(state, f"the cluster has no node {command.node_id}")
@@ -166,10 +166,9 @@ def set_draining(state: ClusterMap, command: SetDraining) -> MetaResult:
 
 
 def _too_few_left(state: ClusterMap, node: NodeInfo) -> str:
-    """Why the others could not take over all that is to move if `node` went, by their number.
+    """Returns why too few nodes would remain without `node`, or "" if enough would.
 
-    Empty: they could. That is what it holds, and what nodes hold that are being drained already,
-    which themselves do not count.
+    Draining nodes do not count as remaining, and their partitions need new nodes too.
     """
     going = [each for each in state.nodes if each is node or each.is_draining]
     if not any(state.partitions_of(each.replica) for each in going):
@@ -185,7 +184,7 @@ def _too_few_left(state: ClusterMap, node: NodeInfo) -> str:
 
 
 def remove_node(state: ClusterMap, command: RemoveNode) -> MetaResult:
-    """See RemoveNode."""
+    """Applies `RemoveNode`. Refuses to remove a node that the cluster still needs."""
     node = state.node(command.node_id)
     if node is None:
         if state.has_replaced(command.replica):
@@ -200,7 +199,7 @@ def remove_node(state: ClusterMap, command: RemoveNode) -> MetaResult:
 
 
 def _why_needed(state: ClusterMap, node: NodeInfo) -> str:
-    """Why the cluster cannot do without `node`; empty: it can."""
+    """Returns why the cluster still needs `node`, or "" if it does not."""
     held = state.partitions_of(node.replica)
     if held:
         return f"it still holds {len(held)} partitions, such as {held[0]}"
@@ -210,7 +209,7 @@ def _why_needed(state: ClusterMap, node: NodeInfo) -> str:
 
 
 def replace_replica(state: ClusterMap, command: ReplaceReplica) -> MetaResult:
-    """See ReplaceReplica."""
+    """Applies `ReplaceReplica`. Refuses if a group has no majority without the old replica."""
     old = state.node(command.node_id)
     if old is None:
         return refused(state, f"the cluster has no node {command.node_id}")
@@ -235,10 +234,10 @@ def replace_replica(state: ClusterMap, command: ReplaceReplica) -> MetaResult:
 
 
 def last_copy(state: ClusterMap, replica: ReplicaId) -> str:
-    """Why `replica` cannot be done without: too few others have what it has. Empty: it can.
+    """Returns why too few other replicas have the data of `replica`, or "" if it can be spared.
 
-    While a partition moves, its group may still be the old one or already the new one. So each of
-    the two that the replica is in must be able to spare it.
+    During a move, a group may have either its old or its new membership, so each membership that
+    includes the replica must be able to spare it.
     """
     voters = len(state.voters)
     if replica in state.voters and not _outvote(voters):
@@ -257,12 +256,13 @@ def last_copy(state: ClusterMap, replica: ReplicaId) -> str:
 
 
 def _outvote(voters: int) -> bool:
-    """Whether all voters but one are a majority of them."""
+    """Returns whether a group of `voters` voters keeps its majority after losing one."""
     return 2 * (voters - 1) > voters
 
 
 def _with_new(info: PartitionInfo, old: ReplicaId, new: ReplicaId) -> PartitionInfo:
-    """`info` with `new` for `old`. One that was leaving has nothing left to give, and is gone."""
+    """Returns `info` with `old` replaced by `new`. A leaving member has lost its data, so it is
+    simply dropped."""
 
     def successor(member: MemberId) -> MemberId:
         return member_of(new, 0) if replica_of(member) == old else member

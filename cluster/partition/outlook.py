@@ -1,4 +1,4 @@
-"""The planner's view: the map as it will be, and reports of nodes and groups."""
+"""The planner's working state: the projected map, and the reports of nodes and groups."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from kvstore.cluster.partition.ranges import range_of_partition
 from kvstore.cluster.partition.ring import distance, virtual_nodes
 
 SILENT_AFTER_S: Final = 20.0
-"""A node that was not heard of for so long gets nothing new."""
+"""A node that has been silent for longer than this receives no new replicas."""
 Zone = str | ReplicaId
-"""Nodes that fail together; a node without a zone is one of its own."""
+"""A failure domain. A node without a zone is a zone of its own, named by its replica id."""
 WHOLE_CLUSTER: Final = replica_of(NOBODY)
-"""For whose sake a group grows."""
+"""Stands in for a replica id where no particular node is concerned, as when a group grows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,35 +26,35 @@ class NodeReport:
     """The state of a node, as the leader of the meta group knows it."""
 
     silent_s: float
-    """For how long nothing was heard of it."""
+    """The time since the node was last heard from."""
     free_bytes: int | None = None
-    """On its disk; None: it has not said."""
+    """The free space on the node's disk, or None if not reported."""
     zone: str | None = None
-    """That its settings name; None: they name none, and it stays as it is."""
+    """The zone in the node's settings, or None to keep the zone in the map."""
     weight: int | None = None
-    """The same of how much it should hold."""
+    """The weight in the node's settings, or None to keep the weight in the map."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroupReport:
-    """The state of a group, by its leader."""
+    """The state of a group, as reported by its leader."""
 
     leader: ReplicaId
     voters: frozenset[MemberId]
     ready: frozenset[MemberId]
-    """Members, learners too, that were heard of lately and have caught up; the leader is one."""
+    """The members that are active and caught up, including learners and the leader."""
     size_bytes: int = 0
-    """The size of the partition; 0: not known."""
+    """The size of the partition, or 0 if unknown."""
 
 
 @dataclass(frozen=True, slots=True)
 class PlannerSettings:
-    """When the planner acts."""
+    """The thresholds at which the planner acts."""
 
     replace_after_s: float
-    """The replicas of a node that is silent for so long go to others."""
+    """A node that has been silent for longer than this has its replicas moved to other nodes."""
     reserve_bytes: int
-    """A node that gets a partition must have so much left free on its disk."""
+    """The disk space that must remain free on a node after it receives a partition."""
 
 
 class Outlook:
@@ -80,78 +80,78 @@ class Outlook:
             for node in self.silent
             if not node.is_draining and cluster_map.partitions_of(node.replica)
         ]
-        """Those that are silent and hold something, and that no operator has given up."""
+        """The silent nodes that hold partitions and that no operator is draining."""
         self.dead = [
             node
             for node in self.silent
             if self._silence_s(node) > settings.replace_after_s
             and (node not in self.missed or len(self.missed) == 1)
         ]
-        """The nodes whose replicas go to others. There are none while several are silent at once:
-        then the network is cut, and no disk has died."""
+        """The silent nodes whose replicas are moved to other nodes. If several nodes are `missed`
+        at once, they are excluded: that suggests a network partition rather than a dead disk."""
         self.suited = [node.replica for node in cluster_map.nodes if self._is_suited(node)]
-        """Those that may get something."""
+        """The nodes that may receive replicas."""
         self.zones: dict[ReplicaId, Zone] = {
             node.replica: node.zone or node.replica for node in cluster_map.nodes
         }
         self.loads = Counter(
             replica for info in cluster_map.partitions for replica in info.replicas
         )
-        """How many partitions each node holds in the end."""
+        """How many partitions each node will hold once all moves have completed."""
         self._shares = self._fair_shares()
         self.waiting: dict[ReplicaId, str] = {}
-        """The reason why something waits, for each node."""
+        """The reason why work is blocked, for each affected node."""
         self.is_busy = False
-        """Something goes on as soon as a move or a transfer that is under way has ended."""
+        """Whether some work is only waiting for a move or snapshot transfer to finish."""
         self._planned: set[PartitionId] = set()
         self._receiving: set[ReplicaId] = set()
         self._sending: set[ReplicaId] = set()
         self._find_transfers()
 
     def group(self, info: PartitionInfo) -> GroupReport | None:
-        """The report of a partition's group; None while it has no leader."""
+        """Returns the report of a partition's group, or None while the group has no leader."""
         return self.groups.get(group_of(info.partition))
 
     def waits(self, replica: ReplicaId, reason: str) -> None:
-        """Notes what a node waits for; the first reason is the most urgent."""
+        """Records what a node is waiting for. Only the first, most urgent reason is kept."""
         self.waiting.setdefault(replica, reason)
 
     def excess(self, replica: ReplicaId) -> float:
-        """How many partitions a node holds above its fair share, by weight; below 0: too few."""
+        """Returns how many partitions a node holds above its weighted share (negative if below)."""
         return self.loads[replica] - self._shares.get(replica, 0)
 
     def is_receiving(self, replica: ReplicaId) -> bool:
-        """Whether data are under way to a node: it gets one partition at a time."""
+        """Returns whether a node is receiving a partition. It receives only one at a time."""
         return replica in self._receiving
 
     @property
     def nobody_can_receive(self) -> bool:
-        """Whether data are under way to all nodes that could get any."""
+        """Whether every eligible node is already receiving a partition."""
         return self._receiving.issuperset(self.suited)
 
     def are_sending(self, replicas: Set[ReplicaId]) -> bool:
-        """Whether data are under way from all of these nodes."""
+        """Returns whether all of `replicas` are already sending a partition."""
         return replicas <= self._sending
 
     def can_receive(self, replica: ReplicaId) -> bool:
-        """Whether a node that gets a partition can go on."""
+        """Returns whether the target of a move is still eligible and has enough free space."""
         free_bytes = self.nodes[replica].free_bytes if replica in self.suited else 0
         return free_bytes is None or free_bytes > self.settings.reserve_bytes
 
     def sender(self, info: PartitionInfo, old: ReplicaId) -> ReplicaId:
-        """The node that leads the partition while `old` leaves, and so sends it to the next member:
-        leadership stays where it is until then."""
+        """Returns the node that would send the partition to the replacement of `old`. That is the
+        current leader, since leadership is not transferred during a move."""
         group = self.group(info)
         return old if group is None else group.leader
 
     def can_send(self, info: PartitionInfo, old: ReplicaId) -> bool:
-        """Whether the sender of the partition has nothing under way to others."""
+        """Returns whether the partition's sender is not already sending a partition."""
         return self.sender(info, old) not in self._sending
 
     def is_free(self, info: PartitionInfo, old: MemberId) -> bool:
-        """Whether `old` can begin to give its place away now; 0: whether another can come.
+        """Returns whether a move can replace `old` now, or add a member if `old` is 0.
 
-        The group must have a leader, and have followed its last move.
+        The group must have a leader and must have completed its last move.
         """
         group = self.group(info)
         return (
@@ -162,9 +162,9 @@ class Outlook:
         )
 
     def can_move(self, info: PartitionInfo, old: MemberId) -> bool:
-        """Like `is_free`, and whether it can be sent now; notes what is waited for.
+        """Returns whether both `is_free` and `can_send` hold, and records any reason to wait.
 
-        That is for what is more urgent than balance, which waits for it.
+        Used for urgent moves. If such a move is blocked, load balancing waits for it.
         """
         group, partition = self.group(info), info.partition
         if group is None:
@@ -177,18 +177,18 @@ class Outlook:
         return can_move
 
     def has_room(self, replica: ReplicaId, info: PartitionInfo) -> bool:
-        """Whether the partition fits on the disk of a node."""
+        """Returns whether the partition fits on the node's disk, leaving the reserve free."""
         group, free_bytes = self.group(info), self.nodes[replica].free_bytes
         size_bytes = 0 if group is None else group.size_bytes
         return free_bytes is not None and free_bytes - size_bytes >= self.settings.reserve_bytes
 
     def distance(self, info: PartitionInfo, replica: ReplicaId) -> int:
-        """How far the node is from the partition on the ring: the nearest should hold it."""
+        """Returns the ring distance from the partition to the node. Nearer nodes are preferred."""
         first, _ = range_of_partition(info.partition, len(self.map.partitions))
         return distance(first, virtual_nodes(self._names[replica], self._hash64))
 
     def move(self, info: PartitionInfo, old: MemberId, new: ReplicaId) -> Move:
-        """Plans a move of a partition that can move."""
+        """Returns a move for a movable partition, and updates the projected state."""
         self._planned.add(info.partition)
         self._receiving.add(new)
         self._sending.add(self.sender(info, replica_of(old)))
@@ -198,7 +198,7 @@ class Outlook:
         return Move(info.partition, old, new)
 
     def _find_transfers(self) -> None:
-        """Data are under way to whoever comes, until it has caught up."""
+        """Marks the sender and receiver of each move whose new member has not caught up yet."""
         for info in self.map.partitions:
             group = self.group(info)
             if info.coming and (group is None or info.coming not in group.ready):
@@ -207,7 +207,8 @@ class Outlook:
                     self._sending.add(group.leader)
 
     def _has_followed(self, info: PartitionInfo, group: GroupReport, old: MemberId) -> bool:
-        """Whether all members vote; only `old` itself need never have caught up."""
+        """Returns whether all members are voters, apart from `old`, which may never have caught
+        up."""
         return group.voters >= frozenset(info.members) - {old}
 
     def _silence_s(self, node: NodeInfo) -> float:
@@ -219,10 +220,10 @@ class Outlook:
         return known is not None and not node.is_draining and node not in self.silent
 
     def _fair_shares(self) -> dict[ReplicaId, float]:
-        """How many partitions each node should hold, by weight.
+        """Returns how many partitions each node should hold, by weight.
 
-        None holds a partition twice: what a heavy node cannot hold for that reason is shared out
-        among the others.
+        A node cannot hold a partition twice, so the surplus share of a heavily weighted node is
+        distributed among the others.
         """
         partitions = len(self.map.partitions)
         unplaced = float(self.loads.total())

@@ -1,4 +1,4 @@
-"""Who holds and who leads what: the first map, and hand-overs of leadership. Pure decisions."""
+"""Pure functions that build the first cluster map and plan leadership transfers."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from kvstore.cluster.partition.spread import spread
 
 FIRST_EPOCH: Final = 1
 CAUGHT_UP_LAG_ENTRIES: Final = 1024
-"""A follower that misses no more can take over: it gets the rest within a round or two. Zero would
-never be reached under steady writes."""
+"""The maximum lag of a follower that can take over leadership. It receives the remaining entries
+within a round or two. A lag of zero would never be reached under steady writes."""
 
 _DIGITS: Final = re.compile("([0-9]+)")
 
@@ -33,21 +33,21 @@ M = TypeVar("M", bound=int)
 
 @dataclass(frozen=True, slots=True)
 class LedReplica:
-    """What a leader knows of those in its group that could take over."""
+    """A leader's view of the voters that could take over its group."""
 
     lags: Mapping[ReplicaId, int]
-    """Entries that each other voting member still misses; without those not heard of lately."""
+    """How many entries each other voter lags. Omits voters that were not heard from recently."""
 
     def caught_up(self, lag_max: int) -> list[ReplicaId]:
-        """Those that miss at most `lag_max` entries, the closest first."""
+        """Returns the voters that lag by at most `lag_max` entries, smallest lag first."""
         ready = [replica for replica, lag in self.lags.items() if lag <= lag_max]
         return sorted(ready, key=lambda replica: (self.lags[replica], replica))
 
 
 def natural_order(node_id: NodeId) -> tuple[list[str | int], str]:
-    """A sort key by which numbers in names count as numbers: n2 comes before n10."""
-    # Text and digits alternate, beginning with text: two keys never compare a str with an int.
-    # The name itself tells "n1" from "n01".
+    """Returns a sort key that compares digits in names numerically: n2 comes before n10."""
+    # Text and digits alternate, beginning with text, so two keys never compare a str with an int.
+    # The name itself breaks the tie between "n1" and "n01".
     parts = _DIGITS.split(node_id)
     return [int(part) if place % 2 else part for place, part in enumerate(parts)], node_id
 
@@ -58,12 +58,12 @@ def initial_map(
     settings: ClusterSettings,
     hash64: Callable[[bytes], int],
 ) -> ClusterMap:
-    """The map with which a cluster begins, from its nodes and their addresses ("host:port").
+    """Returns the first map of a cluster, given its nodes and their addresses ("host:port").
 
-    The same for the same arguments on every node, in whatever order the nodes are named. Replica
-    ids are 1 to N in natural order of the names. With P partitions and R replicas each (the
-    replication factor, or N if that is less), every node holds floor or ceil of P·R/N partitions
-    and is the preferred leader of floor or ceil of P/N. Raises InvalidMap.
+    Every node computes the same map, regardless of the order of `initial_nodes`. Replica ids are 1
+    to N, in natural order of the names. With P partitions and R replicas each (the replication
+    factor, or N if that is less), every node holds floor or ceil of P·R/N partitions and is the
+    preferred leader of floor or ceil of P/N. Raises InvalidMap.
     """
     if not initial_nodes:
         raise InvalidMap("nodes: a cluster needs at least one")
@@ -94,12 +94,12 @@ def initial_map(
 
 
 def members_of(replicas: Sequence[ReplicaId]) -> tuple[MemberId, ...]:
-    """Those that `replicas` are in a group since it began."""
+    """Returns the member ids of `replicas` as original members of a group."""
     return tuple(member_of(replica, 0) for replica in replicas)
 
 
 def with_first(members: Sequence[M], leader: M) -> tuple[M, ...]:
-    """`members` with `leader`, one of them, at the head; the others stay in their order."""
+    """Returns `members` with `leader` moved to the front, and the others in the same order."""
     others = [member for member in members if member != leader]
     return (leader, *others)
 
@@ -110,13 +110,13 @@ def leaders_to_hand_over(
     leads: Mapping[PartitionId, LedReplica],
     lag_max: int = CAUGHT_UP_LAG_ENTRIES,
 ) -> list[tuple[PartitionId, ReplicaId]]:
-    """The partitions that `me` leads in place of the preferred leader, which could take over.
+    """Returns the leadership transfers from `me` to preferred leaders, sorted by partition.
 
-    `leads` has what `me` leads. Handed over is what is preferred elsewhere, where that replica is
-    active and misses at most `lag_max` entries; so a partition comes to rest once it is led where
-    the map says. In order of partition; one that the map does not know stays where it is.
+    `leads` has the partitions that `me` leads. A partition is transferred if its preferred leader
+    is another replica that is active and lags by at most `lag_max` entries, so leadership converges
+    on the map. Partitions that are not in the map are skipped.
 
-    So does one that moves: its leader may be sending it, and another would begin anew.
+    Moving partitions are skipped too: a new leader would have to restart any snapshot in flight.
     """
     handed: list[tuple[PartitionId, ReplicaId]] = []
     for partition in sorted(leads):
@@ -131,10 +131,7 @@ def leaders_to_hand_over(
 
 
 def gathered_leaders(cluster_map: ClusterMap, replica: ReplicaId) -> dict[PartitionId, ReplicaId]:
-    """What has to be preferred otherwise so that `replica` is meant to lead all that it holds.
-
-    What it does not hold stays where it is.
-    """
+    """Returns the changes that make `replica` the preferred leader of every partition it holds."""
     return {
         info.partition: replica
         for info in cluster_map.partitions
@@ -143,9 +140,9 @@ def gathered_leaders(cluster_map: ClusterMap, replica: ReplicaId) -> dict[Partit
 
 
 def spread_leaders(cluster_map: ClusterMap) -> dict[PartitionId, ReplicaId]:
-    """What has to be preferred otherwise so that leaders are spread as evenly as can be.
+    """Returns the changes of preferred leaders that spread leadership as evenly as possible.
 
-    Nothing, where they are.
+    The result is empty if leadership is already even.
     """
     even = spread([info.settled or info.replicas for info in cluster_map.partitions])
     preferred = [info.preferred_leader for info in cluster_map.partitions]
@@ -165,12 +162,12 @@ def _loads(leaders: Sequence[ReplicaId]) -> list[int]:
 def drain_targets(
     me: ReplicaId, leads: Mapping[K, LedReplica], lag_max: int = CAUGHT_UP_LAG_ENTRIES
 ) -> list[tuple[K, ReplicaId]]:
-    """To whom `me` hands everything that it leads before it stops, whatever the map prefers.
+    """Returns a new leader for each group that `me` leads before it stops, ignoring preferences.
 
-    Takes partitions or groups, so that leadership of the meta group goes too. Only replicas that
-    are active and miss at most `lag_max` entries come into question; what is led is spread over
-    them as evenly as can be, and then goes to the closest behind. Without such a replica a group is
-    left out: ask again, or stop and let it elect. In order of the groups.
+    Accepts partition or group ids, so that the meta group can be included. Only active replicas
+    that lag by at most `lag_max` entries qualify. Groups are spread over them as evenly as
+    possible, with ties going to the smallest lag. A group without such a replica is omitted: the
+    caller can retry, or stop and let the group hold an election. The result is sorted by group.
     """
     options = {
         led: [replica for replica in leads[led].caught_up(lag_max) if replica != me]

@@ -1,12 +1,18 @@
-"""Which partitions move next, and what waits for what.
+"""Plans which partitions move next, and reports why other moves are blocked.
 
-The leader of the meta group asks from time to time and proposes the commands that it gets. The map
-is the goal, and groups follow it. So a new leader sees the same differences and goes on.
+The leader of the meta group calls `plan` periodically and proposes the resulting commands. The map
+is the desired state and groups converge on it, so a new leader can simply continue the work.
 
-First, the map is given the zones and weights that nodes name. Then a move is taken back whose
-target can receive no more. Groups that are too large shrink. Then replicas of a dead node go to
-others, then partitions get replicas that they lack, then nodes are drained, and then loads are made
-even. The voters of the meta group change last; their move costs nothing.
+The priorities are:
+
+1. Record the zones and weights that nodes report.
+2. Cancel moves whose target can no longer receive data.
+3. Shrink groups that are too large.
+4. Move replicas off a dead node.
+5. Add missing replicas.
+6. Drain nodes.
+7. Balance load.
+8. Change the voters of the meta group, which moves no data.
 """
 
 from __future__ import annotations
@@ -34,10 +40,10 @@ class Plan:
     """The commands to propose now."""
 
     commands: tuple[MetaCommand, ...]
-    """Each can be done whether or not the others are."""
+    """The commands, each of which is valid whether or not the others are applied."""
     waiting: Mapping[ReplicaId, str]
-    """For which node what waits, in a sentence: "no other node has room for partition 7". Under 0,
-    what concerns the whole cluster."""
+    """Why work is blocked, by node, such as "no other node has room for partition 7". Key 0
+    (WHOLE_CLUSTER) holds a reason that concerns the whole cluster."""
 
 
 def plan(
@@ -47,15 +53,15 @@ def plan(
     settings: PlannerSettings,
     hash64: Callable[[bytes], int],
 ) -> Plan:
-    """The next few commands; none when all is as it should be, or nothing can be done.
+    """Returns the next few commands, or none if nothing needs to be done or can be done.
 
-    `nodes` has what was heard of them, `groups` those that have a leader. Each node sends one
-    partition at a time at most, and receives one.
+    `nodes` has the latest report of each node, and `groups` of each group that has a leader. A node
+    sends at most one partition and receives at most one at a time.
     """
     if not cluster_map.level:
         return Plan((), {})
     if described := tuple(_descriptions(cluster_map, nodes)):
-        return Plan(described, {})  # what moves depends on them
+        return Plan(described, {})  # moves depend on zones and weights
     outlook = Outlook(cluster_map, nodes, groups, settings, hash64)
     _note_silence(outlook)
     commands: list[MetaCommand] = [*_hopeless_moves(outlook), *_surplus_replicas(outlook)]
@@ -74,7 +80,7 @@ def plan(
 def _descriptions(
     cluster_map: ClusterMap, nodes: Mapping[ReplicaId, NodeReport]
 ) -> Iterator[DescribeNode]:
-    """The zones and weights in the settings of nodes that the map does not have yet."""
+    """Yields a command for each node whose configured zone or weight differs from the map."""
     for node in cluster_map.nodes:
         said = nodes.get(node.replica)
         if said is None:
@@ -102,8 +108,8 @@ def _note_silence(outlook: Outlook) -> None:
 
 
 def _hopeless_moves(outlook: Outlook) -> Iterator[CancelMove]:
-    """Takes back moves to nodes that can receive no more, unless they vote already; and moves by
-    which a group shrinks to members of which too few answer."""
+    """Cancels moves whose target can no longer receive data and is not yet a voter, and moves that
+    would shrink a group to members without a reachable majority."""
     silent = {node.replica for node in outlook.silent}
     for info in outlook.map.partitions:
         group = outlook.group(info)
@@ -128,8 +134,8 @@ def _hopeless_moves(outlook: Outlook) -> Iterator[CancelMove]:
 
 
 def _surplus_replicas(outlook: Outlook) -> Iterator[Move]:
-    """Lets groups shrink to the replication factor: by a member that is to go, or by one of the
-    node that holds most above its share."""
+    """Shrinks groups to the replication factor. Prefers to remove a member on a draining or dead
+    node, and then the member on the node that is furthest above its share."""
     going = {node.replica for node in outlook.map.nodes if node.is_draining or node in outlook.dead}
     for info in outlook.map.partitions:
         if len(info.members) > outlook.map.settings.replication_factor:
@@ -140,7 +146,7 @@ def _surplus_replicas(outlook: Outlook) -> Iterator[Move]:
 
 
 def _moves_from(node: NodeInfo, outlook: Outlook) -> Iterator[Move]:
-    """Gives what `node` holds to others."""
+    """Yields moves that take partitions off `node`."""
     for partition in outlook.map.partitions_of(node.replica):
         info = outlook.map.partitions[partition]
         if node.replica not in info.replicas:
@@ -153,9 +159,9 @@ def _moves_from(node: NodeInfo, outlook: Outlook) -> Iterator[Move]:
 
 
 def _missing_replicas(outlook: Outlook) -> Iterator[Move]:
-    """Lets groups grow to the replication factor, or to an odd number below it.
+    """Grows groups to the replication factor or, with too few nodes, to an odd size below it.
 
-    With two replicas of three, one that fails would already stop the partition.
+    An even size does not help: with two replicas, a single failure already stops the partition.
     """
     wanted = outlook.map.settings.replication_factor
     nodes = sum(not node.is_draining for node in outlook.map.nodes)

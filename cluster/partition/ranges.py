@@ -1,7 +1,7 @@
-"""The hash space [0, 2^64) cut into partitions: contiguous ranges as equal as whole numbers allow.
+"""Divides the hash space [0, 2^64) into partitions: contiguous ranges of nearly equal size.
 
 Partition i of P holds the hashes h with floor(h · P / 2^64) = i. So P need not be a power of two,
-and with 2·P partitions each range is cut in two: partition i becomes 2·i and 2·i + 1.
+and doubling P splits each range in two: partition i becomes 2·i and 2·i + 1.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ HASH_SPACE: Final = 1 << HASH_BITS
 
 
 def partition_of_hash(hash64: int, partitions: int) -> PartitionId:
-    """The partition, of `partitions`, that holds `hash64`, which is below 2^64.
+    """Returns the partition that holds `hash64`, which must be below 2^64.
 
-    Checks nothing: it runs for every key.
+    Does not validate its arguments, because it runs for every key.
     """
     return PartitionId((hash64 * partitions) >> HASH_BITS)
 
 
 def range_of_partition(partition: PartitionId, partitions: int) -> tuple[int, int]:
-    """The hashes of `partition` as (first, end), where end is the first hash after them.
+    """Returns the half-open hash range [first, end) of `partition`.
 
     Raises ValueError unless 0 ≤ partition < partitions ≤ PARTITIONS_MAX.
     """
@@ -37,5 +37,5 @@ def range_of_partition(partition: PartitionId, partitions: int) -> tuple[int, in
 
 
 def _first_hash(partition: int, partitions: int) -> int:
-    """ceil(partition · 2^64 / partitions), in whole numbers."""
+    """Returns ceil(partition · 2^64 / partitions), using integer arithmetic."""
     return -(-(partition << HASH_BITS) // partitions)

@@ -1,4 +1,4 @@
-"""How the members of a group come to be those that the map wants: one step at a time.
+"""Computes the steps that bring a group's membership in line with the cluster map.
 
 ```
   members        wanted      step
@@ -7,9 +7,9 @@
   1 2 3 + 4      1 4 3       none, until 4 has caught up; then the voters become 1 4 3
 ```
 
-A group never has fewer voters than are wanted, as long as it has members to spare: who is to go
-stays until whoever takes the place has caught up. Replacing one by the other is one change, by
-joint consensus (dissertation 4.3), in which the group is never smaller than before.
+A group never has fewer voters than wanted while it has members to spare: a departing voter stays
+until its replacement has caught up. The swap is a single joint consensus change (dissertation 4.3),
+so the group never shrinks in between.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from kvstore.cluster.ids import MemberId
 
 @dataclass(frozen=True, slots=True)
 class Members:
-    """Who belongs to a group; what is under way to become another is none."""
+    """The voters and learners of a group. Cannot represent a joint configuration."""
 
     voters: frozenset[MemberId]
     learners: frozenset[MemberId] = frozenset()
@@ -31,22 +31,21 @@ class Members:
 def membership_step(
     members: Members, wanted: Members, lags: Mapping[MemberId, int], lag_max: int
 ) -> Members | None:
-    """The next step from `members` to `wanted`; None: nothing for now.
+    """Returns the next membership on the way from `members` to `wanted`, or None if none is due.
 
-    `lags`: the entries that each member still misses, by its leader's account; 0 for the leader,
-    and nothing for those that it has not heard of lately. A learner that is heard of and misses at
-    most `lag_max` has caught up and may vote (4.2.1). In a short log a dead one would seem to have
-    caught up, too. Each step follows from what is there alone, so it may be asked for by one leader
-    after another.
+    `lags` has the leader's count of the entries that each member lacks (0 for the leader itself).
+    It omits members that were not heard from recently, since with a short log even a dead member
+    would appear caught up. A learner with a lag of at most `lag_max` may be promoted (4.2.1). Each
+    step depends only on the current state, so a new leader can continue the sequence.
     """
     missing = wanted.voters - members.voters
     learners = (missing | wanted.learners) - members.voters
     if learners != members.learners:
-        # By itself: a change of the voters has to wait while too few of them answer.
+        # Change learners in a separate step, as a voter change is blocked while too few respond.
         return Members(members.voters, learners)
     ready = {member for member in missing if lags.get(member, lag_max + 1) <= lag_max}
     staying = (members.voters & wanted.voters) | ready
-    # Those that miss least stay longest, and those that are silent go first.
+    # Silent voters are removed first, and those with the smallest lag last.
     leaving = sorted(
         members.voters - wanted.voters,
         key=lambda member: (member not in lags, lags.get(member, 0), member),
@@ -57,10 +56,11 @@ def membership_step(
 
 
 def meta_step(members: Members, wanted: Members, lags: Mapping[MemberId, int]) -> Members | None:
-    """The same for the meta group, whose members may have died just before they were chosen.
+    """Returns the meta group's next membership, or None. Stricter than `membership_step`, because a
+    node may have died just before it was chosen as a voter.
 
-    A member that lacks nothing has acknowledged the map that names it, so it was alive afterwards.
-    That must be so for each new voter, and for a majority of all who vote after the step.
+    A member without lag has acknowledged the map that names it, so it was alive after being chosen.
+    This must hold for each new voter, and for a majority of all voters after the step.
     """
     step = membership_step(members, wanted, lags, lag_max=0)
     if step is None or step.voters == members.voters:

@@ -1,13 +1,13 @@
-"""The hash ring: which nodes should hold a place of the hash space.
+"""The consistent hash ring, which maps points of the hash space to nodes.
 
-Each node stands on the circle of 64-bit hashes at many points, its *virtual nodes*. A place should
-be held by the first nodes met when walking the circle upwards from it. So a node that joins or
-leaves changes only the places that it wins or loses (Karger et al., "Consistent Hashing and Random
+Each node appears on the ring of 64-bit hashes at many points, its *virtual nodes*. A point belongs
+to the first nodes found when walking the ring upward from it. So a node that joins or leaves
+affects only the points that it gains or loses (Karger et al., "Consistent Hashing and Random
 Trees", 1997).
 
-Walking alone spreads load unevenly. `assign` places many points at once and passes over nodes that
-are full (Mirrokni, Thorup, Zadimoghaddam, "Consistent Hashing with Bounded Loads", 2018). That
-makes the first map; later, balance.py asks for the `distance` of single nodes.
+That alone spreads load unevenly, so `assign` places many points at once and skips nodes that are
+full (Mirrokni, Thorup, Zadimoghaddam, "Consistent Hashing with Bounded Loads", 2018). `assign`
+builds the first map; later, balance.py uses the `distance` of individual nodes.
 """
 
 from __future__ import annotations
@@ -27,14 +27,13 @@ VIRTUAL_NODES: Final = 128
 
 @lru_cache(maxsize=NODES_MAX)
 def virtual_nodes(node_id: NodeId, hash64: Callable[[bytes], int]) -> tuple[int, ...]:
-    """Where a node stands on the circle, in order. `hash64` maps bytes evenly to numbers below
-    2^64."""
+    """Returns a node's positions on the ring, sorted. `hash64` must be a uniform 64-bit hash."""
     names = (f"{node_id}#{number}".encode() for number in range(VIRTUAL_NODES))
     return tuple(sorted(map(hash64, names)))
 
 
 def distance(point: int, spots: Sequence[int]) -> int:
-    """How far it is from `point` upwards to the first of `spots`, which are in order."""
+    """Returns the ring distance from `point` upward to the nearest of the sorted `spots`."""
     place = bisect_left(spots, point)
     return (spots[place % len(spots)] - point) % HASH_SPACE
 
@@ -45,11 +44,11 @@ def assign(
     capacities: Mapping[NodeId, int],
     hash64: Callable[[bytes], int],
 ) -> list[tuple[NodeId, ...]]:
-    """`count` distinct nodes for each of `points`, no node more often than it has capacity.
+    """Returns `count` distinct nodes for each of `points`, without exceeding any node's capacity.
 
-    Each point gets the first that the circle meets, but for nodes that are full, or that must be
-    kept for points that come later. Points are served in the given order. The result is the same
-    for the same nodes in any order. Raises ValueError when the capacities cannot suffice.
+    Each point gets the next nodes on the ring, skipping nodes that are full or whose capacity is
+    needed for later points. Points are assigned in the given order; the order of the nodes does not
+    matter. Raises ValueError if the capacities are insufficient.
     """
     names = sorted(capacities)
     circle = sorted(
@@ -74,7 +73,7 @@ def assign(
 
 
 def _distinct(owners: Sequence[int], start: int) -> Iterator[int]:
-    """Every owner once, in the order in which the circle meets them from `start` upwards."""
+    """Yields every owner once, in ring order from `start` upward."""
     seen: set[int] = set()
     for position in chain(range(start, len(owners)), range(start)):
         owner = owners[position]
@@ -84,13 +83,12 @@ def _distinct(owners: Sequence[int], start: int) -> Iterator[int]:
 
 
 class _Room:
-    """What the nodes can still take, so that no later point is left without enough nodes.
+    """Tracks the remaining capacity of the nodes, so that every later point can still be placed.
 
-    With m points to go and room r for each node, the rest can be placed if and only if
-    Σ min(r, m) ≥ m · count: no point takes a node twice, and by Gale and Ryser's theorem nothing
-    else stands in the way. A node with r ≥ m is *scarce*: one that is passed over now loses a place
-    that it can never make up for. So no more scarce nodes may be passed over than the sum exceeds
-    what is needed.
+    With m points left and capacity r for each node, the rest can be placed if and only if Σ min(r,
+    m) ≥ m · count: no point uses a node twice, and by the Gale-Ryser theorem there is no other
+    constraint. A node with r ≥ m is *scarce*: skipping it now wastes a slot for good. So the number
+    of scarce nodes skipped must not exceed the slack in that inequality.
     """
 
     __slots__ = ("_count", "_left", "_others_allowed", "_room")
@@ -104,7 +102,7 @@ class _Room:
             raise ValueError(f"capacities {room} are too small for {count} × {points} replicas")
 
     def next_point(self) -> None:
-        """Goes on to the next point, whose number of nodes was promised to the constructor."""
+        """Advances to the next of the points whose number was passed to the constructor."""
         self._left -= 1
         left = self._left
         scarce = sum(free >= left for free in self._room)
@@ -112,12 +110,12 @@ class _Room:
         self._others_allowed = self._count - max(0, scarce - excess)
 
     def allows(self, owner: int) -> bool:
-        """Whether this point may take the node. Once it may not, it may not until the next."""
+        """Returns whether the current point may use the node. False is final for this point."""
         free = self._room[owner]
         return free >= self._left or (free > 0 and self._others_allowed > 0)
 
     def take(self, owner: int) -> None:
-        """Takes one of the node's places for this point."""
+        """Uses one of the node's slots for the current point."""
         if self._room[owner] < self._left:
             self._others_allowed -= 1
         self._room[owner] -= 1

@@ -1,4 +1,4 @@
-"""Giving each of many things to one of its candidates, so that no candidate gets too many."""
+"""Assigns each of many items to one of its candidate replicas, as evenly as possible."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from kvstore.cluster.ids import ReplicaId
 
 
 def spread(candidates: Sequence[Sequence[ReplicaId]]) -> list[ReplicaId]:
-    """One of each sequence of candidates, such that the counts are as even as they can be.
+    """Picks one replica from each sequence of candidates, keeping the counts as even as possible.
 
-    Each sequence is non-empty and in order of preference, which decides where evenness leaves a
-    choice. The result is an *optimal semi-matching* (Harvey, Ladner, Lovász, Tamir, "Semi-matchings
-    for bipartite graphs and load balancing", 2006): no other choice has a smaller greatest count,
-    nor a smaller sum of squared counts. So where a choice exists that gives everyone the same
-    number or one more, the result is such a choice. Takes O(candidates in all) per thing moved.
+    Each sequence must be non-empty and in order of preference, which breaks ties. The result is an
+    *optimal semi-matching* (Harvey, Ladner, Lovász, Tamir, "Semi-matchings for bipartite graphs and
+    load balancing", 2006): no other choice has a smaller maximum count or a smaller sum of squared
+    counts. So the counts differ by at most one whenever that is possible. Takes O(total candidates)
+    per reassigned item.
     """
     loads: dict[ReplicaId, int] = {replica: 0 for options in candidates for replica in options}
     chosen: list[ReplicaId] = []
     for options in candidates:
-        choice = min(options, key=loads.__getitem__)  # the first of the least
+        choice = min(options, key=loads.__getitem__)  # on a tie the first wins
         loads[choice] += 1
         chosen.append(choice)
     while chain := _improvement(candidates, chosen, loads):
@@ -36,7 +36,7 @@ def _improvement(
     chosen: Sequence[ReplicaId],
     loads: dict[ReplicaId, int],
 ) -> list[tuple[int, ReplicaId]]:
-    """A chain of moves to a smaller sum of squares; empty when, and only when, none is smaller."""
+    """Returns a chain of reassignments that lowers the sum of squares; empty if it is minimal."""
     enough = min(loads.values(), default=0) + 1
     for source in sorted(loads, key=lambda replica: (-loads[replica], replica)):
         if loads[source] <= enough:
@@ -52,9 +52,9 @@ def _relief(
     chosen: Sequence[ReplicaId],
     loads: dict[ReplicaId, int],
 ) -> list[tuple[int, ReplicaId]]:
-    """The shortest chain of (thing, its new replica) that takes one from `source`, or nothing.
+    """Returns the shortest chain of (item, new replica) that takes an item off `source`, or [].
 
-    It ends at a replica with at least two fewer; those in between give one and get one.
+    The chain ends at a replica with at least two fewer items. Replicas in between keep their count.
     """
     things: dict[ReplicaId, list[int]] = {}
     for thing, replica in enumerate(chosen):

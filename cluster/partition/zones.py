@@ -1,8 +1,9 @@
-"""Spreads partitions over zones once loads are even: two partitions swap members.
+"""Spreads partitions over zones once loads are even, by swapping members between two partitions.
 
-Where one partition has several members in a zone and another has none, a swap does good. The first
-gives one of them, and gets one of a zone that the other has more of. All nodes hold as much as
-before, so balance undoes nothing. Each swap leaves fewer pairs of members in one zone, so it ends.
+A swap helps if one partition has several members in a zone where another has none. The first gives
+up one of those members, and gets one from a zone in which the second has more. Every node keeps its
+load, so balancing does not undo the swap. Each swap reduces the number of same-zone pairs of
+members, so the process terminates.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from kvstore.cluster.partition.moves import Move
 from kvstore.cluster.partition.outlook import Outlook, Zone
 
 _TRIED_MAX: Final = 1000
-"""Pairs of partitions for one zone. As a rule the first can swap."""
+"""The maximum number of partition pairs to try per zone. Usually the first pair can swap."""
 
 
 def zone_swaps(outlook: Outlook, movable: Iterable[PartitionId]) -> list[Move]:
-    """The moves of the swaps that can go on at once, two for each; none where none does good."""
+    """Returns the moves, two per swap, of all useful swaps that can run concurrently."""
     if len(set(outlook.zones.values())) == len(outlook.zones):
         return []
     used = {
@@ -36,7 +37,7 @@ def zone_swaps(outlook: Outlook, movable: Iterable[PartitionId]) -> list[Move]:
         none = [partition for partition, zones in used.items() if not zones[zone]]
         for first, second in islice(product(several, none), _TRIED_MAX):
             if first not in used or second not in used:
-                continue  # it swaps already
+                continue  # already part of a swap
             other = max(used[second], key=lambda each: used[second][each] - used[first][each])
             swap = _swap(outlook, (first, zone), (second, other))
             if swap:
@@ -48,8 +49,8 @@ def zone_swaps(outlook: Outlook, movable: Iterable[PartitionId]) -> list[Move]:
 def _swap(
     outlook: Outlook, one: tuple[PartitionId, Zone], other: tuple[PartitionId, Zone]
 ) -> list[Move]:
-    """Lets two partitions swap a member, each one of the zone named with it; not if one of the
-    nodes has no room or is busy."""
+    """Returns the two moves that swap members between two partitions, each taken from the zone
+    given with it. Returns [] if either node is busy or lacks space."""
     first, second = (outlook.map.partitions[partition] for partition, _ in (one, other))
     giver, taker = _from(outlook, first, second, one[1]), _from(outlook, second, first, other[1])
     if (
@@ -69,8 +70,8 @@ def _swap(
 
 
 def _from(outlook: Outlook, info: PartitionInfo, to: PartitionInfo, zone: Zone) -> ReplicaId:
-    """The member of `zone` that one partition gives to another: one that the other does not have
-    yet, and not the preferred leader, if there is a choice."""
+    """Returns the replica in `zone` that `info` gives to `to`: one that `to` does not have yet and,
+    if possible, not the preferred leader."""
     return next(
         replica
         for replica in reversed(info.replicas)

@@ -1,7 +1,8 @@
-"""The consensus core: one replica of one group, sans-IO.
+"""The Raft consensus core: one replica of one group, without I/O.
 
-`Raft` (core.py) is what a host drives; `Ready` (ready.py) is what it asks of the host, and
-`LogStorage` (storage.py) what it reads. Imports go one way:
+Start with messages.py. The host drives `Raft` (core.py), which returns work to do as `Ready`
+bundles (ready.py) and reads the log through `LogStorage` (storage.py). Section numbers such as
+(4.3) refer to Ongaro's dissertation, "Consensus: Bridging Theory and Practice". Imports go one way:
 
 ```
 core → view → status, roles → voter, follower, candidate, leader → state

@@ -1,4 +1,4 @@
-"""A campaign: first whether it could be won (pre-vote, dissertation 9.6), then the vote (3.4)."""
+"""An election campaign: first the pre-vote (dissertation 9.6), then the real vote (3.4)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kvstore.cluster.raft.state import ReplicaState
 
 
 class Candidate:
-    """One campaign, with votes of its own: none are carried over from another."""
+    """Collects the votes of one campaign. Votes never carry over from an earlier campaign."""
 
     __slots__ = ("_state", "_votes")
 
@@ -19,10 +19,10 @@ class Candidate:
         self._votes: dict[MemberId, bool] = {state.replica: True}
 
     def ask(self, *, handover: bool = False) -> Tally:
-        """Asks whoever has a vote, as the state's role says. Alone, the vote is won with that.
+        """Requests votes or pre-votes, depending on the role. A sole voter wins immediately.
 
-        Whose votes count is for the candidate's own configuration to say (4.1); its own does not if
-        it is no longer in it.
+        The candidate's own configuration decides which votes count (4.1). Its own vote does not
+        count if it is no longer in that configuration.
         """
         state = self._state
         log = state.log
@@ -37,7 +37,7 @@ class Candidate:
         return self._tally()
 
     def count(self, voter: MemberId, granted: bool) -> Tally:
-        """One answer to this campaign; a voter's first answer stands."""
+        """Counts one response and returns the tally. Only a voter's first response counts."""
         self._votes.setdefault(voter, granted)
         return self._tally()
 

@@ -1,4 +1,4 @@
-"""The settings of one group's core."""
+"""The settings of a group's Raft core."""
 
 from __future__ import annotations
 
@@ -12,36 +12,39 @@ _MIB = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class RaftConfig:
-    """Times in ticks, sizes in bytes of payload. Raises ValueError where the values do not fit."""
+    """Raft settings, with times in ticks and sizes in payload bytes. Raises ValueError if
+    invalid."""
 
     heartbeat_ticks: int = 2
-    """Between two heartbeats of a leader."""
+    """The interval between a leader's heartbeats."""
     election_ticks_min: int = 12
-    """How long a follower protects the leader it heard, a leader goes on without hearing a majority
-    and a transfer of leadership may take; the shortest election timeout."""
+    """The minimum election timeout. Also how long a follower stays loyal to a leader that it heard
+    from, how long a leader continues without a quorum, and how long a leadership transfer may
+    take."""
     election_ticks_max: int = 24
-    """The longest election timeout; each is drawn anew between the two."""
+    """The maximum election timeout. Each timeout is chosen randomly between minimum and maximum."""
     inflight_messages_max: int = 128
-    """AppendRequests with entries that one follower has not yet acknowledged."""
+    """The limit on unacknowledged non-empty AppendRequests per follower."""
     inflight_bytes_max: int = 16 * _MIB
-    """Payload in them. One entry larger than this travels alone."""
+    """The limit on unacknowledged payload per follower. A larger entry is sent alone."""
     append_bytes_max: int = _MIB
-    """Payload of one AppendRequest. One entry larger than this travels alone."""
+    """The limit on the payload of one AppendRequest. A larger entry is sent alone."""
     uncommitted_bytes_max: int = 64 * _MIB
-    """Proposals of the term that wait for their commit. Beyond: TooManyUncommitted."""
+    """The limit on this term's uncommitted payload. Proposals beyond it raise
+    TooManyUncommitted."""
     committed_bytes_max: int = 256 * _KIB
-    """Payload of `Ready.committed`. One entry larger than this comes alone. A host applies what all
-    its groups hand out in one go: it is this small so that a restart, which replays, neither holds
-    much of the log in memory nor keeps the host from its other work."""
+    """The limit on the payload of `Ready.committed`. A larger entry is handed out alone. The host
+    applies the entries of all its groups in one go, so a small limit keeps replay after a restart
+    from holding much of the log in memory or starving the host's other work."""
     reads_waiting_max: int = 16 * _KIB
-    """Reads that wait for their confirmation. Beyond: TooManyReads."""
+    """The limit on reads awaiting confirmation. Reads beyond it raise TooManyReads."""
     snapshot_ticks_max: int = 1200
-    """How long a leader waits for a snapshot's receiver to acknowledge it before it sends another,
-    if the host does not say earlier that it failed."""
+    """How long a leader waits for a snapshot to be acknowledged before it sends another, unless the
+    host reports a failure earlier."""
     promotion_lag_max: int = 1024
-    """Entries that a learner may lack when it is made a voter. Beyond: LearnerNotReady."""
+    """How many entries a learner may lag when promoted. A larger lag raises LearnerNotReady."""
     lease: LeaseConfig | None = None
-    """Serve reads by lease (lease.py); None: by ReadIndex alone."""
+    """Enables lease reads (lease.py). If None, all reads use ReadIndex."""
 
     def __post_init__(self) -> None:
         for field in fields(self):

@@ -1,4 +1,4 @@
-"""Who belongs to a group (dissertation chapter 4).
+"""The membership of a Raft group (dissertation chapter 4).
 
 ```
               voters change: C_old,new               committed: leave
@@ -7,9 +7,9 @@
      └─┘ only learners change
 ```
 
-While *joint* (4.3) every decision needs a majority of `voters` and one of `outgoing`: so neither
-the old nor the new voters can decide alone while replicas learn of the change at different times.
-*Learners* (4.2.1) get entries, and neither vote nor count.
+In a *joint* configuration (4.3), every decision needs a majority of both `voters` and `outgoing`.
+Neither the old nor the new voters can then decide alone while replicas learn of the change at
+different times. *Learners* (4.2.1) receive entries, but do not vote or count toward a quorum.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _NOBODY: frozenset[MemberId] = frozenset()
 
 @dataclass(frozen=True, slots=True)
 class MembershipChange:
-    """What a group is to become. Raises ValueError without voters, or if one is a learner too."""
+    """A group's target membership. Raises ValueError if voters are missing or overlap learners."""
 
     voters: frozenset[MemberId]
     learners: frozenset[MemberId] = _NOBODY
@@ -38,19 +38,19 @@ class MembershipChange:
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The members of a group; an Electorate. Raises ValueError where the sets do not fit.
+    """The members of a group. Implements `Electorate`; raises ValueError on inconsistent sets.
 
-    Without any member: what a replica knows that was made to join and has yet to hear from its
-    group's leader. It never campaigns.
+    A joining replica has an empty configuration until it hears from the group's leader, and does
+    not campaign meanwhile.
     """
 
     voters: frozenset[MemberId] = _NOBODY
     outgoing: frozenset[MemberId] = _NOBODY
-    """The voters before the change, while joint; else empty."""
+    """The previous voters during joint consensus; otherwise empty."""
     learners: frozenset[MemberId] = _NOBODY
     demoted: frozenset[MemberId] = _NOBODY
-    """Those of `outgoing` that become learners when joint consensus is left: until then they vote,
-    and nobody is both."""
+    """The `outgoing` voters that become learners when joint consensus ends. Until then they vote,
+    and are not listed in `learners`."""
 
     def __post_init__(self) -> None:
         if not self.voters and (self.outgoing or self.learners):
@@ -68,26 +68,26 @@ class Configuration:
 
     @property
     def electors(self) -> frozenset[MemberId]:
-        """Whoever has a vote."""
+        """All members that have a vote, including outgoing voters."""
         return self.voters | self.outgoing
 
     @property
     def members(self) -> frozenset[MemberId]:
-        """Whoever gets entries."""
+        """All members that receive entries: voters, outgoing voters and learners."""
         return self.voters | self.outgoing | self.learners
 
     def elects(self, replica: MemberId) -> bool:
-        """Whether `replica` has a vote."""
+        """Returns whether `replica` has a vote."""
         return replica in self.voters or replica in self.outgoing
 
     def peers_of(self, replica: MemberId) -> tuple[MemberId, ...]:
-        """Every other member, in an order that is the same in every run."""
+        """Returns all members other than `replica`, in a deterministic order."""
         return tuple(sorted(self.members - {replica}))
 
     def changed_by(self, change: MembershipChange) -> Configuration:
-        """What comes next on the way to `change`: joint if the voters differ, else the end.
+        """Returns the next configuration toward `change`: joint if the voters differ, else final.
 
-        To be asked only of a configuration that is not joint: one change at a time (4.3).
+        Must not be called on a joint configuration, as only one change may run at a time (4.3).
         """
         if change.voters == self.voters:
             return Configuration(self.voters, learners=change.learners)
@@ -99,5 +99,5 @@ class Configuration:
         )
 
     def left(self) -> Configuration:
-        """What comes after joint consensus: the new voters alone (4.3)."""
+        """Returns the configuration that ends joint consensus, with only the new voters (4.3)."""
         return Configuration(self.voters, learners=self.learners | self.demoted)

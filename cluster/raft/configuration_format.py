@@ -1,10 +1,10 @@
-"""A configuration in bytes: the payload of a MEMBERSHIP entry, stored and sent.
+"""The encoding of a configuration: the payload of a MEMBERSHIP entry, on disk and on the wire.
 
 ```
 u8 version = 1 | voters | outgoing | learners | demoted       each: u16 n | n × u64 replica, rising
 ```
 
-All little-endian. One configuration has one encoding, so equal bytes mean equal configurations.
+All integers are little-endian. The encoding is canonical: equal configurations have equal bytes.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _COUNT: Final = Struct("<H")
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """`configuration` as bytes."""
+    """Returns the canonical encoding of `configuration`."""
     return bytes([_VERSION]) + b"".join(
         _encode_set(each)
         for each in (
@@ -35,7 +35,7 @@ def encode_configuration(configuration: Configuration) -> bytes:
 
 
 def decode_configuration(payload: bytes) -> Configuration:
-    """The configuration in `payload`; raises ValueError on anything but an encoding."""
+    """Decodes a configuration. Raises ValueError unless `payload` is a canonical encoding."""
     if not payload or payload[0] != _VERSION:
         raise ValueError(f"not a configuration of version {_VERSION}: {payload[:8].hex()}")
     sets: list[frozenset[MemberId]] = []

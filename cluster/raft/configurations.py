@@ -1,9 +1,9 @@
-"""The configurations that a log holds, and which of them is in force.
+"""Tracks the configurations in a log, and which of them is in effect.
 
-A configuration is in force from the moment it stands in the log, committed or not (dissertation
-4.1): else two leaders could count by different ones. So it goes when a conflict cuts it out of the
-log, and the one before it is in force again. All are kept from the one that the applied state has,
-because a snapshot is of that state.
+A configuration takes effect as soon as it is appended, whether or not it is committed (dissertation
+4.1); otherwise two leaders could count quorums differently. If a conflict truncates it from the
+log, the previous configuration takes effect again. All configurations from that of the applied
+state onward are kept, because snapshots are taken of the applied state.
 """
 
 from __future__ import annotations
@@ -21,8 +21,11 @@ _MEMBERSHIP: Final = EntryKind.MEMBERSHIP
 
 
 class Configurations:
-    """See the module. `current` is in force, and stands at `current_index` or, if that is not above
-    the index that was applied at the start, somewhere at or below it."""
+    """The configurations in a log, from that of the applied state to the latest.
+
+    `current` is in effect and was appended at `current_index`. If that is the applied index at
+    startup, the entry may be at any index up to it.
+    """
 
     __slots__ = ("_held", "current", "current_index", "has_older")
 
@@ -30,56 +33,56 @@ class Configurations:
         self.current = configuration
         self.current_index = index
         self.has_older = False
-        """Whether there are others: some may be released once more is applied."""
+        """Whether older configurations are held, which can be released as more is applied."""
         self._held: list[tuple[Index, Configuration]] = []
         self.restart(index, configuration)
 
     def restart(self, index: Index, configuration: Configuration) -> None:
-        """The state and the log begin anew at `index`, with `configuration`."""
+        """Resets to the single `configuration` at `index`, as at startup or after a snapshot."""
         self._held = [(index, configuration)]
         self._look()
 
     def add(self, index: Index, configuration: Configuration) -> None:
-        """`configuration` was appended at `index`: it is in force."""
+        """Records that `configuration` was appended at `index`, which puts it into effect."""
         self._held.append((index, configuration))
         self._look()
 
     def note(self, entries: Sequence[Entry]) -> None:
-        """`entries` were appended: the configurations among them are in force, the last in the
-        end."""
+        """Records the configurations among the appended `entries`. The last one takes effect."""
         for entry in entries:
             if entry.kind is _MEMBERSHIP:
                 try:
                     configuration = decode_configuration(entry.data)
                 except ValueError as problem:
-                    # Only a leader proposes it, and it encodes what it proposes.
+                    # Cannot happen: only leaders propose these entries, and they encode them.
                     raise InvariantViolation(
                         f"entry {entry.index} holds no configuration"
                     ) from problem
                 self.add(entry.index, configuration)
 
     def cut(self, first: int) -> None:
-        """All from `first` on is no longer in the log; nothing applied is ever cut."""
+        """Drops the configurations from index `first` on. Applied entries are never truncated."""
         while self._held[-1][0] >= first:
             self._held.pop()
         self._look()
 
     def release(self, applied: int) -> None:
-        """Forgets what was replaced at or below `applied`."""
+        """Forgets the configurations that were superseded at or below `applied`."""
         held = self._held
         while len(held) > 1 and held[1][0] <= applied:
             del held[0]
         self._look()
 
     def at(self, index: int) -> Configuration:
-        """The configuration of the log up to `index`, which is not below what was released."""
+        """Returns the configuration as of `index`, which must not have been released."""
         return next(one for first, one in reversed(self._held) if first <= index)
 
     def elects(self, replica: MemberId, commit: int) -> bool:
-        """Whether `replica` has a vote in what is in force, or in what may be again (4.2.2).
+        """Returns whether `replica` votes in the current configuration or in one that a truncation
+        could restore (4.2.2).
 
-        A replica whose removal is not committed may be the only one that can win: its log may be
-        longer than those of the others, who still need its vote or have to wait for its entries.
+        A replica whose removal is uncommitted may be the only one that can win an election: its log
+        may be longer than those of the others, which still need its vote or its entries.
         """
         for index, configuration in reversed(self._held):
             if configuration.elects(replica):

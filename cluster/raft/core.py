@@ -1,17 +1,18 @@
 """One replica of one Raft group, without I/O, clock or threads.
 
-The algorithm is that of Ongaro, "Consensus: Bridging Theory and Practice" (2014), with pre-vote and
-check-quorum (9.6, 6.2) always on. The host calls in; nothing is called out. After any call it may
-ask `has_ready`, take `ready()`, and do what `Ready` says. Persisting and applying are answered
-later, while the next bundles are already under way.
+The algorithm follows Ongaro, "Consensus: Bridging Theory and Practice" (2014), with pre-vote and
+check-quorum (9.6, 6.2) always on. The host calls the core, which never calls back. After any call
+the host may check `has_ready`, take a bundle from `ready()`, and do the work in it. The host
+reports persisted and applied entries later, while further bundles are already in progress.
 
-What a replica is at a time, and how it comes to be something else, is in roles.py.
+Roles and their transitions are in roles.py.
 
-A group whose replicas all hold the same committed log falls *quiet*: `tick()` does nothing until
-something happens. The leader's last heartbeat says so and is not answered. If it is lost, the
-follower campaigns in time, which wakes the leader and disturbs nobody. That a quiet leader's node
-is gone is for the host to see, which then calls `wake`. Who has no vote, and so nothing to do when
-its leader is silent, falls quiet by itself.
+A group whose replicas all hold the same committed log becomes *quiet* (quiescent): `tick()` does
+nothing until the group wakes. The leader announces this in a final heartbeat, which gets no
+response. If that heartbeat is lost, the follower eventually starts a pre-vote, which wakes the
+leader without disrupting the group. The host must detect the failure of a quiet leader's node and
+call `wake`. A non-voter has nothing to do when its leader is silent, so it becomes quiet
+automatically.
 """
 
 from __future__ import annotations
@@ -42,13 +43,13 @@ from kvstore.cluster.raft.view import ReplicaView
 
 
 class Raft(ReplicaView):
-    """One replica. Every method returns at once.
+    """One Raft replica. No method blocks.
 
-    `hard_state`, `storage` and `applied` are what survived; a new replica has HardState(), an empty
-    log and 0. `configuration` is the one that the state has as of `applied`: later ones are found
-    in the log. A replica that joins a group has Configuration(), and learns who belongs to it from
-    its leader. Raises InvariantViolation when they do not belong together, and later whenever
-    something is seen that must never be: the host then stops.
+    `hard_state`, `storage` and `applied` are the recovered state; a new replica passes HardState(),
+    an empty log and 0. `configuration` is the configuration as of `applied`; later ones are read
+    from the log. A joining replica passes Configuration() and learns the membership from its
+    leader. Raises InvariantViolation if these arguments are inconsistent. Any method may raise it
+    too, and the host must then stop.
     """
 
     __slots__ = ()
@@ -81,12 +82,12 @@ class Raft(ReplicaView):
         )
         self._roles = Roles(self._state)
 
-    # What the host wants
+    # Requests from the host
 
     def propose(self, data: bytes) -> Index:
-        """Appends `data` to the log; the entry's term is `term`. It may yet be lost.
+        """Appends `data` to the log in the current term and returns its index. It may never commit.
 
-        Raises NotLeader, TransferInProgress or TooManyUncommitted: then nothing was appended.
+        Raises NotLeader, TransferInProgress or TooManyUncommitted without appending anything.
         """
         index = self._require_leader().propose(data)
         if self._state.quiet:
@@ -94,16 +95,16 @@ class Raft(ReplicaView):
         return index
 
     def propose_membership(self, change: MembershipChange) -> Index:
-        """Begins to change the group's members; returns the index of the entry that does.
+        """Starts a membership change and returns the index of its first entry.
 
-        If the voters change, that entry begins joint consensus, which the leader leaves by itself
-        (dissertation 4.3). The change is completed once `configuration` is what was asked for and
-        the entry that says so is committed; a leader that is not a voter any more then steps down.
+        If the voters change, that entry enters joint consensus, which the leader leaves
+        automatically (dissertation 4.3). The change is complete once `configuration` matches the
+        request and its entry is committed. A leader that is no longer a voter then steps down.
 
         Raises NotLeader, TransferInProgress, ChangeTooEarly, ChangeInProgress, LearnerNotReady,
-        VotersNotHeard or NothingToChange: then nothing was appended. A quiet group does not know
-        whom it could hear: asked to change its voters, it wakes and may refuse. It stays awake for
-        an election timeout then, for whoever asks again.
+        VotersNotHeard or NothingToChange without appending anything. A quiet group does not know
+        which peers are reachable, so it may reject a change of voters. It then stays awake for an
+        election timeout, so that a retry can succeed.
         """
         leader = self._require_leader()
         if self._state.quiet:
@@ -111,16 +112,17 @@ class Raft(ReplicaView):
         return leader.propose_membership(change)
 
     def report_snapshot_failed(self, request: SnapshotRequest) -> None:
-        """The snapshot of `request`, a message of this replica, will not arrive: another is sent
-        once its receiver is heard of. Without effect when it no longer leads or waits for it."""
+        """Reports that the snapshot of the outgoing `request` will not arrive. Another is sent once
+        the follower is heard from. Ignored if this replica no longer leads or awaits that
+        snapshot."""
         leader = self._roles.leader
         if leader is not None and request.term == self._state.term:
             leader.on_snapshot_failed(request.to, request.snapshot.index)
 
     def read_index(self, context: int, now_us: int | None = None) -> None:
-        """Asks for a ReadState with `context`; lost when leadership is.
+        """Requests a ReadState for `context`. The request is dropped if leadership is lost.
 
-        `now_us`: the time, read after the read came in; for a lease, if leases are on (lease.py).
+        `now_us` is needed for lease reads (lease.py), and must be taken after the read arrived.
         Raises NotLeader or TooManyReads.
         """
         self._require_leader().reads.add(context, now_us)
@@ -128,20 +130,26 @@ class Raft(ReplicaView):
             self.wake()
 
     def begin_read_round(self) -> int:
-        """Puts the reads that wait into a round about which the caller asks every peer itself, to
-        `confirm` this leader. Returns the round's number; 0: there is nothing to ask, or heartbeats
-        do, as they do again where an answer is lost."""
+        """Starts a round for the waiting reads, for which the caller asks each peer to `confirm`.
+
+        Returns the round's number, or 0 if there is nothing to ask or heartbeats will do the
+        asking. Heartbeats also retry a round whose responses were lost.
+        """
         leader = self._roles.leader
         return 0 if leader is None else leader.reads.begin_unsent_round()
 
     def commit_known_to(self, peer: MemberId) -> Index:
-        """What `peer` may be told to be committed, by this leader: that it has for certain."""
+        """Returns the commit index that this leader may send to `peer`, capped at its match
+        index."""
         return self._require_leader().replication.commit_known_to(peer)
 
     def confirm(self, leader: MemberId, term: Term, commit: Index) -> bool:
-        """Whether this replica follows `leader` in `term`, and so has helped nobody to a later one:
-        what its answer to a heartbeat would say (6.4). It then learns what is committed, too. Where
-        it does not, or not yet for certain, a heartbeat finds out why."""
+        """Returns whether this replica follows `leader` in `term`, and so has not voted in a later
+        term.
+
+        This is equivalent to a heartbeat response (6.4). On success the replica also learns
+        `commit`. If the result is False, a regular heartbeat resolves the cause.
+        """
         state = self._state
         if state.term != term or state.leader != leader or state.owes_vote:
             return False
@@ -149,30 +157,29 @@ class Raft(ReplicaView):
         return True
 
     def on_confirmed(self, peer: MemberId, term: Term, read_round: int) -> None:
-        """`peer` confirmed the leader of `term`, asked on account of `read_round`."""
+        """Records that `peer` confirmed the leader of `term` for `read_round`."""
         leader = self._roles.leader
         if leader is not None and term == self._state.term:
             leader.on_confirmed(peer, read_round)
 
     def take_read_states(self) -> tuple[ReadState, ...]:
-        """The reads that were confirmed since this was last asked, or `ready()`, which hands them
-        out, too."""
+        """Returns the reads confirmed since the last call of this method or of `ready()`."""
         leader = self._roles.leader
         return () if leader is None else leader.reads.take()
 
     def transfer_leadership(self, to: MemberId) -> None:
-        """Begins to hand leadership to `to`; given up after the shortest election timeout.
+        """Starts transferring leadership to `to`. Gives up after the minimum election timeout.
 
-        Raises NotLeader, TransferInProgress (to another) or ValueError (not a voter: learners do
-        not lead).
+        Raises NotLeader, TransferInProgress (if a transfer to another member is running) or
+        ValueError (if `to` is not a voter).
         """
         self._require_leader().hand_over(to)
         if self._state.quiet:
             self.wake()
 
     def step_down(self) -> None:
-        """Leads no more, if it does: the host cannot go on as a leader. The voter that has most of
-        its log is asked to campaign (dissertation 3.10); else the others find out by themselves."""
+        """Steps down if this replica leads, and asks the most up-to-date active voter to campaign
+        (dissertation 3.10). Failing that, the other voters time out and hold an election."""
         self._roles.step_down()
 
     def _require_leader(self) -> Leader:
@@ -188,7 +195,8 @@ class Raft(ReplicaView):
     # Time
 
     def tick(self, now_us: int | None = None) -> None:
-        """One tick passed. `now_us`: the time; has to be given if leases are on (lease.py)."""
+        """Advances by one tick. The current time `now_us` is required if leases are on
+        (lease.py)."""
         state = self._state
         if state.quiet:
             return
@@ -208,8 +216,8 @@ class Raft(ReplicaView):
             self._roles.become_follower(state.term, None)
 
     def wake(self, silent_ticks: int = 0) -> None:
-        """Ends quiet. `silent_ticks`: how long the host has not heard the leader's node; a follower
-        takes it as that many ticks without its leader."""
+        """Wakes a quiet replica. `silent_ticks` is how long the host has not heard from the
+        leader's node; a follower advances its election timer to at least that."""
         state = self._state
         timer = state.timer
         leader = self._roles.leader
@@ -223,7 +231,7 @@ class Raft(ReplicaView):
     # Messages
 
     def step(self, message: Message) -> None:
-        """Takes in one message; what is not for this replica is dropped."""
+        """Processes one message. Drops messages that are not addressed to this replica."""
         state = self._state
         if message.to != state.replica or message.sender == state.replica:
             return
@@ -251,10 +259,10 @@ class Raft(ReplicaView):
                 roles.campaign(handover=True)
 
     def _answer_stale(self, message: Message) -> None:
-        """Tells a leader of an older term that its time is over.
+        """Tells a leader of an older term about the current term.
 
-        It may be that it leads a majority, and that this replica campaigned alone: without an
-        answer the two would never come together again, as terms do not fall.
+        That leader may still have a majority, if this replica campaigned alone. Terms never
+        decrease, so without a response this replica could never rejoin the group.
         """
         if isinstance(message, (AppendRequest, HeartbeatRequest, SnapshotRequest)):
             state = self._state
@@ -264,15 +272,15 @@ class Raft(ReplicaView):
 
     @property
     def has_ready(self) -> bool:
-        """Whether `ready()` has something to hand out. Asked more often than all else."""
+        """Whether `ready()` has work to hand out. This is the most frequent call into the core."""
         leader = self._roles.leader
         return (
             self._state.has_news or self._log.has_news or (leader is not None and leader.has_work)
         )
 
     def ready(self, now_us: int | None = None, with_committed: bool = True) -> Ready:
-        """Hands out all there is to do, as the next bundle. `now_us`: the time, for a lease.
-        Unless `with_committed`, committed entries wait for a later bundle."""
+        """Returns all pending work as the next bundle. `now_us` is the current time, for leases. If
+        `with_committed` is False, committed entries are left for a later bundle."""
         state, log, leader = self._state, self._log, self._roles.leader
         if leader is not None:
             leader.collect(now_us)
@@ -307,7 +315,7 @@ class Raft(ReplicaView):
         return bundle
 
     def on_persisted(self, number: int) -> None:
-        """Bundle `number` and all below it are persisted, and their snapshots installed."""
+        """Records that all bundles up to `number` are persisted and their snapshots installed."""
         state = self._state
         if not state.persisted_number < number <= state.number:
             raise InvariantViolation(
@@ -318,9 +326,9 @@ class Raft(ReplicaView):
         self._log.on_persisted(number)
         leader = self._roles.leader
         if leader is not None and self._log.persisted > self._log.commit:
-            leader.advance_commit()  # never that of its removal: it does not count itself then
+            leader.advance_commit()  # cannot commit its own removal, where it is not counted
 
     def on_applied(self, index: Index) -> None:
-        """All committed entries up to `index` were applied. Without effect if a snapshot that
-        covers them was installed since."""
+        """Records that all entries up to `index` were applied. Ignored if a snapshot that covers
+        them has been installed since."""
         self._log.on_applied(index)

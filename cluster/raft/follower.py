@@ -1,4 +1,4 @@
-"""A follower: takes over its leader's log (dissertation 3.5), or a snapshot of its state (5.3)."""
+"""The follower role: accepts the leader's entries (dissertation 3.5) and snapshots (5.3)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvstore.cluster.raft.state import ReplicaState
 
 
 class Follower:
-    """Answers the leader of the current term; the core has checked that it is one."""
+    """Handles requests from the current term's leader. The core has already checked the sender."""
 
     __slots__ = ("_matched", "_state")
 
@@ -25,16 +25,16 @@ class Follower:
         self.start()
 
     def start(self) -> None:
-        """A term, or a life in it, begins."""
+        """Resets the follower for a new term or leader, or after a restart."""
         log = self._state.log
-        # An entry of this term came from this term's leader, and so did, or matches, all before it:
-        # a follower that restarts in mid-term knows that much from its log.
+        # An entry of this term came from this term's leader, so the log matches the leader's up to
+        # that entry. A follower that restarts mid-term can rely on this.
         own_term = log.last_term == self._state.term and self._state.term > 0
         self._matched = log.last_index if own_term else log.commit
-        """The highest index known to be the same in the leader's log, persisted or not."""
+        """The highest index known to match the leader's log, persisted or not."""
 
     def on_append(self, request: AppendRequest) -> None:
-        """Takes the entries over if what precedes them matches, else says how far it could."""
+        """Appends the entries if the preceding entry matches; otherwise rejects with a hint."""
         state = self._state
         log = state.log
         if not self._precedes(request):
@@ -42,7 +42,7 @@ class Follower:
             return
         entries = request.entries
         behind = log.first_index() - 1 - request.prev_index
-        if behind > 0:  # what was compacted is committed, and so the same everywhere
+        if behind > 0:  # compacted entries are committed, so they match
             entries = entries[behind:]
         log.merge(entries)
         if log.configurations.current is not state.configuration:
@@ -53,7 +53,7 @@ class Follower:
         self._accept(request.sender, Index(index))
 
     def _precedes(self, request: AppendRequest) -> bool:
-        """Whether the entry before the request's is here."""
+        """Returns whether the log matches the request's `prev_index` and `prev_term`."""
         log = self._state.log
         index = request.prev_index
         if index < log.first_index() - 1:
@@ -75,7 +75,7 @@ class Follower:
             return
         waiting = state.messages_after_persist
         if waiting:
-            # Of several acknowledgements that wait for the same disk write the highest will do.
+            # Of the acknowledgements waiting for the same disk write, only the highest is needed.
             last = waiting[-1]
             if isinstance(last, AppendResponse) and last.accepted and last.term == state.term:
                 waiting[-1] = max(last, response, key=lambda either: either.index)
@@ -99,22 +99,23 @@ class Follower:
         )
 
     def on_snapshot(self, request: SnapshotRequest) -> None:
-        """Takes over a snapshot that has arrived whole, unless it brings nothing.
+        """Handles a fully received snapshot.
 
-        | the snapshot | what becomes of it |
+        | the snapshot | action |
         | --- | --- |
-        | is of a later term than its message | nothing, not even an answer |
-        | covers no more than is committed here | nothing; what is here is acknowledged |
-        | ends at an entry that is here | all up to it is committed, what follows is kept |
-        | else | it is installed, and replaces the whole log |
+        | has a later term than its message | drop it without a response |
+        | ends at or below the commit index | acknowledge the commit index |
+        | ends at an entry that is in the log | commit up to that entry, and keep later entries |
+        | otherwise | install it, replacing the whole log |
         """
         state = self._state
         log = state.log
         snapshot = request.snapshot
         index = snapshot.index
         if snapshot.term > request.term:
-            # Its host attached what it applied when it led no more. This replica would hold entries
-            # of a term that it is not in, and could come to lead that term a second time.
+            # The sender's host attached state that it applied after losing leadership. This replica
+            # would hold entries of a term that it has not reached, and could become that term's
+            # second leader.
             return
         if index <= log.commit:
             self._accept(request.sender, log.commit)
@@ -128,7 +129,7 @@ class Follower:
         self._accept(request.sender, index)
 
     def on_heartbeat(self, request: HeartbeatRequest) -> None:
-        """Learns what is committed, answers, or falls quiet without an answer."""
+        """Advances the commit index, then responds, or becomes quiet without responding."""
         state = self._state
         log = state.log
         self.on_commit(request.sender, request.commit)
@@ -143,7 +144,7 @@ class Follower:
         )
 
     def on_commit(self, leader: MemberId, commit: Index) -> None:
-        """Learns that `commit`, which is persisted here, is committed."""
+        """Advances the commit index to `commit`, which this replica must have persisted."""
         log = self._state.log
         if commit > log.last_index:
             raise MemoryLost(

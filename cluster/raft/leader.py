@@ -1,7 +1,6 @@
-"""A leader: commit (dissertation 3.6.2), the answers of its peers (3.5) and its step-down (6.2).
+"""The leader role: commits (dissertation 3.6.2), peer responses (3.5) and check-quorum (6.2).
 
-What it sends is in replication.py, changes of membership are in membership.py, reads in
-read_service.py.
+Sending is in replication.py, membership changes in membership.py, and reads in read_service.py.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from kvstore.cluster.raft.transfer import Transfer
 
 
 class Leader:
-    """One term of leadership. What it says to its peers is put together once per bundle."""
+    """The state of one term of leadership. Outgoing messages are assembled once per bundle."""
 
     __slots__ = (
         "_append_due",
@@ -49,11 +48,11 @@ class Leader:
         log = state.log
         self._state = state
         self._now = 0
-        """Ticks, for what was heard when; does not advance while quiet."""
+        """The leader's clock in ticks, for tracking peer activity. It stops while quiet."""
         self._grace_until = config.election_ticks_min
-        """Until then nobody need have answered."""
+        """Check-quorum is suspended until this tick."""
         self._awake_until = 0
-        """Until then a change is waited for that was refused."""
+        """The group stays awake until this tick, so that a rejected change can be retried."""
         self._heartbeat_elapsed = 0
         self._heartbeat_due = False
         self._append_due = True
@@ -62,7 +61,7 @@ class Leader:
         self.progress = self.replication.progress
         self.transfer = Transfer(state, self.progress)
         self.has_left = False
-        """It is no longer a voter of its group, for certain: it has to step down."""
+        """Whether this leader's removal from the voters is committed, so that it must step down."""
         self.uncommitted_bytes = 0
         """Payload of this term's proposals that were not yet handed out as committed."""
         # Older entries are committed only together with one of this term (3.6.2, figure 3.7).
@@ -79,7 +78,7 @@ class Leader:
     # Proposals and commit
 
     def propose(self, data: bytes) -> Index:
-        """Puts `data` at the end of the log; it is sent with the next bundle."""
+        """Appends `data` to the log and returns its index. It is sent with the next bundle."""
         if self.transfer.to is not None:
             self.transfer.require_none()
         state = self._state
@@ -96,19 +95,19 @@ class Leader:
         return index
 
     def propose_membership(self, change: MembershipChange) -> Index:
-        """Begins a change of the configuration (4.3); see membership.py for what is refused."""
+        """Starts a configuration change (4.3), if the rules in membership.py allow it."""
         self.transfer.require_none()
         self._membership.require_none()
         try:
             configuration = self._membership.next(change, self.progress, self.is_active)
         except (LearnerNotReady, VotersNotHeard):
-            # It will be asked for again; were the group quiet again by then, for ever.
+            # Stay awake for the retry. If the group were quiet again, every retry would fail.
             self._awake_until = self._now + self._state.config.election_ticks_min
             raise
         return self._append_configuration(configuration)
 
     def _append_configuration(self, configuration: Configuration) -> Index:
-        """`configuration` is in force from now on; new members are sent to, removed ones not."""
+        """Appends `configuration`, and immediately starts replicating to exactly its members."""
         state = self._state
         entry = state.log.append_configuration(state.term, configuration)
         state.follow_log()
@@ -120,7 +119,7 @@ class Leader:
         return entry.index
 
     def advance_commit(self) -> None:
-        """Commits what a majority has persisted, if that reaches an entry of this term."""
+        """Commits the entries that a majority has persisted, if they include one of this term."""
         log = self._state.log
         index = agreed(self._state.configuration, self._persisted_by)
         if index > log.commit and index >= self._term_start:
@@ -129,7 +128,7 @@ class Leader:
                 self._continue_change()
 
     def _continue_change(self) -> None:
-        """Leaves joint consensus as soon as it is committed (4.3), or finds that it has left."""
+        """Leaves joint consensus once it is committed (4.3), or detects this leader's removal."""
         configuration = self._membership.on_commit(may_append=self.transfer.to is None)
         if configuration is not None:
             self._append_configuration(configuration)
@@ -140,7 +139,8 @@ class Leader:
         return self._state.log.persisted if progress is None else progress.match
 
     def release(self, committed: tuple[Entry, ...]) -> None:
-        """`committed` are handed out: they no longer count as uncommitted."""
+        """Subtracts the `committed` entries, which are being handed out, from
+        `uncommitted_bytes`."""
         if committed[-1].index >= self._term_start:
             term_start = self._term_start
             self.uncommitted_bytes -= sum(
@@ -150,7 +150,8 @@ class Leader:
     # Time
 
     def tick(self) -> bool:
-        """One tick passed. False: no majority was heard of late, this leader has to step down."""
+        """Advances by one tick. Returns False if check-quorum fails and the leader must step
+        down."""
         state = self._state
         self._now += 1
         if self.transfer.tick():
@@ -163,7 +164,7 @@ class Leader:
         self._heartbeat_elapsed = 0
         self.replication.expire_snapshots(self._now)
         is_steady = self.replication.speaks_steadily()
-        # At rest between two of many requests it does not fall quiet: it would wake with the next.
+        # Do not become quiet between the requests of a steady stream: the next would wake it.
         state.quiet = not is_steady and self._may_fall_quiet()
         if state.quiet:
             self.reads.drop_lease()
@@ -172,14 +173,14 @@ class Leader:
         return True
 
     def is_active(self, replica: MemberId) -> bool:
-        """Whether `replica` was heard within the shortest election timeout."""
+        """Returns whether `replica` was heard from within the minimum election timeout."""
         progress = self.progress.get(replica)
         if progress is None:
             return replica == self._state.replica
         return self._now - progress.heard_at < self._state.config.election_ticks_min
 
     def _may_fall_quiet(self) -> bool:
-        """Whether every peer has all there is, and nothing is under way or asked for."""
+        """Returns whether every peer is active and caught up, and no work is pending."""
         log = self._state.log
         last = log.last_index
         if not log.applied == log.commit == log.persisted == last:
@@ -194,15 +195,16 @@ class Leader:
         )
 
     def wake(self) -> None:
-        """Quiet ends: what was heard before is old, and peers get the time to answer."""
+        """Leaves the quiet state: treats earlier peer activity as stale and starts a grace
+        period."""
         self._now += self._state.config.election_ticks_min
         self._grace_until = self._now + self._state.config.election_ticks_min
         self._heartbeat_elapsed = self._state.config.heartbeat_ticks
 
-    # Answers
+    # Responses
 
     def on_append_response(self, response: AppendResponse) -> None:
-        """Moves the sender's progress, and the commit index with it."""
+        """Updates the sender's progress, and advances the commit index if possible."""
         progress = self.progress.get(response.sender)
         if progress is None:
             return
@@ -214,7 +216,7 @@ class Leader:
                     f"replica {response.sender} acknowledges {response.index} in term "
                     f"{response.term}, but its leader's log ends at {log.last_index}"
                 )
-            # What is committed already moves nothing: of three, the last to acknowledge.
+            # Acknowledging a committed entry, as the last replica of three does, commits nothing.
             if progress.accepted(response.index) and progress.match > log.commit:
                 self.advance_commit()
             if response.sender == self.transfer.to:
@@ -228,7 +230,7 @@ class Leader:
             self._append_due = True
 
     def on_heartbeat_response(self, response: HeartbeatResponse) -> None:
-        """The sender still follows: confirms reads, and finds out what was lost."""
+        """Confirms reads, and schedules a request to the sender if entries may have been lost."""
         progress = self.progress.get(response.sender)
         if progress is None:
             return
@@ -241,7 +243,7 @@ class Leader:
             self.reads.on_answer(progress, response.read_round, response.protection_us)
 
     def on_snapshot_failed(self, peer: MemberId, index: Index) -> None:
-        """The snapshot of `index` that was sent to `peer` will not arrive."""
+        """Records that the snapshot at `index` that was sent to `peer` will not arrive."""
         progress = self.progress.get(peer)
         if progress is not None and index and progress.snapshot_index == index:
             progress.snapshot_failed()
@@ -249,7 +251,7 @@ class Leader:
     # Reads
 
     def on_confirmed(self, peer: MemberId, read_round: int) -> None:
-        """`peer` still follows."""
+        """Records that `peer` confirmed this leader for `read_round`."""
         progress = self.progress.get(peer)
         if progress is not None:
             progress.heard_at = self._now
@@ -258,16 +260,15 @@ class Leader:
     # Transfer and removal
 
     def hand_over(self, to: MemberId) -> None:
-        """Hands leadership to `to` as soon as it has the whole log, and takes no proposals
-        meanwhile."""
+        """Transfers leadership to `to` once it has the whole log. Rejects proposals meanwhile."""
         self.reads.drop_lease()
         self.transfer.begin(to)
 
     def resign(self) -> None:
-        """It leads no more: the last that it does is to ask another to campaign (4.2.2)."""
+        """Asks another voter to campaign, as the last act before stepping down (4.2.2)."""
         self.transfer.appoint_heir(self.is_active)
 
-    # What goes into a bundle
+    # Bundle assembly
 
     def collect(self, now_us: int | None) -> None:
         """Sends what is due: one round for all waiting reads, heartbeats, entries."""

@@ -1,35 +1,35 @@
-"""Lease reads (dissertation 6.4.1), opt-in: who cannot have been replaced yet reads at once.
+"""Optional lease reads (dissertation 6.4.1): a leader with a valid lease reads without a quorum.
 
-Who answers a leader's heartbeat helps nobody to replace it for the *protection*, the shortest
-election timeout, by its own clock. So from the moment in which a round of heartbeats was handed out
-the leader knows that there is no other, if a majority answers that round, for the *lease*: the
-protection, shortened by what two clocks may drift apart meanwhile. ReadIndex stays what serves a
-read whenever the lease does not.
+A voter that responds to a heartbeat promises not to help elect another leader during the
+*protection* period, which is the minimum election timeout on the voter's clock. Once a majority has
+responded to a round of heartbeats, no other leader can exist during the *lease*. The lease starts
+when that round was handed out, and lasts for the protection period less the possible clock drift.
+Reads fall back to ReadIndex whenever there is no valid lease.
 
-Times are microseconds of the host's clock, which goes on through pauses and sleep of the machine,
-is never set, and runs at the true rate within `drift_ppm`. They are handed in, and are only
-compared with each other on one replica. Ticks do not count: a host that was paused has missed some.
+Times are microseconds on the host's clock, which must keep running during process pauses and system
+sleep, must never be set, and must drift by at most `drift_ppm`. The host passes times in, and they
+are never compared across replicas. Ticks cannot be used, because a paused host misses some.
 
-Two clocks: with rates 1 - d and 1 + d a protection P lasts P / (1 + d), and a lease L lasts
-L / (1 - d). So L = P (1 - d) / (1 + d).
+With clock rates 1 + d and 1 - d, a protection period P really lasts P / (1 + d), and a lease L
+lasts L / (1 - d). So L = P (1 - d) / (1 + d).
 
-What could shorten the protection, and why it does not:
+Events that could cut the protection short, and why they are safe:
 
-- A voter restarts, and forgets whom it answered: it protects everybody from its start on.
-- A voter comes into a higher term, in which it knows no leader: the protection has nothing to do
-  with terms.
-- `wake(silent_ticks)`, also with more than is true to hasten an election: it moves the election
-  timer, and a campaign has to wait for the protection, too. Neither do ticks count that come in a
-  burst after a pause.
-- The leader asks for votes itself, and is helped: its lease went with its leadership.
-- The leader asks another to campaign (3.10), and no voter hinders that: it has no lease while it
-  hands over, and none in the term once it has sent TimeoutNow, which may still be under way when
-  the transfer was given up.
-- New voters protect nobody yet: each change of the configuration ends the lease, and its next round
-  has to be answered by a majority of the new ones.
-- Followers in a quiet group do not tick: there is no lease while quiet.
-- A voter protects for a shorter time, or not at all, since it has other settings or runs an older
-  release: each answer says for how long, and only those count that say enough.
+- A voter restarts and forgets which leader it responded to. It refuses all candidates for one
+  protection period after startup.
+- A voter enters a higher term with no known leader. The protection is independent of terms.
+- The host calls `wake(silent_ticks)`, possibly overstating the silence to hasten an election. That
+  only advances the election timer, and a campaign also waits for the protection to expire. The same
+  holds for a burst of ticks after a pause.
+- The leader itself campaigns and gets votes. Its lease ended with its leadership.
+- The leader asks another voter to campaign (3.10), which bypasses the protection. The leader has no
+  lease during a transfer, nor for the rest of the term once it has sent TimeoutNow, which may still
+  be in flight after the transfer is abandoned.
+- New voters have promised nothing yet. Every configuration change ends the lease, and the next
+  round needs a majority of the new voters.
+- Followers in a quiet group do not tick. A quiet group has no lease.
+- A voter has other settings or an older release, and protects for less time or not at all. Each
+  response states its protection period, and only sufficient ones count.
 """
 
 from __future__ import annotations
@@ -47,12 +47,12 @@ _ROUNDS_MAX: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class LeaseConfig:
-    """What leases rest on. Raises ValueError where they could not."""
+    """The clock assumptions that leases depend on. Raises ValueError if they are out of range."""
 
     tick_us: int
-    """How long the host's ticks are meant to be."""
+    """The nominal duration of a host tick."""
     drift_ppm: int
-    """No host's clock is faster or slower than true time by more than this, in millionths."""
+    """The maximum drift of any host's clock from true time, in parts per million."""
 
     def __post_init__(self) -> None:
         if self.tick_us < 1:
@@ -61,17 +61,18 @@ class LeaseConfig:
             raise ValueError(f"drift_ppm is {self.drift_ppm}; it has to be in [0, {_MILLION})")
 
     def protection_us(self, election_ticks_min: int) -> int:
-        """How long who answered a leader does not help to replace it."""
+        """Returns how long a voter refuses to help replace a leader that it responded to."""
         return election_ticks_min * self.tick_us
 
     def lease_us(self, election_ticks_min: int) -> int:
-        """How long a leader may count on that."""
+        """Returns the lease duration: the protection period, reduced for clock drift."""
         protection_us = self.protection_us(election_ticks_min)
         return protection_us * (_MILLION - self.drift_ppm) // (_MILLION + self.drift_ppm)
 
 
 class Protection:
-    """Of the leader that this replica answered last, by its own clock."""
+    """A voter's promise not to help replace the leader that it last responded to, for a set
+    time."""
 
     __slots__ = ("_leader", "_now_us", "_until_us", "duration_us")
 
@@ -79,17 +80,17 @@ class Protection:
         self.duration_us = duration_us
         self._now_us = 0
         self._leader: MemberId | None = None
-        # None: it begins with the next tick, which is the next that is known of time. That a leader
-        # was heard a little before only makes it longer.
+        # None means that the period starts at the next tick, when the time is next known. Starting
+        # it after the leader was heard only makes it longer, which is safe.
         self._until_us: int | None = None if may_have_answered else 0
 
     def renew(self, leader: MemberId) -> None:
-        """`leader` was heard, and is answered."""
+        """Restarts the protection period after a message from `leader`."""
         self._leader = leader
         self._until_us = None
 
     def tick(self, now_us: int) -> None:
-        """The time is `now_us`."""
+        """Records the current time, and starts a pending protection period."""
         if now_us < self._now_us:
             raise InvariantViolation(f"the clock went back from {self._now_us} to {now_us} us")
         self._now_us = now_us
@@ -97,13 +98,13 @@ class Protection:
             self._until_us = now_us + self.duration_us
 
     def holds_against(self, candidate: MemberId) -> bool:
-        """Whether `candidate` must not be helped to lead."""
+        """Returns whether the promise forbids helping to elect `candidate`."""
         until_us = self._until_us
         return candidate != self._leader and (until_us is None or self._now_us < until_us)
 
 
 class Lease:
-    """Of one leader in one term: until when nobody else can lead."""
+    """A leader's lease within one term: the time until which no other replica can be elected."""
 
     __slots__ = ("_duration_us", "_now_us", "_rounds", "_until_us")
 
@@ -112,27 +113,27 @@ class Lease:
         self._now_us = 0
         self._until_us = 0
         self._rounds: deque[tuple[int, int]] = deque()
-        """Unconfirmed: (round, when its heartbeats were handed out)."""
+        """Unconfirmed rounds, as (round, time at which its heartbeats were handed out)."""
 
     def begin_round(self, number: int, now_us: int) -> None:
-        """The heartbeats of round `number` are being handed out."""
+        """Records the time at which the heartbeats of round `number` are handed out."""
         self._observe(now_us)
         if len(self._rounds) < _ROUNDS_MAX:
             self._rounds.append((number, now_us))
 
     def confirm(self, confirmed: int) -> None:
-        """A majority has answered all rounds up to `confirmed`, or later ones."""
+        """Extends the lease, given that a majority has responded to round `confirmed` or later."""
         rounds = self._rounds
         while rounds and rounds[0][0] <= confirmed:
             self._until_us = rounds.popleft()[1] + self._duration_us
 
     def holds(self, now_us: int) -> bool:
-        """Whether nobody else can lead at `now_us`."""
+        """Returns whether the lease is valid at `now_us`."""
         self._observe(now_us)
         return now_us < self._until_us
 
     def drop(self) -> None:
-        """Ends it, and lets no round that was begun renew it."""
+        """Ends the lease, and prevents rounds that have already started from renewing it."""
         self._rounds.clear()
         self._until_us = 0
 

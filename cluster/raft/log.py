@@ -1,17 +1,18 @@
-"""The log as the core sees it: what the host holds, and behind it what was not yet handed out.
+"""The core's view of the log: the entries in the host's storage, followed by the unstable entries
+that have not been handed out yet.
 
 ```
    first_index …             persisted …          _offset …        last_index
-   ├──── in LogStorage, persisted ──┼── under way ──┼── unstable ────┤
+   ├──── in LogStorage, persisted ──┼── in flight ──┼── unstable ────┤
                      commit ≤ last_index;  handed_out ≤ min(commit, persisted)
 ```
 
-A snapshot (dissertation 5.3) replaces all of it: the log then begins behind what it covers, and is
-persisted as far as that once it is installed.
+A snapshot (dissertation 5.3) replaces the whole log. The log then starts after the snapshot's
+index, and counts as persisted up to that index once the snapshot is installed.
 
-Entries that were handed out may be overwritten while the disk is still at work on them. What a
-completion confirms is therefore written down per bundle, and cut back with the log: else an old
-completion would confirm entries that have since taken the place of those it wrote.
+Entries that were handed out may be overwritten while the disk is still writing them. The index that
+each bundle confirms is therefore recorded, and lowered when the log is truncated. Otherwise the
+completion of an old write would confirm the entries that have since replaced those it wrote.
 """
 
 from __future__ import annotations
@@ -30,10 +31,10 @@ from kvstore.cluster.raft.storage import LogStorage
 
 
 class RaftLog:
-    """One replica's log with its positions, and the configurations that stand in it.
+    """One replica's log, with its commit, applied and persisted indexes and its configurations.
 
-    `configuration` is the one as of `applied`. Raises InvariantViolation on opening when the log
-    cannot belong to `commit` and `applied`.
+    `configuration` is the configuration as of `applied`. The constructor raises InvariantViolation
+    if the log is inconsistent with `commit` or `applied`.
     """
 
     __slots__ = (
@@ -64,54 +65,54 @@ class RaftLog:
         self._storage = storage
         self._unstable: list[Entry] = []
         self._offset = last + 1
-        """The index of the first unstable entry, or of the next to come."""
+        """The index of the first unstable entry, or of the next entry if there is none."""
         self._in_flight: deque[list[int]] = deque()
         """Bundles whose entries are being persisted: [number, last index that it confirms]."""
         self.snapshot: SnapshotMeta | None = None
-        """Taken in, and to be handed out."""
+        """An accepted snapshot that has not been handed out yet."""
         self._installs: deque[tuple[int, Index]] = deque()
-        """Bundles whose snapshots are being installed, and what these cover."""
+        """Bundles whose snapshots are being installed: (number, snapshot index)."""
         self._installed = Index(0)
-        """What the last snapshot covers that was installed in this life."""
+        """The index of the last snapshot installed since startup."""
         self.last_index = last
         self.last_term = storage.term(last)
         self.commit = Index(max(commit, applied))
         self.handed_out = applied
-        """All up to here was handed out as committed."""
+        """The last index that was handed out as committed."""
         self.applied = applied
         self.persisted = last
-        """All up to here is on stable storage in the form it has now."""
+        """The last index up to which the current log matches stable storage."""
         self.configurations = Configurations(applied, configuration)
         self.configurations.note(storage.membership_entries(Index(applied + 1), Index(last + 1)))
 
     def first_index(self) -> Index:
-        """The first index held; what is below was compacted."""
+        """Returns the first available index. Earlier entries were compacted."""
         snapshot = self.snapshot
         return self._storage.first_index() if snapshot is None else Index(snapshot.index + 1)
 
     def term(self, index: int) -> Term:
-        """The term at `index`, in [first_index - 1, last_index]; IndexError outside."""
+        """Returns the term at `index`. Raises IndexError outside [first_index - 1, last_index]."""
         if index == self.last_index:
             return self.last_term
         if index >= self._offset:
             return self._unstable[index - self._offset].term
         snapshot = self.snapshot
-        if snapshot is not None:  # the host's log is still the one before
+        if snapshot is not None:  # the host's storage still holds the old log
             if index != snapshot.index:
                 raise IndexError(f"index {index} is below the snapshot at {snapshot.index}")
             return snapshot.term
         return self._storage.term(Index(index))
 
     def matches(self, index: int, term: int) -> bool:
-        """Whether the entry at `index` is there and is of `term`."""
+        """Returns whether the log has an entry with `term` at `index`."""
         return index <= self.last_index and self.term(index) == term
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Whether a log that ends there holds all that this one may have committed (3.6.1)."""
+        """Returns whether a log with this last entry is at least as up to date as ours (3.6.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def entries(self, low: int, bytes_max: int) -> tuple[Entry, ...]:
-        """The entries from `low` on that fit in `bytes_max` of payload; at least one."""
+        """Returns the entries from `low` on that fit in `bytes_max` of payload, at least one."""
         if low >= self._offset:
             return _fitting(self._unstable, low - self._offset, bytes_max)
         stored = self._storage.entries(Index(low), Index(self._offset), bytes_max)
@@ -123,15 +124,15 @@ class RaftLog:
         return (*stored, *_fitting(self._unstable, 0, left))
 
     def last_that_could_match(self, index: int, term: int, floor: int) -> int:
-        """The highest position ≤ `index` whose term is at most `term`: none above it matches a log
-        that has `term` at `index`. At least `floor`, which is known to match (3.5)."""
+        """Returns the highest index ≤ `index` whose term is at most `term`, but at least `floor`,
+        which is known to match. No later entry can match a log that has `term` at `index` (3.5)."""
         high = min(index, self.last_index)
         low = max(floor, self.first_index() - 1)
         if high <= low:
             return max(high, floor)
         if self.term(low) > term:
             return max(low - 1, floor)
-        while low < high:  # terms never fall along a log
+        while low < high:  # terms never decrease along a log
             middle = (low + high + 1) // 2
             if self.term(middle) <= term:
                 low = middle
@@ -140,13 +141,13 @@ class RaftLog:
         return low
 
     def append(self, entry: Entry) -> None:
-        """Puts one entry, which holds no configuration, at the end."""
+        """Appends one entry. Use `append_configuration` for membership entries."""
         self._unstable.append(entry)
         self.last_index = entry.index
         self.last_term = entry.term
 
     def append_configuration(self, term: Term, configuration: Configuration) -> Entry:
-        """Puts `configuration` at the end: it is in force."""
+        """Appends and returns an entry for `configuration`, which takes effect immediately."""
         payload = encode_configuration(configuration)
         entry = Entry(Index(self.last_index + 1), term, EntryKind.MEMBERSHIP, payload)
         self.append(entry)
@@ -154,10 +155,10 @@ class RaftLog:
         return entry
 
     def merge(self, entries: Sequence[Entry]) -> None:
-        """Takes over `entries`, which follow a position that matches.
+        """Merges the leader's `entries`, whose preceding entry is known to match.
 
-        What is there already stays, and so does what follows it: only a conflict cuts the log, so
-        that a late request does no harm (3.5).
+        Only a conflict truncates the log. Matching entries and their successors are kept, so a
+        delayed request does no harm (3.5).
         """
         if not entries:
             return
@@ -179,7 +180,7 @@ class RaftLog:
         self.configurations.note(entries)
 
     def _cut(self, first: int) -> None:
-        """Drops all from `first` on; what was handed out goes when the next bundle replaces it."""
+        """Truncates the log from `first` on. The next bundle overwrites any stored entries."""
         if first <= self.commit:
             raise InvariantViolation(f"cut at {first}, but all up to {self.commit} is committed")
         keep = first - 1
@@ -196,13 +197,13 @@ class RaftLog:
             self.configurations.cut(first)
 
     def restore(self, snapshot: SnapshotMeta) -> None:
-        """Begins anew behind `snapshot`, which covers more than is committed here and does not
-        match: nothing here is known to be worth keeping (5.3)."""
+        """Discards the log and restarts it after `snapshot`, which must be beyond the commit index
+        and must not match an existing entry (5.3)."""
         if snapshot.index <= self.commit:
             raise InvariantViolation(
                 f"a snapshot of {snapshot.index} would undo the commit of {self.commit}"
             )
-        # Up to the commit index the log was the same: what the disk has of it, it still has.
+        # The log matched up to the commit index, so that part remains validly persisted.
         self.persisted = min(self.persisted, self.commit)
         for record in self._in_flight:
             record[1] = min(record[1], self.commit)
@@ -226,17 +227,17 @@ class RaftLog:
 
     @property
     def has_news(self) -> bool:
-        """Whether there is anything to hand out: entries of either kind, or a snapshot."""
+        """Whether there are unstable entries, committed entries or a snapshot to hand out."""
         return bool(self._unstable) or self.snapshot is not None or self.has_committed
 
     @property
     def is_installing(self) -> bool:
-        """Whether a snapshot was taken in that is not yet installed."""
+        """Whether a snapshot has been accepted but not yet installed."""
         return self.snapshot is not None or bool(self._installs)
 
     def hand_out_snapshot(self, number: int) -> SnapshotMeta | None:
-        """The snapshot, as part of bundle `number`; the host's log is the one behind it from now
-        on. To be called before `hand_out`."""
+        """Hands out the pending snapshot as part of bundle `number`. From then on, the host's log
+        starts after the snapshot. Must be called before `hand_out`."""
         snapshot = self.snapshot
         if snapshot is not None:
             self.snapshot = None
@@ -245,7 +246,7 @@ class RaftLog:
         return snapshot
 
     def hand_out(self, number: int) -> tuple[Entry, ...]:
-        """The unstable entries, as part of bundle `number`; the host has them from now on."""
+        """Hands the unstable entries over to the host as part of bundle `number`."""
         if not self._unstable:
             return ()
         entries = tuple(self._unstable)
@@ -255,7 +256,8 @@ class RaftLog:
         return entries
 
     def hand_out_committed(self, bytes_max: int) -> tuple[Entry, ...]:
-        """The next committed and persisted entries that fit in `bytes_max`; at least one if any."""
+        """Returns the next committed and persisted entries that fit in `bytes_max`, and at least
+        one if there are any."""
         low = self.handed_out + 1
         high = min(self.commit, self.persisted) + 1
         if low >= high:
@@ -265,8 +267,7 @@ class RaftLog:
         return entries
 
     def on_persisted(self, number: int) -> None:
-        """The entries of all bundles up to `number` are on stable storage, and their snapshots are
-        installed."""
+        """Records that all bundles up to `number` are persisted and their snapshots installed."""
         in_flight = self._in_flight
         while in_flight and in_flight[0][0] <= number:
             self.persisted = Index(max(self.persisted, in_flight.popleft()[1]))
@@ -274,7 +275,7 @@ class RaftLog:
             self.applied = self._installed = self._installs.popleft()[1]
 
     def on_applied(self, index: Index) -> None:
-        """All up to `index` was applied."""
+        """Records that all entries up to `index` were applied."""
         if not self.applied <= index <= self.handed_out:
             if index <= self._installed:
                 return
@@ -287,7 +288,7 @@ class RaftLog:
 
 
 def _fitting(entries: list[Entry], start: int, bytes_max: int) -> tuple[Entry, ...]:
-    """The entries from position `start` on that fit in `bytes_max`; at least one."""
+    """Returns the entries from position `start` on that fit in `bytes_max`, at least one."""
     size = 0
     end = start
     for end in range(start, len(entries)):

@@ -1,14 +1,16 @@
-"""A leader's side of membership changes (dissertation chapter 4): when one may begin, and its end.
+"""The leader's rules for starting and completing membership changes (dissertation chapter 4).
 
-- None begins before an entry of the own term is committed: a predecessor's change, not yet known to
-  be lost, need have no majority in common with this one (Ongaro on raft-dev, 10 July 2015).
-- One at a time: two configurations in a row always have a majority in common.
-- A voter was a learner first, and has caught up (4.2.1): else commits would wait for it.
-- A majority of the new voters was heard lately: else the group could stand still for good.
-- Joint consensus is left by whoever leads (4.3), also if another began it: a change is never
-  abandoned half-way.
-- A leader outside the new configuration leads on, without counting itself, until that is committed
-  (4.2.2): before, nobody else may be able to win. Then it steps down.
+- No change starts before the leader has committed an entry of its term. A previous leader's change
+  may still survive, and need not share a majority with the new one (Ongaro on raft-dev, 10 July
+  2015).
+- Only one change runs at a time, so the majorities of consecutive configurations always overlap.
+- A new voter must be a learner that has caught up (4.2.1), or commits would wait for it.
+- A majority of the new voters must be active, or the group could stall forever.
+- The current leader completes joint consensus (4.3), even if a previous leader started it. A change
+  is never abandoned halfway.
+- A leader outside the new configuration keeps leading, without counting itself, until that
+  configuration is committed (4.2.2), because no other replica may be able to win before. Then it
+  steps down.
 """
 
 from __future__ import annotations
@@ -28,23 +30,24 @@ class ChangeTooEarly(ProposalRefused):
 
 
 class ChangeInProgress(ProposalRefused):
-    """Another change of the configuration is not yet committed, or joint consensus not left."""
+    """Another configuration change is uncommitted, or the group is still in joint consensus."""
 
 
 class NothingToChange(ProposalRefused):
-    """The configuration is already what was asked for."""
+    """The group already has the requested configuration."""
 
 
 class LearnerNotReady(ProposalRefused):
-    """A voter-to-be is not a learner yet, has not caught up or was not heard of lately."""
+    """A proposed voter is not yet a learner, has not caught up, or was not heard from recently."""
 
 
 class VotersNotHeard(ProposalRefused):
-    """Too few of the voters-to-be were heard of lately: they might never decide anything."""
+    """Too few of the proposed voters were heard from recently, so they might never reach a
+    quorum."""
 
 
 class Membership:
-    """The changes of one leader in one term."""
+    """Validates and completes membership changes for one leader in one term."""
 
     __slots__ = ("_state", "_term_start", "has_left", "is_open")
 
@@ -52,10 +55,10 @@ class Membership:
         self._state = state
         self._term_start = term_start
         self.is_open = True
-        """A change may be under way: `on_commit` wants to know of commits. At first it is that of a
-        predecessor."""
+        """Whether a change may be in progress, so that `on_commit` must be called. Initially True,
+        since a previous leader may have started one."""
         self.has_left = False
-        """The leader's removal is committed: it has to step down."""
+        """Whether the leader's own removal is committed, so that it must step down."""
 
     def require_none(self) -> None:
         """Raises ChangeTooEarly or ChangeInProgress when no change may begin."""
@@ -76,10 +79,10 @@ class Membership:
         progress: Mapping[MemberId, Progress],
         is_active: Callable[[MemberId], bool],
     ) -> Configuration:
-        """The configuration to append for `change`; to be called when none is under way.
+        """Returns the configuration to append for `change`. No other change may be in progress.
 
-        `is_active` says who was heard of lately. Raises NothingToChange, LearnerNotReady or
-        VotersNotHeard.
+        `is_active` says whether a member was heard from recently. Raises NothingToChange,
+        LearnerNotReady or VotersNotHeard.
         """
         current = self._state.configuration
         if (change.voters, change.learners) == (current.voters, current.learners):
@@ -95,7 +98,7 @@ class Membership:
         return current.changed_by(change)
 
     def _require_caught_up(self, replica: MemberId, progress: Progress | None) -> None:
-        """A learner may vote that would not hold commits up (4.2.1)."""
+        """Raises LearnerNotReady if promoting `replica` would delay commits (4.2.1)."""
         if progress is None:
             raise LearnerNotReady(f"replica {replica} has to be a learner before it is a voter")
         log = self._state.log
@@ -107,13 +110,15 @@ class Membership:
             raise LearnerNotReady(f"learner {replica} lacks {lag} entries; the limit is {lag_max}")
 
     def on_appended(self) -> None:
-        """A configuration was appended by this leader."""
+        """Records that this leader appended a configuration."""
         self.is_open = True
 
     def on_commit(self, *, may_append: bool) -> Configuration | None:
-        """The commit index moved, or there is none of a transfer any more: the configuration to
-        append, which leaves joint consensus. Not while nothing `may_append`."""
-        if not self.is_open:  # it is the end of a transfer that is told
+        """Returns the configuration that leaves joint consensus, if it is due and `may_append`.
+
+        Called when the commit index advances or a leadership transfer is abandoned.
+        """
+        if not self.is_open:  # called because a transfer was abandoned
             return None
         state = self._state
         log = state.log

@@ -1,13 +1,12 @@
-"""What replicas of one group say to each other.
+"""The messages that the replicas of a group exchange.
 
-Each message is a value of its own type; `term` is the sender's term, except where a type says
-otherwise. The names follow Ongaro, "Consensus: Bridging Theory and Practice" (2014), here called
-"the dissertation". Entry payloads are opaque.
+Each message has its own type. `term` is the sender's term unless the type says otherwise. Names
+follow Ongaro, "Consensus: Bridging Theory and Practice" (2014), cited as "the dissertation". Entry
+payloads are opaque.
 
-Values all the same, though not frozen: thousands are made a second, and a frozen dataclass takes
-three times as long to make. Nobody changes one. For the same reason the constructors of those that
-are made most are written out: a dataclass's own is interpreted where all else is compiled, and
-takes nine times as long.
+Treat messages as immutable. They are not frozen because thousands are created per second, and a
+frozen dataclass takes three times as long to construct. For the same reason the most frequent types
+have explicit constructors: mypyc does not compile a generated one, which is nine times slower.
 """
 
 from __future__ import annotations
@@ -21,17 +20,17 @@ from kvstore.cluster.raft.snapshot import SnapshotMeta
 
 @unique
 class EntryKind(IntEnum):
-    """What an entry carries. The numbers are stored and sent: never renumber."""
+    """The type of an entry. The values are stored and sent: never renumber them."""
 
     NORMAL = 0
-    """A command for the state machine; an empty payload changes nothing (a new leader's first)."""
+    """A state machine command. An empty payload is a no-op, such as a new leader's first entry."""
     MEMBERSHIP = 1
     """A change of the group's configuration."""
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)
 class Entry:
-    """One position of a group's log."""
+    """One entry of a group's log."""
 
     index: Index
     term: Term
@@ -47,9 +46,9 @@ class Entry:
 
 @dataclass(slots=True, unsafe_hash=True)
 class VoteRequest:
-    """Asks for a vote (dissertation 3.4), or, as a pre-vote, whether one would be given (9.6).
+    """Requests a vote (dissertation 3.4) or a pre-vote (9.6).
 
-    A pre-vote's `term` is the term the sender would campaign in: one above its own.
+    In a pre-vote, `term` is the term that the sender would campaign in: its own plus one.
     """
 
     sender: MemberId
@@ -59,12 +58,12 @@ class VoteRequest:
     last_term: Term
     pre_vote: bool = False
     handover: bool = False
-    """The leader asked for this campaign (3.10): voters do not protect the leader they know."""
+    """Set in a leadership transfer (3.10), so that voters do not protect the current leader."""
 
 
 @dataclass(slots=True, unsafe_hash=True)
 class VoteResponse:
-    """Answers a VoteRequest. A granted pre-vote repeats the request's term."""
+    """The response to a VoteRequest. A granted pre-vote repeats the request's term."""
 
     sender: MemberId
     to: MemberId
@@ -106,11 +105,11 @@ class AppendRequest:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)
 class AppendResponse:
-    """Answers an AppendRequest.
+    """The response to an AppendRequest.
 
-    Accepted: `index` is the last index known to match, persisted on the sender.
-    Rejected: `index` is the request's `prev_index`, and (`hint_index`, `hint_term`) the last entry
-    of the sender at or below it that could still match (fast backtracking, 3.5).
+    If accepted, `index` is the last index known to match, and the sender has persisted it. If
+    rejected, `index` is the request's `prev_index`, and (`hint_index`, `hint_term`) is the sender's
+    last entry at or below it that could still match (fast backtracking, 3.5).
     """
 
     sender: MemberId
@@ -142,16 +141,16 @@ class AppendResponse:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)
 class HeartbeatRequest:
-    """The leader is alive; `commit` never exceeds what the receiver is known to have."""
+    """Asserts leadership. `commit` never exceeds the receiver's match index."""
 
     sender: MemberId
     to: MemberId
     term: Term
     commit: Index
     read_round: int = 0
-    """The round of ReadIndex that an answer confirms (6.4); 0: none."""
+    """The ReadIndex round that a response confirms (6.4), or 0 for none."""
     fall_quiet: bool = False
-    """Everything is replicated and committed: stop ticking until something happens."""
+    """Tells the receiver to stop ticking until woken, as everything is replicated and committed."""
 
     def __init__(
         self,
@@ -172,15 +171,15 @@ class HeartbeatRequest:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)
 class HeartbeatResponse:
-    """Answers a HeartbeatRequest and repeats its read round."""
+    """The response to a HeartbeatRequest, which repeats the request's read round."""
 
     sender: MemberId
     to: MemberId
     term: Term
     read_round: int = 0
     protection_us: int = 0
-    """How long the sender helps nobody to replace the leader (lease.py). Releases without leases
-    say 0, too."""
+    """How long the sender promises not to help replace the leader (lease.py). 0 if leases are off
+    or the sender's release does not have them."""
 
     def __init__(
         self,
@@ -199,7 +198,7 @@ class HeartbeatResponse:
 
 @dataclass(slots=True, unsafe_hash=True)
 class TimeoutNow:
-    """The leader asks the receiver to campaign at once (3.10)."""
+    """The leader's request that the receiver start an election immediately (3.10)."""
 
     sender: MemberId
     to: MemberId
@@ -208,14 +207,16 @@ class TimeoutNow:
 
 @dataclass(slots=True, unsafe_hash=True)
 class SnapshotRequest:
-    """The applied state, for a follower that needs what was compacted (5.3).
+    """Carries the applied state to a follower that needs compacted entries (5.3).
 
-    Sender: the host attaches the state that covers exactly `snapshot`, which is what it has applied
-    when it is handed this, or a later state, putting that one's place here; but none whose last
-    entry is of a later term than the message, which its receiver would drop. It tells the core by
-    `report_snapshot_failed` when it gives up. Receiver: the host hands this to the core once all of
-    the state has arrived, and keeps that until it is asked to install it (`Ready.snapshot`), or
-    takes another, or restarts. Answered by an accepting AppendResponse.
+    The sending host attaches the state at exactly `snapshot`, which is its applied state when it
+    gets this message. It may attach a later state and update `snapshot` to match, unless that
+    state's last entry has a later term than the message, which the receiver would drop. If the host
+    gives up, it calls `report_snapshot_failed`.
+
+    The receiving host passes the message to the core once the whole state has arrived. It keeps the
+    state until it is asked to install it (`Ready.snapshot`), receives another, or restarts. The
+    response is an accepting AppendResponse.
     """
 
     sender: MemberId

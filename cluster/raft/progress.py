@@ -1,4 +1,4 @@
-"""What a leader knows of one follower's log, and how much it has under way to it.
+"""A leader's record of one follower's log, and flow control for the requests in flight to it.
 
 ```
             accepted at or above `match`
@@ -6,19 +6,21 @@
      ▲ ▲                                    │   ▲
      │ └────── rejected above `match` ──────┘   │ accepted at or above
      │                                          │ the snapshot
-     │ failed, or      SNAPSHOT ────────────────┘
-     └─ not answered ─────┘ ▲
-        for long            └──── from either: it needs what was compacted
+     │ failed or       SNAPSHOT ────────────────┘
+     └─ timed out ────────┘ ▲
+                            └──── from either state: needs compacted entries
 ```
 
-PROBE: it is not known where the logs part. One request at a time, `next` does not move until it is
-answered; a heartbeat's answer allows another (the request or its answer may be lost).
-REPLICATE: `next` runs ahead of `match` (pipelining, dissertation 10.2.1) within a window that is
-bounded by messages and by bytes. Where nothing was acknowledged between the answers to two
-heartbeats, an empty request asks whether something was lost.
-SNAPSHOT: a snapshot is under way (5.3), one at a time, and no entries are. What follows it is
-`next`; after a heartbeat's answer an empty request asks whether it has arrived (the answer to it
-may be lost). Rejections are of requests from before, or say that it has not.
+- PROBE: the leader does not know where the logs diverge. It sends one request at a time, and `next`
+  stays fixed until the response arrives. A heartbeat response allows another probe, since the
+  request or its response may have been lost.
+- REPLICATE: `next` runs ahead of `match` (pipelining, dissertation 10.2.1), within a window limited
+  in messages and bytes. If nothing is acknowledged between two heartbeat responses, an empty
+  request checks for lost messages.
+- SNAPSHOT: one snapshot is in flight (5.3), and no entries are sent. `next` is the index after the
+  snapshot. After a heartbeat response, an empty request checks whether the snapshot has arrived,
+  since its acknowledgement may have been lost. Rejections are ignored: they are either stale or
+  mean that the snapshot has not arrived yet.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ from enum import IntEnum, unique
 
 @unique
 class ProgressState(IntEnum):
-    """How entries are sent."""
+    """The mode in which a leader sends entries to a follower."""
 
     PROBE = 0
     REPLICATE = 1
@@ -37,7 +39,7 @@ class ProgressState(IntEnum):
 
 
 class Progress:
-    """One follower, as its leader sees it. `match` never moves back."""
+    """The replication state of one follower, as its leader sees it. `match` never decreases."""
 
     __slots__ = (
         "_is_moving",
@@ -64,48 +66,48 @@ class Progress:
     ) -> None:
         self.state = ProgressState.PROBE
         self.match = 0
-        """The highest index known to match, persisted there."""
+        """The highest index known to match and to be persisted on the follower."""
         self.next = next_index
         """The next index to send."""
         self.owes_request = True
-        """One request is to be sent even if there is nothing to put in it: the next probe, or one
-        that finds out whether what is under way was lost."""
+        """Whether a request is due even without entries: the next probe, or a check for lost
+        requests."""
         self.heard_at = heard_at
-        """The leader's tick at which the follower was last heard."""
+        """The leader's tick at which the follower was last heard from."""
         self.read_round = 0
-        """The highest round of ReadIndex that it has confirmed."""
+        """The highest ReadIndex round that the follower has confirmed."""
         self.protected_round = 0
-        """The latest that it answered with a promise (lease.py)."""
+        """The highest round that the follower confirmed with a lease promise (lease.py)."""
         self.snapshot_index = 0
-        """What the snapshot that is under way covers; 0 without one."""
+        """The index of the snapshot in flight, or 0 if there is none."""
         self.snapshot_at = 0
-        """The leader's tick at which it was sent."""
+        """The leader's tick at which that snapshot was sent."""
         self.spoken_ticks = 0
-        """In how many ticks of the leader it was sent a request, since heartbeats last came due."""
+        """The number of ticks in which a request was sent, since heartbeats were last due."""
         self._spoke_at = -1
         self.has_taken_request = False
-        """Whether it has accepted or rejected a request since heartbeats last came due. No other
-        answer shows that requests reach it, and keep it from campaigning."""
+        """Whether the follower accepted or rejected a request since heartbeats were last due. No
+        other response shows that requests reach it and keep it from campaigning."""
         self.messages_max = messages_max
         self.bytes_max = bytes_max
         self._window: deque[tuple[int, int]] = deque()
-        """Requests under way: (last index, bytes of payload), rising."""
+        """Requests in flight, as (last index, payload bytes), in ascending order."""
         self._window_bytes = 0
         self._is_moving = False
-        """What was under way was acknowledged, or a part, since a heartbeat was last answered."""
+        """Whether any request in flight was acknowledged since the last heartbeat response."""
 
     @property
     def inflight_messages(self) -> int:
-        """Requests with entries that are under way."""
+        """The number of non-empty requests in flight."""
         return len(self._window)
 
     @property
     def inflight_bytes(self) -> int:
-        """Payload that is under way."""
+        """The payload bytes in flight."""
         return self._window_bytes
 
     def room(self) -> int:
-        """Bytes of payload that may be sent now; 0 or less: none."""
+        """Returns how many payload bytes may be sent now. 0 or less means none."""
         if self.state is not ProgressState.REPLICATE:
             is_probe_due = self.state is ProgressState.PROBE and self.owes_request
             return self.bytes_max if is_probe_due else 0
@@ -114,17 +116,17 @@ class Progress:
         return self.bytes_max - self._window_bytes
 
     def wants(self, last_index: int) -> bool:
-        """Whether a request may be sent now, and there is something to say in it."""
+        """Returns whether a request should be sent now."""
         return self.owes_request or (self.next <= last_index and self.room() > 0)
 
     def fits(self, size: int) -> bool:
-        """Whether a request of `size` bytes may be sent now, given that there is `room`."""
-        # What is larger than the whole window goes when nothing else is under way: it would
-        # never go otherwise.
+        """Returns whether a request of `size` bytes fits, assuming that `room()` is positive."""
+        # A request larger than the whole window is sent when nothing else is in flight. Otherwise
+        # it could never be sent.
         return not self._window or size <= self.bytes_max - self._window_bytes
 
     def sent(self, count: int, size: int, now: int) -> None:
-        """A request with `count` entries from `next` on, `size` bytes, was sent at tick `now`."""
+        """Records a request with `count` entries from `next` on, of `size` bytes, at tick `now`."""
         self.owes_request = False
         if now != self._spoke_at:
             self._spoke_at = now
@@ -135,27 +137,28 @@ class Progress:
             self._window_bytes += size
 
     def snapshot_sent(self, index: int, now: int) -> None:
-        """A snapshot that covers all up to `index`, above `match`, was sent at tick `now`."""
+        """Records that a snapshot at `index`, which is above `match`, was sent at tick `now`."""
         self._leave_for(ProgressState.SNAPSHOT, index + 1)
         self.owes_request = False
         self.snapshot_index = index
         self.snapshot_at = now
 
     def snapshot_failed(self) -> None:
-        """The snapshot that is under way will not arrive. What comes next waits until the follower
-        is heard, so that failing does not become a loop."""
+        """Records that the snapshot in flight will not arrive. Nothing more is sent until the
+        follower is heard from, which avoids a tight retry loop."""
         self._leave_for(ProgressState.PROBE, self.match + 1)
         self.owes_request = False
 
     def accepted(self, index: int) -> bool:
-        """The follower has persisted all up to `index`. Whether `match` moved."""
+        """Records that the follower has persisted up to `index`. Returns whether `match`
+        advanced."""
         self.has_taken_request = True
         window = self._window
         while window and window[0][0] <= index:
             self._window_bytes -= window.popleft()[1]
             self._is_moving = True
         if index < self.match:
-            return False  # a late answer
+            return False  # a stale response
         moved = index > self.match
         self.match = index
         if self.state is ProgressState.REPLICATE:
@@ -167,9 +170,9 @@ class Progress:
         return moved
 
     def rejected(self, index: int, could_match: int) -> bool:
-        """The entry at `index` does not match, and none above `could_match` does.
+        """Records that the entry at `index` does not match, nor any entry above `could_match`.
 
-        Returns whether this was news, and not an answer that other answers have overtaken.
+        Returns False if the rejection is stale and was ignored.
         """
         self.has_taken_request = True
         if self.state is ProgressState.REPLICATE:
@@ -182,8 +185,8 @@ class Progress:
         return True
 
     def heartbeat_answered(self, last_index: int) -> None:
-        """The follower is there: a request has to find out what was lost, unless it has all, or
-        acknowledges what is under way."""
+        """Schedules a request that checks for lost messages, unless the follower is caught up or is
+        acknowledging the requests in flight."""
         is_moving, self._is_moving = self._is_moving, False
         if is_moving and self.state is ProgressState.REPLICATE:
             return
@@ -191,7 +194,7 @@ class Progress:
             self.owes_request = True
 
     def _leave_for(self, state: ProgressState, next_index: int) -> None:
-        """Nothing counts as under way any more."""
+        """Switches to `state` and forgets everything in flight."""
         self.state = state
         self.next = next_index
         self.snapshot_index = 0

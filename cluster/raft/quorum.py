@@ -1,7 +1,7 @@
-"""Majorities: what enough voters have reached, granted or shown. Knows nothing of Raft.
+"""Majority arithmetic, independent of the rest of Raft.
 
-Every function takes an `Electorate`, never a bare set: under joint consensus (dissertation 4.3) an
-electorate is two sets and a majority of each is needed, and only this module has to know.
+Every function takes an `Electorate` rather than a plain set. Joint consensus (dissertation 4.3)
+needs a majority of each of two sets, and only this module has to know that.
 """
 
 from __future__ import annotations
@@ -14,23 +14,22 @@ from kvstore.cluster.ids import MemberId
 
 
 class Electorate(Protocol):
-    """Whoever decides together."""
+    """The voters that form a quorum together: one set, or two during joint consensus."""
 
     @property
     def voters(self) -> frozenset[MemberId]:
-        """At least one."""
+        """The current voters. Never empty."""
         ...
 
     @property
     def outgoing(self) -> frozenset[MemberId]:
-        """The voters before a change that is under way: a majority of them is needed too. Else
-        empty."""
+        """The previous voters during joint consensus, whose majority is also needed; else empty."""
         ...
 
 
 @unique
 class Tally(Enum):
-    """How a vote stands."""
+    """The state of an election."""
 
     OPEN = "open"
     WON = "won"
@@ -38,14 +37,14 @@ class Tally(Enum):
 
 
 def agreed(electorate: Electorate, reached: Callable[[MemberId], int]) -> int:
-    """The highest value that a majority has reached, where `reached` tells each voter's."""
+    """Returns the highest value that a majority has reached. `reached` gives a voter's value."""
     value = _agreed(electorate.voters, reached)
     outgoing = electorate.outgoing
     return min(value, _agreed(outgoing, reached)) if outgoing else value
 
 
 def is_majority(electorate: Electorate, present: Callable[[MemberId], bool]) -> bool:
-    """Whether a majority is `present`."""
+    """Returns whether `present` is true for a majority."""
     outgoing = electorate.outgoing
     return _is_majority(electorate.voters, present) and (
         not outgoing or _is_majority(outgoing, present)
@@ -53,7 +52,7 @@ def is_majority(electorate: Electorate, present: Callable[[MemberId], bool]) -> 
 
 
 def tally(electorate: Electorate, votes: Mapping[MemberId, bool]) -> Tally:
-    """How the vote stands; an answer from outside the electorate counts for nothing."""
+    """Returns the state of an election. Votes from outside the electorate are ignored."""
     incoming = _tally(electorate.voters, votes)
     outgoing = _tally(electorate.outgoing, votes) if electorate.outgoing else Tally.WON
     if Tally.LOST in (incoming, outgoing):

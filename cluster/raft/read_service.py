@@ -1,5 +1,4 @@
-"""How one leader serves reads: by its lease (dissertation 6.4.1) if it holds one, else by ReadIndex
-(6.4), and neither before the first commit of its term."""
+"""Chooses between lease reads (dissertation 6.4.1) and ReadIndex (6.4) on a leader."""
 
 from __future__ import annotations
 
@@ -16,7 +15,11 @@ from kvstore.cluster.raft.transfer import Transfer
 
 
 class ReadService:
-    """See the module. Before its first commit a leader does not know what others committed."""
+    """Confirms a leader's reads, by its lease if it holds one and otherwise by ReadIndex.
+
+    No read is confirmed before the first commit of the term, because until then the leader does not
+    know what its predecessors committed.
+    """
 
     __slots__ = (
         "_lease",
@@ -44,7 +47,7 @@ class ReadService:
         self._reads = Reads(config.reads_waiting_max)
         self._lease: Lease | None = None
         self._lease_needs_us = 0
-        """The protection that a voter has to promise."""
+        """The protection period that a voter must promise for its response to count."""
         if config.lease is not None:
             self._lease_needs_us = config.lease.protection_us(config.election_ticks_min)
             self._lease = Lease(config.lease.lease_us(config.election_ticks_min))
@@ -52,12 +55,12 @@ class ReadService:
 
     @property
     def waiting(self) -> int:
-        """Reads that are not confirmed."""
+        """The number of unconfirmed reads."""
         return len(self._reads)
 
     def is_idle(self) -> bool:
-        """Whether there are no reads, confirmed or not, and none were served by the lease since
-        this was last asked: quiet, the group would lose it."""
+        """Returns whether no reads are pending and none used the lease since the last call. A group
+        that is using its lease must not become quiet, which would end the lease."""
         was_leased, self._was_leased = self._was_leased, False
         return not (self._reads or self._reads.confirmed or was_leased)
 
@@ -70,7 +73,7 @@ class ReadService:
         )
 
     def add(self, context: int, now_us: int | None) -> None:
-        """One more read: the lease serves it, or it waits for the next round."""
+        """Adds a read, which is confirmed by the lease or waits for the next round."""
         commit = self._state.log.commit
         lease = self._usable_lease()
         has_lease = lease is not None and now_us is not None and lease.holds(now_us)
@@ -81,7 +84,7 @@ class ReadService:
             self._reads.add(context)
 
     def begin_round(self) -> bool:
-        """Puts the reads that wait into a round; whether heartbeats have to go out for it."""
+        """Starts a round for the waiting reads. Returns whether heartbeats must be sent for it."""
         commit = self._state.log.commit
         if not self._reads.waiting or commit < self._term_start:
             return False
@@ -92,20 +95,20 @@ class ReadService:
         return True
 
     def begin_unsent_round(self) -> int:
-        """As `begin_round`, but without heartbeats for it; its number, or 0 where nobody is to be
-        asked. With leases there is none such: each heartbeat of a round asks for a lease, too."""
+        """Starts a round without sending heartbeats. Returns its number, or 0 if no peer is to be
+        asked. Always returns 0 with leases, since the round's heartbeats also renew the lease."""
         if self._lease is not None or not self.begin_round():
             return 0
         return self._reads.round
 
     @property
     def wants_heartbeats(self) -> bool:
-        """Whether heartbeats have something to ask: a round is open, or a lease to be renewed."""
+        """Whether heartbeats are needed to confirm an open round or to renew the lease."""
         return bool(self._reads.open_round) or self._usable_lease() is not None
 
     def heartbeat_round(self, now_us: int | None) -> int:
-        """The round that the heartbeats which are handed out now ask for; 0: none. While there may
-        be a lease, each asks for a new one."""
+        """Returns the round number for the heartbeats being handed out, or 0 for none. While a
+        lease is usable, every call starts a new round to renew it."""
         lease = self._usable_lease()
         if lease is None or now_us is None:
             return self._reads.open_round
@@ -114,7 +117,7 @@ class ReadService:
         return number
 
     def on_answer(self, progress: Progress, read_round: int, protection_us: int = 0) -> None:
-        """A peer has answered a heartbeat of `read_round`, and protects this leader for so long."""
+        """Records a peer's response to `read_round`, and the protection period that it promises."""
         if read_round > progress.read_round:
             progress.read_round = read_round
             if protection_us >= self._lease_needs_us:
@@ -123,23 +126,26 @@ class ReadService:
                 self._confirm()
 
     def on_configuration(self) -> None:
-        """Another configuration is in force. Its voters may have answered already what those before
-        had not: nobody would answer again. They have promised nothing for a lease."""
+        """Drops the lease and rechecks open rounds after a configuration change.
+
+        The new voters have made no lease promise. They may already form a quorum for an open round,
+        in which case no further response would arrive to trigger the check.
+        """
         self.drop_lease()
         self._confirm()
 
     def drop_lease(self) -> None:
-        """Leadership is handed over, or the group falls quiet."""
+        """Ends the lease, as on a leadership transfer or when the group becomes quiet."""
         if self._lease is not None:
             self._lease.drop()
 
     def take(self) -> tuple[ReadState, ...]:
-        """The reads that were confirmed since the last bundle."""
+        """Returns and clears the confirmed reads."""
         return self._reads.take()
 
     def _usable_lease(self) -> Lease | None:
-        """None while leases are off, this leader hands over or has done so once in its term, or
-        its group is quiet."""
+        """Returns the lease, or None if leases are off, the group is quiet, a transfer is in
+        progress, or TimeoutNow was sent in this term."""
         transfer = self._transfer
         if transfer.to is not None or transfer.was_told or self._state.quiet:
             return None

@@ -1,12 +1,12 @@
 """ReadIndex (dissertation 6.4): linearizable reads without a log entry.
 
-Reads wait until the leader knows that it still led after they came in. All that wait when a bundle
-is made share one *round*: one heartbeat to each peer, answered with the round's number. Rounds are
-numbered within the leader's term, and a number is never used twice in it; so an answer, however
-late, confirms only rounds that began before it was given. Contexts say nothing here.
+A read waits until the leader has confirmed that it was still the leader after the read arrived. All
+reads that are waiting when a bundle is assembled share one *round*: a heartbeat to each peer, whose
+response repeats the round number. Round numbers are never reused within a term, so even a very late
+response confirms only rounds that started before it was sent. Read contexts play no part in this.
 
-A host of many groups asks the peers itself, for all groups at once and without heartbeats
-(`Raft.begin_read_round`). What is lost of that the next heartbeat asks again.
+A host with many groups asks the peers directly, for all groups at once and without heartbeats
+(`Raft.begin_read_round`). If such a request is lost, the next heartbeat repeats it.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from kvstore.cluster.raft.ready import ReadState
 
 
 class TooManyReads(ProposalRefused):
-    """The reads that wait for their confirmation have reached their bound."""
+    """The number of reads awaiting confirmation has reached its limit."""
 
 
 class Reads:
-    """The reads of one leader in one term."""
+    """The pending ReadIndex requests of one leader in one term."""
 
     __slots__ = ("_count", "_count_max", "_rounds", "confirmed", "round", "waiting")
 
@@ -31,49 +31,49 @@ class Reads:
         self._count_max = count_max
         self._count = 0
         self.waiting: list[int] = []
-        """Those without a round."""
+        """The contexts of the reads that are not yet in a round."""
         self._rounds: deque[tuple[int, Index, list[int]]] = deque()
-        """Unconfirmed: (round, commit index when it began, contexts)."""
+        """Unconfirmed rounds, as (round, commit index at its start, contexts)."""
         self.confirmed: list[ReadState] = []
-        """To be handed out."""
+        """Confirmed reads that have not been handed out yet."""
         self.round = 0
-        """The last round that was begun."""
+        """The number of the latest round."""
 
     def __len__(self) -> int:
-        """Reads that are not confirmed."""
+        """Returns the number of unconfirmed reads."""
         return self._count
 
     @property
     def open_round(self) -> int:
-        """The round that a heartbeat asks for; 0: none."""
+        """The round that heartbeats should carry, or 0 if no round is unconfirmed."""
         return self.round if self._rounds else 0
 
     def add(self, context: int) -> None:
-        """One more read; raises TooManyReads."""
+        """Queues a read for the next round. Raises TooManyReads."""
         if self._count >= self._count_max:
             raise TooManyReads(f"{self._count} reads wait; the limit is {self._count_max}")
         self._count += 1
         self.waiting.append(context)
 
     def serve(self, context: int, commit: Index) -> None:
-        """One more read, which needs no round; raises TooManyReads."""
+        """Confirms a read immediately, without a round. Raises TooManyReads."""
         if len(self.confirmed) >= self._count_max:
             raise TooManyReads(f"{self._count_max} reads wait to be handed out; that is the limit")
         self.confirmed.append(ReadState(context, commit))
 
     def next_round(self) -> int:
-        """A round without reads of its own; its answers confirm all that were begun."""
+        """Starts a round without reads and returns its number. It confirms earlier rounds too."""
         self.round += 1
         return self.round
 
     def begin_round(self, commit: Index) -> None:
-        """Puts all waiting reads into a new round; `commit` covers every answer given so far."""
+        """Starts a round for all waiting reads. `commit` must cover every acknowledged write."""
         self.round += 1
         self._rounds.append((self.round, commit, self.waiting))
         self.waiting = []
 
     def confirm(self, confirmed: int) -> None:
-        """Every round up to `confirmed` is: the leader led after they began."""
+        """Confirms the reads of every round up to `confirmed`."""
         rounds = self._rounds
         while rounds and rounds[0][0] <= confirmed:
             _number, index, contexts = rounds.popleft()
@@ -81,7 +81,7 @@ class Reads:
             self.confirmed.extend([ReadState(context, index) for context in contexts])
 
     def take(self) -> tuple[ReadState, ...]:
-        """The reads that were confirmed since the last bundle."""
+        """Returns and clears the confirmed reads."""
         if not self.confirmed:
             return ()
         states = tuple(self.confirmed)

@@ -1,4 +1,4 @@
-"""What a replica wants done: the numbered bundle that `Raft.ready()` returns."""
+"""The numbered bundle of work that `Raft.ready()` returns to the host."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kvstore.cluster.raft.snapshot import SnapshotMeta
 
 @unique
 class Role(IntEnum):
-    """What a replica is in its term (dissertation 3.3; pre-candidate: 9.6)."""
+    """A replica's role in its term (dissertation 3.3; pre-candidate: 9.6)."""
 
     FOLLOWER = 0
     PRE_CANDIDATE = 1
@@ -20,9 +20,9 @@ class Role(IntEnum):
     LEADER = 3
 
 
-@dataclass(init=False, slots=True, unsafe_hash=True)  # as in messages.py, and why
+@dataclass(init=False, slots=True, unsafe_hash=True)  # for speed, as explained in messages.py
 class HardState:
-    """What must survive a restart (dissertation figure 3.1). `commit` is a hint: it may be old."""
+    """The state that must survive a restart (dissertation figure 3.1). `commit` may be stale."""
 
     term: Term = Term(0)
     vote: MemberId | None = None
@@ -38,7 +38,7 @@ class HardState:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # likewise
 class ReadState:
-    """Reads that were handed in under `context` may be served once `index` is applied (6.4)."""
+    """A confirmed read: the reads of `context` may be served once `index` is applied (6.4)."""
 
     context: int
     index: Index
@@ -50,58 +50,61 @@ class ReadState:
 
 @dataclass(init=False, slots=True)  # likewise
 class Ready:
-    """Work for the host. The order of the fields is the order in which they bind.
+    """A bundle of work for the host. The order of the fields is the order in which they take
+    effect.
 
-    Several bundles may be under way at once; their numbers rise by one.
+    Several bundles may be in progress at once. They are numbered consecutively.
     """
 
     number: int
-    """Answered by `on_persisted(number)` once `hard_state` and `entries` are on stable storage.
-    Answers come in order; one answer covers all lower numbers."""
+    """Passed to `on_persisted` once `hard_state` and `entries` are on stable storage. Calls must be
+    in order, and each call also covers all lower numbers."""
 
     snapshot: SnapshotMeta | None
-    """To be installed: the state that came with the SnapshotRequest replaces the applied state, and
-    the log is empty behind it. `LogStorage` shows that before the core is called again (first_index
-    is index + 1, and the term of index is known); `entries` come after. On stable storage, log,
-    state and `hard_state` change in one atomic step: after a crash all are as before, or none.
-    Committed entries that are still to be applied from earlier bundles are covered by it, and
-    dropped. `on_persisted(number)` says that it is installed: until then nothing is handed out as
-    committed, and the replica does not campaign. None: as before."""
+    """A snapshot to install, or None.
+
+    The state that came with the SnapshotRequest replaces the applied state, and the log is emptied.
+    `LogStorage` must reflect this before the core is called again (first_index is index + 1, and
+    the term at index is known); `entries` follow the snapshot. Log, state and `hard_state` must
+    change atomically on stable storage. Unapplied committed entries of earlier bundles are covered
+    by the snapshot, and dropped. Until `on_persisted(number)` reports the installation, no
+    committed entries are handed out and the replica does not campaign.
+    """
 
     entries: tuple[Entry, ...]
-    """To be made visible through `LogStorage` before the core is called again, replacing whatever
-    stands at their indexes and all that follows, and to be persisted."""
+    """Entries to persist. They replace any entries at or after their indexes, and must be visible
+    through `LogStorage` before the core is called again."""
 
     hard_state: HardState | None
-    """To be persisted together with `entries`, in one atomic step. None: as before. `commit` alone
-    may be left out or be older."""
+    """The state to persist atomically with `entries`, or None if unchanged. A change of `commit`
+    alone may be skipped or delayed."""
 
     must_sync: bool
-    """Whether persisting has to reach stable storage: entries, term or vote changed, or there is a
-    snapshot. A change of `commit` alone may be lost."""
+    """Whether the write must be synced, because there are entries, a snapshot, or a new term or
+    vote. A change of `commit` alone may be lost."""
 
     messages: tuple[Message, ...]
-    """May be sent at once: they claim nothing that is not yet persisted. A SnapshotRequest is of
-    the state before `committed` of this bundle is applied."""
+    """Messages that may be sent immediately, as they claim nothing that is not yet persisted. A
+    SnapshotRequest refers to the state before this bundle's `committed` entries are applied."""
 
     messages_after_persist: tuple[Message, ...]
-    """To be sent only after `hard_state` and `entries` of this and all lower bundles are
-    persisted, and their snapshots installed: votes and acknowledgements."""
+    """Votes, acknowledgements and other messages that may be sent only after this and all earlier
+    bundles are persisted and their snapshots installed."""
 
     committed: tuple[Entry, ...]
-    """To be applied in order, each once; all are persisted here. Answered by `on_applied`. The
-    next bundle goes on after them whether or not they have been answered. A MEMBERSHIP entry
-    changes no data, but its configuration is kept with the state, in the same atomic step as the
-    applied index: the core asks for it on a restart, and a snapshot carries it."""
+    """Entries to apply in order, exactly once, and to report with `on_applied`. All are persisted
+    locally. The next bundle continues after them even if they have not been reported yet. A
+    MEMBERSHIP entry changes no data, but its configuration must be stored with the state,
+    atomically with the applied index: the core needs it on restart, and snapshots carry it."""
 
     read_states: tuple[ReadState, ...]
-    """Reads whose leadership was confirmed. Lost, without a sign here, when leadership is lost:
-    the host fails them when `role` is no longer LEADER or `term` has changed (6.4)."""
+    """Reads for which leadership was confirmed. Pending reads are dropped silently when leadership
+    is lost, so the host must fail them when `role` is no longer LEADER or `term` changes (6.4)."""
 
     role: Role
     term: Term
     leader: MemberId | None
-    """The leader of `term`, as far as it is known."""
+    """The leader of `term`, if known."""
 
     def __init__(
         self,

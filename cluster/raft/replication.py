@@ -1,5 +1,5 @@
-"""What a leader sends to its peers, once per bundle: heartbeats, entries (dissertation 3.5) and, to
-those that need what was compacted, snapshots (5.3)."""
+"""Builds a leader's messages, once per bundle: heartbeats, entries (dissertation 3.5), and
+snapshots for followers that need compacted entries (5.3)."""
 
 from __future__ import annotations
 
@@ -12,25 +12,25 @@ from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.cluster.raft.state import ReplicaState
 
 _Batch = tuple[tuple[Entry, ...], int]
-"""Entries and their bytes of payload."""
+"""Entries and their total payload size."""
 
 _STEADY_TICKS_MIN: Final = 2
-"""A request in one tick alone is no steady speech."""
+"""Requests in a single tick do not count as steady traffic."""
 
 
 class Replication:
-    """The peers of one leader in one term."""
+    """Replicates the log to the peers of one leader in one term."""
 
     __slots__ = ("_state", "progress")
 
     def __init__(self, state: ReplicaState) -> None:
         self._state = state
         self.progress: dict[MemberId, Progress] = {}
-        """Every other member's, in order. The same dict for as long as the leader leads."""
+        """The progress of every peer, by ascending id. The dict is mutated but never replaced."""
 
     def follow_configuration(self, heard_at: int) -> None:
-        """Begins with new members, as if they had been heard at `heard_at`; forgets those that
-        are no longer any."""
+        """Starts tracking new members, as if last heard from at `heard_at`, and drops removed
+        ones."""
         state = self._state
         config = state.config
         before = dict(self.progress)
@@ -44,12 +44,12 @@ class Replication:
             )
 
     def speaks_steadily(self) -> bool:
-        """Whether each peer was sent a request in every tick since this was last asked, and has
-        answered one: such requests say all that a heartbeat without a read round would.
+        """Returns whether, since the last call, each peer was sent a request in every tick and
+        responded at least once. Such traffic makes heartbeats without a read round redundant.
 
-        Without an answer they may not do. A follower whose disk hangs acknowledges nothing, and its
-        leader would take it for gone; one whose disk is full throws requests away, and would take
-        its leader for gone. Both answer heartbeats at once.
+        Requests without responses are not enough. A follower with a stuck disk acknowledges
+        nothing, so the leader would consider it dead. A follower with a full disk drops requests,
+        so it would consider the leader dead. Both still respond to heartbeats immediately.
         """
         ticks = max(_STEADY_TICKS_MIN, self._state.config.heartbeat_ticks)
         is_steady = bool(self.progress)
@@ -60,7 +60,7 @@ class Replication:
         return is_steady
 
     def send_heartbeats(self, read_round: int) -> None:
-        """One to each peer; its answer confirms `read_round`."""
+        """Sends each peer a heartbeat, whose response confirms `read_round`."""
         state = self._state
         for peer in self.progress:
             known = self.commit_known_to(peer)
@@ -69,13 +69,13 @@ class Replication:
             )
 
     def commit_known_to(self, peer: MemberId) -> Index:
-        """What a member may be told to be committed beside any entries: beyond `match` its log may
-        still hold entries of others."""
+        """Returns the commit index that is safe to send to `peer` without entries. Beyond `match`,
+        the peer's log may still hold entries of other leaders."""
         return Index(min(self._state.log.commit, self.progress[peer].match))
 
     def send_entries(self, now: int) -> None:
-        """To each peer what its window allows. Peers at the same place share what is cut from the
-        log. `now`: the leader's tick."""
+        """Sends each peer as many entries as its window allows. Peers at the same index share one
+        batch. `now` is the leader's tick."""
         first = self._state.log.first_index()
         batches: dict[tuple[int, int], _Batch] = {}
         for peer, progress in self.progress.items():
@@ -85,8 +85,8 @@ class Replication:
                 self._send_entries(peer, progress, batches, now)
 
     def _send_snapshot(self, peer: MemberId, progress: Progress, now: int) -> None:
-        """What the peer needs was compacted: it gets the applied state, one at a time, and only if
-        it was heard lately."""
+        """Sends a snapshot to a peer that needs compacted entries, if the peer was heard from
+        recently and has no snapshot in flight."""
         state = self._state
         log = state.log
         if progress.state is ProgressState.SNAPSHOT or not progress.wants(log.last_index):
@@ -99,7 +99,7 @@ class Replication:
         progress.snapshot_sent(index, now)
 
     def expire_snapshots(self, now: int) -> None:
-        """Gives up the snapshots that were not acknowledged in time."""
+        """Abandons the snapshots that were not acknowledged in time."""
         ticks_max = self._state.config.snapshot_ticks_max
         for progress in self.progress.values():
             if progress.snapshot_index and now - progress.snapshot_at >= ticks_max:
@@ -120,7 +120,7 @@ class Replication:
             progress.sent(len(entries), size, now)
 
     def _next_batch(self, progress: Progress, batches: dict[tuple[int, int], _Batch]) -> _Batch:
-        """The entries to send next: none when all was sent or the window is full."""
+        """Returns the next entries to send, or none if all were sent or the window is full."""
         log = self._state.log
         room = progress.room()
         if progress.next > log.last_index or room <= 0:

@@ -1,14 +1,14 @@
-"""The role of a replica, and every way from one to another (dissertation 3.3, 3.4).
+"""The roles of a replica and all transitions between them (dissertation 3.3, 3.4).
 
-| role | file | leaves it for |
+| role | file | transitions |
 | --- | --- | --- |
 | FOLLOWER | follower.py | PRE_CANDIDATE: election timeout; CANDIDATE: TimeoutNow |
-| PRE_CANDIDATE | candidate.py | CANDIDATE: majority would vote; FOLLOWER: it would not |
-| CANDIDATE | candidate.py | LEADER: majority; FOLLOWER: it lost; PRE_CANDIDATE: timeout |
-| LEADER | leader.py | FOLLOWER: no majority heard for an election timeout, removed, or asked to |
+| PRE_CANDIDATE | candidate.py | CANDIDATE: pre-vote won; FOLLOWER: pre-vote lost |
+| CANDIDATE | candidate.py | LEADER: vote won; FOLLOWER: vote lost; PRE_CANDIDATE: timeout |
+| LEADER | leader.py | FOLLOWER: check-quorum failed, removed, or asked to step down |
 
-Any role becomes FOLLOWER when it sees a higher term, and any but LEADER when it hears its term's
-leader. Who has no vote stays a FOLLOWER.
+Any role becomes FOLLOWER on seeing a higher term, and any role but LEADER does so on hearing from
+the leader of its term. A non-voter always stays a FOLLOWER.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from kvstore.cluster.raft.state import ReplicaState
 
 
 class Roles:
-    """What one replica is now."""
+    """Holds a replica's current role and performs the transitions between roles."""
 
     __slots__ = ("_candidate", "_state", "follower", "leader")
 
@@ -40,15 +40,16 @@ class Roles:
         self.follower = Follower(state)
         self._candidate: Candidate | None = None
         self.leader: Leader | None = None
-        """Not None while it leads."""
+        """The leader's state, or None if this replica does not lead."""
 
     def become_follower(self, term: Term, leader: MemberId | None) -> None:
-        """Follows `leader` in `term`, or waits for whoever comes."""
+        """Becomes a follower in `term`. `leader` is None if the leader is not known yet."""
         state = self._state
         if term > state.term:
             state.set_vote(term, None)
         if state.role is not Role.FOLLOWER:
-            # A follower's timer runs on: who refuses a vote may be the better candidate.
+            # An existing follower keeps its timer: having refused a vote, it may be the better
+            # candidate.
             state.timer.redraw()
         self._candidate = None
         self.leader = None
@@ -57,7 +58,7 @@ class Roles:
         self.follower.start()
 
     def follow(self, leader: MemberId, term: Term) -> None:
-        """`leader` was heard and leads `term`, which is not below this replica's."""
+        """Follows `leader` after a message from it. `term` must not be below the current term."""
         state = self._state
         if term > state.term:
             self.become_follower(term, leader)
@@ -72,13 +73,14 @@ class Roles:
             state.protection.renew(leader)
 
     def step_down(self) -> None:
-        """The leader's removal is committed (4.2.2), or its host wants it to lead no more."""
+        """Steps down, because the leader's removal is committed (4.2.2) or the host asked for
+        it."""
         if self.leader is not None:
             self.leader.resign()
             self.become_follower(self._state.term, None)
 
     def on_response(self, response: AppendResponse | HeartbeatResponse) -> None:
-        """A peer has answered, not in an older term: this leader, or one that it was before."""
+        """Handles a response of the current or a later term. This replica may no longer lead."""
         leader = self.leader
         if response.term > self._state.term:
             self.become_follower(response.term, None)
@@ -94,7 +96,7 @@ class Roles:
     # Votes
 
     def on_vote_request(self, request: VoteRequest) -> None:
-        """Grants or refuses; a pre-vote changes nothing here (9.6)."""
+        """Grants or rejects a vote. A pre-vote does not change this replica's state (9.6)."""
         state = self._state
         if request.term > state.term:
             if voter.protects_leader(state, request):
@@ -113,12 +115,12 @@ class Roles:
         voter.answer(state, request, granted=granted)
 
     def on_vote_response(self, response: VoteResponse) -> None:
-        """Counts it, if it answers the campaign that is under way."""
+        """Counts the vote if it belongs to the current campaign."""
         state = self._state
         campaign = self._candidate
         is_pre_vote = state.role is Role.PRE_CANDIDATE
         if response.pre_vote and response.granted:
-            # Repeats the term that was asked for, which nobody is in yet.
+            # A granted pre-vote repeats the requested term, which no replica has entered yet.
             current = is_pre_vote and response.term == state.term + 1
         elif response.term > state.term:
             self.become_follower(response.term, None)
@@ -131,7 +133,7 @@ class Roles:
     # Campaigns
 
     def campaign(self, *, handover: bool = False) -> None:
-        """The time of this term's leader is over; only a handover goes without a pre-vote."""
+        """Starts an election, beginning with a pre-vote unless it is a leadership transfer."""
         state = self._state
         state.timer.redraw()
         if handover:
@@ -142,7 +144,7 @@ class Roles:
         self._settle(self._candidate.ask())
 
     def _stand(self, *, handover: bool = False) -> None:
-        """Asks for votes in the next term, with its own as the first."""
+        """Enters the next term, votes for this replica, and requests the other votes."""
         state = self._state
         state.set_vote(Term(state.term + 1), state.replica)
         state.set_leader(Role.CANDIDATE, None)

@@ -1,7 +1,7 @@
-"""What the core knows of a snapshot (dissertation chapter 5): where it stands, never what is in it.
+"""Snapshot metadata (dissertation chapter 5). The core never sees a snapshot's contents.
 
-A snapshot is the applied state as of one index. It stands for the log up to there, so that a log
-can be compacted, and is sent to a follower that needs what was (5.3).
+A snapshot is the applied state as of one index. It replaces the log up to that index, which allows
+compaction, and is sent to followers that need compacted entries (5.3).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from kvstore.cluster.raft.configuration import Configuration
 
 @dataclass(frozen=True, slots=True)
 class SnapshotMeta:
-    """The last entry that a snapshot covers, and the configuration as of it."""
+    """The last entry that a snapshot covers, and the configuration as of that entry."""
 
     index: Index
     term: Term

@@ -1,19 +1,19 @@
-"""What a replica has in every role: term, vote, log, election timer and outgoing messages.
+"""The state that all roles share: term, vote, log, election timer and outgoing messages.
 
-When a message may go is decided here. It may go at once unless it claims something that is not yet
-on stable storage here:
+This module decides when a message may be sent: immediately, unless the message claims something
+that is not yet on local stable storage.
 
 | message | claims |
 | --- | --- |
 | VoteRequest; VoteResponse, granted | the sender's term and vote |
-| VoteRequest and granted VoteResponse of a pre-vote | nothing: `term` is one that nobody is in |
+| VoteRequest and granted VoteResponse of a pre-vote | nothing: `term` has not begun |
 | VoteResponse, refused; AppendResponse, rejected; HeartbeatResponse | the sender's term |
 | AppendRequest, HeartbeatRequest, TimeoutNow | the sender's term; not that it has the entries |
 | SnapshotRequest | the sender's term; what it covers is applied, and so persisted |
 | AppendResponse, accepted | the sender's term and the entries, or a snapshot, up to `index` |
 
-So while term or vote are not persisted, everything waits; a vote always does, as it was just given.
-While they are, all but an acknowledgement goes at once, and that too if its entries are persisted.
+So every message waits while the term or vote is not persisted, which always applies to a newly
+granted vote. Otherwise only acknowledgements wait, and only until their entries are persisted.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from kvstore.cluster.raft.ready import HardState, Role
 
 
 class ElectionTimer:
-    """Ticks since a leader was heard, a vote given or a campaign begun (dissertation 3.4)."""
+    """Counts ticks since the last leader contact, granted vote or campaign (dissertation 3.4)."""
 
     __slots__ = ("_max", "_min", "_random", "alone", "elapsed", "timeout")
 
@@ -39,29 +39,29 @@ class ElectionTimer:
         self._max = config.election_ticks_max
         self._random = random
         self.alone = False
-        """The only vote of the group is this replica's."""
+        """Whether this replica is the group's only voter."""
         self.elapsed = 0
         self.timeout = 0
         self.redraw()
 
     def restart(self) -> None:
-        """Begins to count anew, with the same timeout."""
+        """Restarts the timer with the same timeout."""
         self.elapsed = 0
 
     def redraw(self) -> None:
-        """Begins to count anew, with a new timeout."""
+        """Restarts the timer with a new random timeout."""
         self.elapsed = 0
-        # Who decides alone has no leader to wait for.
+        # A sole voter has no leader to wait for.
         self.timeout = 1 if self.alone else self._random.randint(self._min, self._max)
 
     def tick(self) -> bool:
-        """One tick passed. Whether it is time to campaign."""
+        """Advances by one tick. Returns whether the election timeout has expired."""
         self.elapsed += 1
         return self.elapsed >= self.timeout
 
 
 class ReplicaState:
-    """Shared by the roles of one replica; they hold nothing of each other."""
+    """The state that the roles of one replica share. The roles do not reference each other."""
 
     __slots__ = (
         "_handed_out_commit",
@@ -99,16 +99,16 @@ class ReplicaState:
         self.log = log
         self.timer = ElectionTimer(config, random)
         self.configuration = Configuration()
-        """The latest in the log, committed or not."""
+        """The latest configuration in the log, committed or not."""
         self.peers: tuple[MemberId, ...] = ()
-        """Its other members."""
+        """The other members of `configuration`."""
         self.follow_log()
         self.protection: Protection | None = None
-        """Of the leader, while leases are on (6.4.1)."""
+        """This replica's promise to protect the leader (6.4.1), or None if leases are off."""
         if config.lease is not None:
             self.protection = Protection(
                 config.lease.protection_us(config.election_ticks_min),
-                # A heartbeat is answered only in a term that is persisted.
+                # A replica responds to heartbeats only in a persisted term.
                 may_have_answered=hard_state.term > 0,
             )
         self.term = hard_state.term
@@ -117,37 +117,37 @@ class ReplicaState:
         self.leader: MemberId | None = None
         self.quiet = False
         self.changed = False
-        """Role, term or leader changed since the last bundle."""
+        """Whether the role, term or leader changed since the last bundle."""
         self.messages: list[Message] = []
         self.messages_after_persist: list[Message] = []
         self.number = 0
-        """Of the last bundle that was handed out."""
+        """The number of the last bundle that was handed out."""
         self.persisted_number = 0
-        """Of the last bundle that was persisted."""
+        """The number of the last bundle that was persisted."""
         self._hard_state_number = 0
         """The bundle that carries, or will carry, the last change of term or vote."""
         self._handed_out_commit = hard_state.commit
 
     @property
     def has_vote(self) -> bool:
-        """Whether this replica has a vote, or had one in what is not yet known to be replaced
-        (dissertation 4.2.2). Who has none, such as a learner (4.2.1), never campaigns."""
+        """Whether this replica is a voter, or its removal is not yet known to be committed
+        (dissertation 4.2.2). Non-voters, such as learners (4.2.1), never campaign."""
         log = self.log
         return log.configurations.elects(self.replica, log.commit)
 
     @property
     def may_campaign(self) -> bool:
-        """Whether this replica could lead. Not while a snapshot is installed: as a leader it could
-        answer for nothing below it."""
+        """Whether this replica may start an election. It may not while installing a snapshot,
+        because as leader it could not serve anything that the snapshot covers."""
         return self.has_vote and not self.log.is_installing
 
     def is_bound_against(self, candidate: MemberId) -> bool:
-        """Whether a leader may still count on it that `candidate` is not helped to lead."""
+        """Returns whether a lease promise forbids helping to elect `candidate`."""
         protection = self.protection
         return protection is not None and protection.holds_against(candidate)
 
     def follow_log(self) -> None:
-        """Takes over the configuration that the log now ends with (4.1)."""
+        """Adopts the latest configuration in the log (4.1)."""
         configuration = self.log.configurations.current
         self.configuration = configuration
         self.peers = configuration.peers_of(self.replica)
@@ -157,24 +157,24 @@ class ReplicaState:
             self.timer.redraw()
 
     def set_vote(self, term: Term, vote: MemberId | None) -> None:
-        """Term and vote change together, and are persisted together."""
+        """Sets the term and vote, which the next bundle persists together."""
         self.term = term
         self.vote = vote
         self._hard_state_number = self.number + 1
 
     def set_leader(self, role: Role, leader: MemberId | None) -> None:
-        """Role and leader change; the host is told with the next bundle."""
+        """Sets the role and leader, which the next bundle reports to the host."""
         self.role = role
         self.leader = leader
         self.changed = True
 
     @property
     def owes_vote(self) -> bool:
-        """Whether term and vote, as they are now, are not known to be on stable storage."""
+        """Whether the current term and vote are not yet known to be on stable storage."""
         return self._hard_state_number > self.persisted_number
 
     def send(self, message: Message) -> None:
-        """Sends a message that claims no entries: see the table above."""
+        """Queues a message that claims no entries. It is held until term and vote are persisted."""
         if self.owes_vote:
             self.messages_after_persist.append(message)
         else:
@@ -193,8 +193,8 @@ class ReplicaState:
         )
 
     def hand_out_hard_state(self) -> tuple[HardState | None, bool]:
-        """The hard state as part of bundle `number`, None if it is as before; whether it has to
-        reach stable storage."""
+        """Returns the hard state for bundle `number` (None if unchanged), and whether to sync
+        it."""
         commit = self.log.commit
         must_sync = self._hard_state_number == self.number
         if not must_sync and self._handed_out_commit == commit:

@@ -1,4 +1,4 @@
-"""What a replica tells of itself to operators and to its host."""
+"""A replica's status report, for operators and for the host."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ class PeerStatus:
 
     replica: MemberId
     match: Index
-    """It has persisted the leader's log up to here."""
+    """The follower has persisted the leader's log up to this index."""
     lag: int
-    """Entries that it has not acknowledged."""
+    """The number of entries that the follower has not acknowledged."""
     active: bool
-    """It was heard within the shortest election timeout; not while the group is quiet."""
+    """Whether it was heard from within the minimum election timeout. Not updated while quiet."""
     state: ProgressState
-    """How entries are sent to it."""
+    """The mode in which entries are sent to the follower."""
     inflight_messages: int
     inflight_bytes: int
     snapshot_index: Index | None
-    """A snapshot of this place is under way to it. Were the leader's log compacted above, the
-    follower would need another snapshot at once."""
+    """The index of the snapshot in flight to the follower, if any. If the leader compacted its log
+    beyond this index, the follower would immediately need another snapshot."""
 
 
 @dataclass(slots=True, unsafe_hash=True)  # not frozen for the reason given in messages.py
 class Status:
-    """One replica at one moment."""
+    """The state of one replica at one moment."""
 
     replica: MemberId
     role: Role
@@ -45,23 +45,23 @@ class Status:
     applied: Index
     persisted: Index
     first_index: Index
-    """Of what the log holds; what is below was compacted."""
+    """The first index in the log. Earlier entries were compacted."""
     last_index: Index
     is_installing: bool
-    """A snapshot is being installed."""
+    """Whether a snapshot is being installed."""
     is_quiet: bool
     transfer_to: MemberId | None
-    """Leadership is being handed to this replica."""
+    """The target of the leadership transfer in progress, if any."""
     uncommitted_bytes: int
     reads_waiting: int
     configuration: Configuration
-    """The latest in the log, committed or not."""
+    """The latest configuration in the log, committed or not."""
     peers: tuple[PeerStatus, ...]
     """Empty unless this replica leads."""
 
 
 def status_of(state: ReplicaState, leader: Leader | None) -> Status:
-    """The status of the replica with `state`, which is `leader` if it leads."""
+    """Returns the status of the replica with `state`. `leader` is None unless it leads."""
     log = state.log
     return Status(
         replica=state.replica,

@@ -1,4 +1,4 @@
-"""The log, as the core reads it."""
+"""The interface through which the core reads the log."""
 
 from __future__ import annotations
 
@@ -10,32 +10,32 @@ from kvstore.cluster.raft.messages import Entry
 
 
 class LogStorage(Protocol):
-    """The log as the host holds it: every entry of every bundle that was handed out.
+    """The host's copy of the log, including the entries of every bundle handed out so far.
 
-    An index outside [first_index - 1, last_index] raises IndexError. Calls do not fail otherwise: a
-    host that cannot read its log stops.
+    An index outside [first_index - 1, last_index] raises IndexError. Calls never fail otherwise: a
+    host that cannot read its log must stop.
 
-    The host may drop entries from the beginning (dissertation 5.1) at any time, up to what it has
-    reported by `on_applied`, and knows the term of the last that it dropped.
+    The host may compact the log (dissertation 5.1) at any time, up to the index that it has
+    reported with `on_applied`. It must remember the term of the last compacted entry.
     """
 
     def first_index(self) -> Index:
-        """The first index held; last_index + 1 when none is."""
+        """Returns the first stored index, or last_index + 1 if the log is empty."""
         ...
 
     def last_index(self) -> Index:
-        """The last index held; first_index - 1 when none is."""
+        """Returns the last stored index, or first_index - 1 if the log is empty."""
         ...
 
     def term(self, index: Index) -> Term:
-        """The term of the entry at `index`; also known for first_index - 1."""
+        """Returns the term of the entry at `index`, which may also be first_index - 1."""
         ...
 
     def entries(self, low: Index, high: Index, bytes_max: int) -> Sequence[Entry]:
-        """The entries at low ≤ index < high that fit in `bytes_max` of payload; at least one."""
+        """Returns the entries in [low, high) that fit in `bytes_max` of payload, at least one."""
         ...
 
     def membership_entries(self, low: Index, high: Index) -> Sequence[Entry]:
-        """The MEMBERSHIP entries at low ≤ index < high: asked once, at the start, and to be found
-        without reading all others. They are few."""
+        """Returns the few MEMBERSHIP entries in [low, high). Called once, at startup, and should
+        not have to read all other entries."""
         ...

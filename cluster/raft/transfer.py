@@ -1,4 +1,4 @@
-"""Handing leadership over (dissertation 3.10).
+"""Leadership transfer (dissertation 3.10).
 
 ```
           begin                match = last index: TimeoutNow
@@ -20,7 +20,7 @@ from kvstore.cluster.raft.state import ReplicaState
 
 
 class Transfer:
-    """The transfers of one leader in one term: one at a time."""
+    """Runs the leadership transfers of one leader in one term, one at a time."""
 
     __slots__ = ("_elapsed", "_is_told", "_progress", "_state", "to", "was_told")
 
@@ -30,19 +30,19 @@ class Transfer:
         self._elapsed = 0
         self._is_told = False
         self.to: MemberId | None = None
-        """Whom leadership is being handed to."""
+        """The target of the transfer in progress, if any."""
         self.was_told = False
-        """Somebody was told to campaign, in this term: TimeoutNow may be under way for long."""
+        """Whether TimeoutNow was sent in this term. The message may be delayed indefinitely."""
 
     def require_none(self) -> None:
-        """Raises TransferInProgress while there is one."""
+        """Raises TransferInProgress if a transfer is in progress."""
         if self.to is not None:
             raise TransferInProgress(f"leadership is being handed to replica {self.to}")
 
     def begin(self, to: MemberId) -> None:
-        """Hands over to `to` as soon as it has the whole log.
+        """Starts a transfer to `to`, which is told to campaign once it has the whole log.
 
-        Raises ValueError for who is no voter, and TransferInProgress while it goes to another.
+        Raises ValueError if `to` is not a voter, or TransferInProgress if there is another target.
         """
         if to in (self._state.replica, self.to):
             return
@@ -55,7 +55,7 @@ class Transfer:
         self.advance()
 
     def advance(self) -> None:
-        """Tells the target to campaign if it has all there is: once."""
+        """Sends TimeoutNow, at most once per transfer, if the target has caught up."""
         to = self.to
         if to is None or self._is_told:
             return
@@ -64,8 +64,8 @@ class Transfer:
             self._tell(to)
 
     def tick(self) -> bool:
-        """One tick passed. Whether the transfer was given up with it: after the shortest election
-        timeout."""
+        """Advances by one tick. Returns whether the transfer was just abandoned, which happens
+        after the minimum election timeout."""
         if self.to is None:
             return False
         self._elapsed += 1
@@ -75,8 +75,8 @@ class Transfer:
         return True
 
     def appoint_heir(self, is_active: Callable[[MemberId], bool]) -> None:
-        """As it goes, the leader asks the voter that has most of its log to campaign at once: the
-        group need not wait for an election timeout (4.2.2)."""
+        """Asks the most up-to-date active voter to campaign immediately, so that the group need not
+        wait for an election timeout after this leader steps down (4.2.2)."""
         me = self._state.replica
         peers = sorted(self._state.configuration.voters - {me})
         voters = [peer for peer in peers if is_active(peer)]

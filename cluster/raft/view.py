@@ -1,4 +1,4 @@
-"""What a replica shows of itself: to be read at any time, without effect."""
+"""Read-only access to a replica's state, safe to use at any time."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kvstore.cluster.raft.status import Status, status_of
 
 
 class ReplicaView:
-    """The part of `Raft` that only tells."""
+    """The read-only part of `Raft`."""
 
     __slots__ = ("_log", "_roles", "_state")
 
@@ -22,7 +22,7 @@ class ReplicaView:
 
     @property
     def role(self) -> Role:
-        """What this replica is in its term."""
+        """This replica's current role."""
         return self._state.role
 
     @property
@@ -32,34 +32,34 @@ class ReplicaView:
 
     @property
     def vote(self) -> MemberId | None:
-        """Who got this replica's vote in the current term."""
+        """The member that this replica voted for in the current term, if any."""
         return self._state.vote
 
     @property
     def leader(self) -> MemberId | None:
-        """The leader of the current term, as far as it is known."""
+        """The leader of the current term, if known."""
         return self._state.leader
 
     @property
     def configuration(self) -> Configuration:
-        """Who belongs to the group, by the latest that stands in the log (4.1)."""
+        """The latest configuration in the log, committed or not (4.1)."""
         return self._state.configuration
 
     @property
     def is_changing_members(self) -> bool:
-        """Whether `configuration` is not the last word: it is joint, or not known to be committed,
-        and the one before it may come into force again (4.1)."""
+        """Whether `configuration` may still change: it is joint, or it is not known to be committed
+        and could be rolled back (4.1)."""
         held = self._log.configurations
         return held.current.is_joint or held.current_index > self._log.commit
 
     @property
     def commit(self) -> Index:
-        """All up to here is known to be committed."""
+        """The highest index known to be committed."""
         return self._log.commit
 
     @property
     def applied(self) -> Index:
-        """All up to here was applied, by the host's word."""
+        """The highest index that the host has reported as applied."""
         return self._log.applied
 
     @property
@@ -69,7 +69,7 @@ class ReplicaView:
 
     @property
     def persisted(self) -> Index:
-        """The log is on stable storage, as it is now, up to here."""
+        """The last index up to which the current log matches stable storage."""
         return self._log.persisted
 
     @property
@@ -79,14 +79,14 @@ class ReplicaView:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether `tick()` does nothing."""
+        """Whether the replica is quiet, so that `tick()` does nothing."""
         return self._state.quiet
 
     def glance(self) -> tuple[Role, Term, MemberId | None, Index, Index]:
-        """Role, term, vote, commit and applied index, for who looks often."""
+        """Returns role, term, vote, commit index and applied index. Cheaper than `status`."""
         state, log = self._state, self._log
         return state.role, state.term, state.vote, log.commit, log.applied
 
     def status(self) -> Status:
-        """All of it, for operators."""
+        """Returns the full status, for operators."""
         return status_of(self._state, self._roles.leader)

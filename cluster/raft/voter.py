@@ -1,4 +1,4 @@
-"""Whether to give a vote (dissertation 3.4, 3.6.1), and whether to protect a leader from one."""
+"""The rules for granting votes (dissertation 3.4, 3.6.1) and for protecting a live leader."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ from kvstore.cluster.raft.state import ReplicaState
 
 
 def protects_leader(state: ReplicaState, request: VoteRequest) -> bool:
-    """Whether a leader was heard too recently to help replace it (6.4.1, 9.6).
+    """Returns whether a leader was heard from too recently to help replace it (6.4.1, 9.6).
 
-    Not if that leader asks for it itself: by a handover, or because it restarted. While leases are
-    on, the protection is kept by the clock as well, through terms and restarts (6.4.1).
+    The leader is not protected against its own requests: a leadership transfer, or its campaign
+    after a restart. With leases, the protection is also timed by the clock, and lasts across terms
+    and restarts (6.4.1).
     """
     if request.handover:
         return False
@@ -25,7 +26,7 @@ def protects_leader(state: ReplicaState, request: VoteRequest) -> bool:
 
 
 def would_grant(state: ReplicaState, request: VoteRequest) -> bool:
-    """Whether `request` may have this replica's vote, or for a pre-vote, would have it."""
+    """Returns whether this replica may grant the vote or pre-vote that `request` asks for."""
     if request.term < state.term:
         return False
     if not request.handover and state.is_bound_against(request.sender):
@@ -39,6 +40,7 @@ def would_grant(state: ReplicaState, request: VoteRequest) -> bool:
 
 
 def answer(state: ReplicaState, request: VoteRequest, *, granted: bool) -> None:
-    """Answers `request`. A refusal carries this replica's term: the sender catches up with it."""
+    """Responds to `request`. A rejection carries this replica's term, so the sender can catch
+    up."""
     term = request.term if granted else state.term
     state.send(VoteResponse(state.replica, request.sender, term, granted, request.pre_vote))
