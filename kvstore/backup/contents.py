@@ -1,4 +1,4 @@
-"""Compares two sets of keys and values, whatever their order."""
+"""An order-independent checksum for comparing two sets of keys and values."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ _MODULUS: Final = 1 << 64
 
 
 class Contents:
-    """Counts pairs of a key and its value, and adds up their hashes.
+    """Counts key-value pairs and sums their hashes.
 
-    The hash of a pair is the XXH3 (64 bits) of `u32 key length | key | value`, little-endian. The
-    hash of all pairs is their sum modulo 2^64. Versions and revisions are not part of it, because a
-    restore does not keep them. The hash finds mistakes; it does not stop an attacker.
+    The hash of a pair is the 64-bit XXH3 of `u32 key length | key | value`, little-endian. The hash
+    of all pairs is their sum modulo 2^64. Versions and revisions are excluded, because a restore
+    does not preserve them. The hash detects accidents, not deliberate tampering.
     """
 
     __slots__ = ("_lasting", "hash", "records")
@@ -26,10 +26,10 @@ class Contents:
         self.hash = 0
         """The hash of all pairs so far."""
         self._lasting = (0, 0)
-        """Number and hash of the pairs that do not expire."""
+        """The count and hash of the pairs that have no TTL."""
 
     def add(self, key: bytes, value: bytes, *, expires: bool) -> None:
-        """Adds a pair. Each key may come once."""
+        """Adds a pair. Each key may be added only once."""
         digest = xxhash.xxh3_64_intdigest(_KEY_LENGTH.pack(len(key)) + key + value)
         self.records += 1
         self.hash = (self.hash + digest) % _MODULUS
@@ -38,5 +38,5 @@ class Contents:
             self._lasting = (records + 1, (before + digest) % _MODULUS)
 
     def is_left_of(self, earlier: Contents) -> bool:
-        """Whether these are the pairs of `earlier` without those that expired meanwhile."""
+        """Returns whether the pairs without a TTL match `earlier`, and the total has not grown."""
         return self._lasting == earlier._lasting and self.records <= earlier.records

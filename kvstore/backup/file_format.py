@@ -26,11 +26,11 @@ FORMAT_VERSION: Final = 1
 PROLOGUE_BYTES: Final = 16
 FRAME_HEADER_BYTES: Final = 12
 PAYLOAD_BYTES_MAX: Final = ROWS_BYTES_MAX
-"""The bound for one frame, compressed and uncompressed."""
+"""The maximum payload size of a frame, both compressed and uncompressed."""
 
 _PROLOGUE: Final = Struct("<8sII")
 _FRAME: Final = Struct("<IBBH")
-"""All but the checksum."""
+"""The frame header without its checksum."""
 _HEADER: Final = Struct("<QIIII")
 _START: Final = Struct("<IQQQ")
 _END: Final = Struct("<IQQ")
@@ -54,13 +54,13 @@ class FrameKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """Describes the cluster that the data come from."""
+    """Describes the cluster that the backup was taken from."""
 
     cluster_id: str
     written_by: str
-    """The version of kvstore."""
+    """The kvstore version that wrote the backup."""
     taken_ms: int
-    """When the backup began, in milliseconds since 1970, by the clock of `kvstore backup`."""
+    """The start of the backup, as Unix time in milliseconds on the clock of `kvstore backup`."""
     partitions: int
     replication_factor: int
     key_bytes_max: int
@@ -72,14 +72,14 @@ class SectionSummary:
     """Describes the part of the file that holds one partition."""
 
     offset: int
-    """The position of its start frame."""
+    """The file offset of the section's start frame."""
     start: SectionStart
     end: SectionEnd
 
 
 @dataclass(frozen=True, slots=True)
 class Footer:
-    """Describes the whole file, and is its end."""
+    """The last frame of a file, which summarizes the whole file."""
 
     sections: tuple[SectionSummary, ...]
     """Sorted by partition."""
@@ -87,17 +87,17 @@ class Footer:
     bytes_before: int
     """The size of the file before the footer's frame."""
     file_hash: int
-    """XXH3 (64 bits) of these bytes."""
+    """The 64-bit XXH3 of the bytes before the footer's frame."""
 
 
 def encode_prologue() -> bytes:
-    """The first bytes of a file."""
+    """Returns the first bytes of a backup file: magic, format version and checksum."""
     start = _PROLOGUE.pack(MAGIC, FORMAT_VERSION, 0)[:-4]
     return start + int(google_crc32c.value(start)).to_bytes(4, "little")
 
 
 def decode_prologue(data: bytes) -> int | None:
-    """The format version of the file that begins with `data`; None: it is no backup.
+    """Returns the format version of the file that begins with `data`, or None if not a backup.
 
     Raises CodecError if the file begins like a backup but is damaged.
     """
@@ -112,7 +112,7 @@ def decode_prologue(data: bytes) -> int | None:
 
 
 def encode_frame(kind: FrameKind, payload: bytes, *, compress: bool = False) -> bytes:
-    """A whole frame. `compress`: compress the payload if that makes it smaller."""
+    """Encodes a frame. With `compress`, the payload is compressed if that makes it smaller."""
     flags = 0
     if compress:
         smaller = zlib.compress(payload, _ZLIB_LEVEL)
@@ -123,7 +123,7 @@ def encode_frame(kind: FrameKind, payload: bytes, *, compress: bool = False) -> 
 
 
 def payload_bytes(head: bytes) -> int:
-    """The length of the payload behind the first FRAME_HEADER_BYTES of a frame."""
+    """Returns the payload length in frame header `head`. Raises CodecError if it is too large."""
     length = int.from_bytes(head[:4], "little")
     if length > PAYLOAD_BYTES_MAX:
         raise CodecError(f"a frame claims {length} bytes; no frame has so many")
@@ -131,7 +131,7 @@ def payload_bytes(head: bytes) -> int:
 
 
 def decode_frame(head: bytes, stored: bytes) -> tuple[FrameKind, bytes]:
-    """The kind and the uncompressed payload of a frame; raises ValueError if it is damaged."""
+    """Returns the kind and uncompressed payload of a frame. Raises ValueError if it is damaged."""
     start = head[: _FRAME.size]
     length, kind, flags, reserved = _FRAME.unpack(start)
     if len(stored) != length or head[_FRAME.size :] != _frame_checksum(start, stored):
@@ -158,13 +158,13 @@ def _inflate(stored: bytes) -> bytes:
 
 
 def encode_header(header: Header) -> bytes:
-    """The payload of the header frame."""
+    """Encodes the payload of the header frame."""
     cluster_id, written_by, *numbers = astuple(header)
     return _HEADER.pack(*numbers) + encode_list([cluster_id.encode(), written_by.encode()])
 
 
 def decode_header(data: bytes) -> Header:
-    """The header in `data`."""
+    """Decodes the payload of the header frame. Raises CodecError."""
     try:
         numbers = _HEADER.unpack_from(data)
         names, position = decode_list(data, _HEADER.size)
@@ -180,34 +180,34 @@ def decode_header(data: bytes) -> Header:
 
 
 def encode_start(start: SectionStart) -> bytes:
-    """The payload of the frame that begins a section."""
+    """Encodes the payload of a section's start frame."""
     return _START.pack(*astuple(start))
 
 
 def decode_start(data: bytes) -> SectionStart:
-    """The beginning of a section in `data`."""
+    """Decodes the payload of a section's start frame. Raises CodecError."""
     return SectionStart(*_unpack(_START, data, "a section's beginning"))
 
 
 def encode_end(end: SectionEnd) -> bytes:
-    """The payload of the frame that ends a section."""
+    """Encodes the payload of a section's end frame."""
     return _END.pack(*astuple(end))
 
 
 def decode_end(data: bytes) -> SectionEnd:
-    """The end of a section in `data`."""
+    """Decodes the payload of a section's end frame. Raises CodecError."""
     return SectionEnd(*_unpack(_END, data, "a section's end"))
 
 
 def encode_footer(footer: Footer) -> bytes:
-    """The payload of the footer frame."""
+    """Encodes the payload of the footer frame."""
     table = b"".join(map(_encode_summary, footer.sections))
     sums = _FOOTER.pack(footer.records, footer.bytes_before, footer.file_hash)
     return _COUNT.pack(len(footer.sections)) + table + sums
 
 
 def decode_footer(data: bytes) -> Footer:
-    """The footer in `data`."""
+    """Decodes the payload of the footer frame. Raises CodecError."""
     if len(data) < _COUNT.size + _FOOTER.size:
         raise CodecError("the footer is cut short")
     (count,) = _COUNT.unpack_from(data)

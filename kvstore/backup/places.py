@@ -1,7 +1,7 @@
-"""The places that backups and exports go to and come from.
+"""Handles the files and streams that backups and exports are written to and read from.
 
-A new file has a temporary name, and gets its own when it is complete. Devices, pipes and standard
-output are streams here: they are written directly.
+A new file is written under a temporary name, and renamed when it is complete. Devices, pipes and
+standard output count as streams, and are written directly.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from tempfile import mkstemp
 from typing import BinaryIO, Final
 
 STANDARD: Final = Path("-")
-"""Standard input or output."""
+"""The path that stands for standard input or output."""
 _GIVEN: Final = ("/dev/std", "/dev/fd/", "/proc/self/fd/")
 
 
 def is_standard_output(path: Path) -> bool:
-    """Whether `path` is standard output by any name, such as /dev/stdout."""
+    """Returns whether `path` refers to standard output under any name, such as /dev/stdout."""
     if path == STANDARD:
         return True
     try:
@@ -32,15 +32,15 @@ def is_standard_output(path: Path) -> bool:
 
 
 def is_stream(path: Path) -> bool:
-    """Whether `path` is a device, a pipe, or a file that the process was given open, such as
-    /dev/stdin. None of them can be replaced."""
+    """Returns whether `path` is a device, a pipe, or an inherited descriptor such as /dev/stdin.
+    None of these can be replaced by a rename."""
     if path == STANDARD or str(path).startswith(_GIVEN):
         return True
     return path.exists() and not path.is_file()
 
 
 def stream_at(path: Path) -> AbstractContextManager[BinaryIO] | None:
-    """Opens `path` for writing if it is a stream."""
+    """Opens `path` for writing if it is a stream; otherwise returns None."""
     if is_standard_output(path):
         return nullcontext(sys.stdout.buffer)
     return path.open("wb") if is_stream(path) else None
@@ -48,7 +48,7 @@ def stream_at(path: Path) -> AbstractContextManager[BinaryIO] | None:
 
 @contextmanager
 def naming(path: Path) -> Iterator[None]:
-    """Adds `path` to an OSError that names no file, as that of a full disk."""
+    """Adds `path` to any OSError without a file name, such as that for a full disk."""
     try:
         yield
     except OSError as problem:
@@ -63,7 +63,7 @@ def replacing(path: Path) -> Iterator[BinaryIO]:
     target = Path(os.path.realpath(path))
     try:
         descriptor, name = mkstemp(prefix=f".{target.name}.", suffix=".tmp", dir=target.parent)
-    except OSError as problem:  # it names a file that nobody has asked for
+    except OSError as problem:  # the error names the temporary file, not the user's
         raise OSError(problem.errno, problem.strerror, str(path)) from problem
     scratch = Path(name)
     try:
@@ -76,10 +76,10 @@ def replacing(path: Path) -> Iterator[BinaryIO]:
 
 
 def complete(file: BinaryIO, scratch: Path, path: Path) -> None:
-    """Syncs and closes `file`, which is at `scratch` and will replace the one at `path`.
+    """Syncs and closes `file`, which is at `scratch` and will replace the file at `path`.
 
-    Until now only its owner could read it. Now it gets the mode of the one that it replaces and, if
-    the system allows that, the owner.
+    Until now only its owner could read the file. It now gets the mode and, if permitted, the owner
+    of the file that it replaces.
     """
     file.flush()
     try:
@@ -87,7 +87,7 @@ def complete(file: BinaryIO, scratch: Path, path: Path) -> None:
     except FileNotFoundError:
         scratch.chmod(0o666 & ~_umask())
     else:
-        with suppress(OSError, AttributeError):  # only root may, and nobody on Windows
+        with suppress(OSError, AttributeError):  # needs root; not available on Windows
             os.chown(scratch, before.st_uid, before.st_gid)
         scratch.chmod(stat.S_IMODE(before.st_mode))
     os.fsync(file.fileno())
@@ -95,10 +95,10 @@ def complete(file: BinaryIO, scratch: Path, path: Path) -> None:
 
 
 def give_name(scratch: Path, path: Path) -> None:
-    """Renames `scratch` to `path`, and syncs the folder so that the name survives a crash."""
+    """Renames `scratch` to `path`, and syncs the directory so that the name survives a crash."""
     os.replace(scratch, path)
     if not hasattr(os, "O_DIRECTORY"):
-        return  # Windows opens no folders
+        return  # Windows cannot open directories
     descriptor = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)
@@ -107,7 +107,7 @@ def give_name(scratch: Path, path: Path) -> None:
 
 
 def _umask() -> int:
-    """The umask of this process. Only setting it tells what it was."""
+    """Returns the process's umask, which can only be read by setting it."""
     mask = os.umask(0o077)
     os.umask(mask)
     return mask

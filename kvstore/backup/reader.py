@@ -1,7 +1,8 @@
-"""Reads backup files, and checks every byte before it uses it.
+"""Reads backup files, and verifies every byte before using it.
 
-A file that is no backup, or has a newer format, raises ConfigurationError. A damaged file raises
-CorruptionError. Both errors name the file and say what to do. Readers hold few frames in memory.
+A file that is not a backup, or has a newer format, raises ConfigurationError. A damaged file raises
+CorruptionError. Both errors name the file and say what to do. A reader holds only a few frames in
+memory.
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ _CUT_SHORT = "it is cut short: copy it again, or use another backup"
 
 
 Chunk = list[tuple[bytes, bytes]]
-"""Some keys of one partition and their records, encoded."""
+"""A batch of keys from one partition, each with its encoded record."""
 
 
 class BackupReader:
-    """Reads a file once, from its beginning. Used with `with`."""
+    """Reads a backup file once, sequentially. Use it as a context manager."""
 
     def __init__(self, file: BinaryIO, name: str) -> None:
         """Reads the header. `file` may be a stream; the reader closes it."""
@@ -41,7 +42,7 @@ class BackupReader:
             self.size_bytes = file.seek(0, os.SEEK_END)
             file.seek(0)
         self.position_bytes = 0
-        """How much has been read."""
+        """The number of bytes read so far."""
         self._check_prologue(file.read(file_format.PROLOGUE_BYTES))
         kind, payload, frame = self._frame()
         self._digest.update(frame)
@@ -52,11 +53,11 @@ class BackupReader:
         except CodecError as problem:
             raise self._damaged(file_format.PROLOGUE_BYTES, str(problem)) from problem
         self.footer: Footer
-        """There when all chunks are read."""
+        """The file's footer, set once all chunks have been read."""
 
     @classmethod
     def open(cls, path: Path) -> Self:
-        """A reader of the file at `path`; raises OSError."""
+        """Returns a reader for the file at `path`. Raises OSError."""
         file = path.open("rb")
         try:
             return cls(file, str(path))
@@ -71,8 +72,8 @@ class BackupReader:
         self._file.close()
 
     def chunks(self) -> Iterator[Chunk]:
-        """All chunks in order, each of them checked. The whole file is checked only after the last
-        one."""
+        """Yields all chunks in order, verifying each. The file as a whole is verified only after
+        the last chunk."""
         sections: list[SectionSummary] = []
         while True:
             at = self.position_bytes
@@ -95,7 +96,7 @@ class BackupReader:
             sections.append(SectionSummary(at, start, tally.end()))
 
     def _rows(self, tally: SectionTally) -> Iterator[Chunk]:
-        """The chunks of one section."""
+        """Yields the chunks of one section."""
         while True:
             at = self.position_bytes
             kind, payload, frame = self._frame()
@@ -115,7 +116,7 @@ class BackupReader:
     def _check_footer(
         self, footer: Footer, sections: list[SectionSummary], at: int, file_hash: int
     ) -> None:
-        """Raises CodecError unless `footer` says what was read."""
+        """Raises CodecError unless `footer` matches what was read and ends the file."""
         records = sum(section.end.records for section in sections)
         if len(sections) != self.header.partitions or footer != Footer(
             tuple(sections), records, at, file_hash
@@ -141,14 +142,14 @@ class BackupReader:
         self.position_bytes = len(data)
 
     def _frame(self) -> tuple[FrameKind, bytes, bytes]:
-        """Kind and payload of the next frame, and all its bytes."""
+        """Reads the next frame, and returns its kind, its payload and its raw bytes."""
         at = self.position_bytes
         head = self._file.read(file_format.FRAME_HEADER_BYTES)
         if len(head) < file_format.FRAME_HEADER_BYTES:
             raise CorruptionError(f"{self._name} ends at byte {at + len(head)}: {_CUT_SHORT}")
         try:
             length = file_format.payload_bytes(head)
-            # A damaged length must not reserve more memory than the file has bytes.
+            # A damaged length must not allocate more memory than the size of the file.
             stored = self._file.read(min(length, self.size_bytes or length))
             if len(stored) < length:
                 raise CorruptionError(

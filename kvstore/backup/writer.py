@@ -1,6 +1,6 @@
-"""Writes backup files. A file gets its name only when it is complete and synced.
+"""Writes backup files. A file gets its final name only when it is complete and synced.
 
-A stream takes nothing back. So a section goes there only when it is complete.
+A stream cannot be rewound, so each section is buffered in a temporary file until it is complete.
 """
 
 from __future__ import annotations
@@ -30,21 +30,21 @@ class _OpenSection:
 
 
 class BackupWriter:
-    """Writes one file; used with `with`. Without `finish`, it leaves none.
+    """Writes one backup file. Use it as a context manager; without `finish`, no file is left.
 
-    Sections come in order of partition. The open section may start again, which drops what was
-    written of it. The constructor raises ConfigurationError if a file is in the way. All methods
-    raise OSError.
+    Sections must be written in partition order. The open section may be restarted, which discards
+    its contents so far. The constructor raises ConfigurationError if the target or its temporary
+    file already exists. All methods may raise OSError.
     """
 
     def __init__(self, path: Path, *, replace: bool = False, compress: bool = False) -> None:
-        """`replace`: replace the file at `path` when the new one is complete. `compress`: make the
-        rows smaller by zlib."""
+        """With `replace`, an existing file at `path` is replaced once the new one is complete. With
+        `compress`, rows are compressed with zlib."""
         self._path = Path(os.path.realpath(path))
         self._replace = replace
         self._compress = compress
         self.partial = self._path.with_name(self._path.name + ".partial")
-        """The file under its temporary name."""
+        """The temporary path of the file while it is being written."""
         self._digest = xxhash.xxh3_64()
         self._open: _OpenSection | None = None
         self._sections: list[SectionSummary] = []
@@ -55,12 +55,12 @@ class BackupWriter:
         stream = stream_at(path)
         self._stream = None if stream is None else self._closing.enter_context(stream)
         self._passed_on = 0
-        """How many bytes the stream has. The others are still in the file."""
+        """The number of bytes copied to the stream. The rest are still in the temporary file."""
         self._file: BinaryIO = (
             self._new_file() if self._stream is None else tempfile.TemporaryFile()  # noqa: SIM115
         )
         self._place = self.partial if self._stream is None else Path(tempfile.gettempdir())
-        """The place that errors name."""
+        """The path that write errors report."""
         self._put(file_format.encode_prologue())
 
     def __enter__(self) -> Self:
@@ -69,7 +69,7 @@ class BackupWriter:
     def __exit__(self, *_problem: object) -> None:
         if self._is_partial:
             self.partial.unlink(missing_ok=True)
-        # On a full disk, closing fails once more: it writes what is still buffered.
+        # On a full disk, closing fails too, because it flushes the buffer.
         with suppress(OSError):
             self._file.close()
         with suppress(OSError):
@@ -80,7 +80,7 @@ class BackupWriter:
         self._frame(FrameKind.HEADER, file_format.encode_header(header))
 
     def start(self, start: SectionStart) -> None:
-        """Begins a section. If it is open already, this drops what was written of it."""
+        """Begins a section. If that section is already open, discards its contents so far."""
         if self._open is not None:
             if self._open.start.partition != start.partition:
                 raise InvariantViolation("a section begins although another has not ended")
@@ -92,7 +92,7 @@ class BackupWriter:
         self._frame(FrameKind.SECTION_START, file_format.encode_start(start))
 
     def rows(self, rows: bytes) -> None:
-        """Adds a checked chunk (codec/backup.py) to the open section."""
+        """Adds a verified chunk (codec/backup.py) to the open section."""
         self._frame(FrameKind.ROWS, rows, compress=self._compress)
 
     def end(self, end: SectionEnd) -> None:
@@ -105,8 +105,8 @@ class BackupWriter:
         self._pass_on()
 
     def finish(self) -> Footer:
-        """Completes, syncs and renames the file. Raises ConfigurationError if another file has the
-        name by now."""
+        """Completes, syncs and renames the file. Raises ConfigurationError if another file has
+        taken the name in the meantime."""
         records = sum(section.end.records for section in self._sections)
         footer = Footer(tuple(self._sections), records, self.bytes, self._digest.intdigest())
         self._frame(FrameKind.FOOTER, file_format.encode_footer(footer))
@@ -120,7 +120,7 @@ class BackupWriter:
     def _new_file(self) -> BinaryIO:
         self._check_free()
         try:
-            # Exclusively: of two writers of one file, each would rename it.
+            # Create exclusively, or two writers would share the file and both rename it.
             file = open(self.partial, "xb", opener=_private)  # noqa: SIM115
         except FileExistsError:
             raise ConfigurationError(

@@ -1,5 +1,5 @@
-"""The commit log: segments of records that all groups of a node share. Knows nothing of Raft.
+"""The commit log: a segmented write-ahead log shared by all groups of a node, independent of Raft.
 
-Reading order: options, log_format (bytes), log_writer, log_reader (recovery), commit_log. The
-format is described in docs/format-commit-log.md.
+Read in this order: options, log_format (encoding), log_writer, log_reader, recovery, commit_log.
+The format is described in docs/format-commit-log.md.
 """

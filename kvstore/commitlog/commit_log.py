@@ -1,4 +1,4 @@
-"""The log itself: append, read, and what a start makes of what it finds."""
+"""The commit log's interface: opening with crash recovery, appending, reading and releasing."""
 
 from __future__ import annotations
 
@@ -43,19 +43,20 @@ __all__ = [
 
 
 class CommitLogFailed(KVStoreError):
-    """A write or a sync failed: what is on disk is not known, and the node has to stop.
+    """A write or sync failed. The state on disk is unknown, so the node must exit.
 
-    Never retried: after a failed sync, one that succeeds proves nothing. A restart finds out.
+    The operation is never retried, because a successful sync after a failed one proves nothing.
+    Recovery at the next startup determines what was stored.
     """
 
     outcome = Outcome.UNKNOWN
 
 
 class CommitLog:
-    """An append-only log in segments.
+    """An append-only log, stored in segment files.
 
-    One thread at a time appends and prepares; `release`, `read` and the properties may be used from
-    another meanwhile.
+    Only one thread at a time may call `append` and `prepare`. Another thread may concurrently use
+    `release`, `read` and the properties.
     """
 
     def __init__(self, files: FileSystem, folder: str, options: CommitLogOptions) -> None:
@@ -69,13 +70,14 @@ class CommitLog:
         self._sticky: dict[tuple[int, int], Record] = {}
         self._failure: BaseException | None = None
         self.shortage = ""
-        """Why the last append or new file was refused, if not for want of room; for people."""
+        """Why the last append or file creation was refused, if not for lack of space. For
+        display."""
         self.syncs = 0
-        """Batches and segments that were synced since the log was opened."""
+        """The number of batches and segments synced since the log was opened."""
         self.bytes_written = 0
-        """The size of these batches."""
+        """The total size of the batches written since the log was opened."""
         self.recovery = RecoveryReport(0, 0, None)
-        """The findings of opening the log."""
+        """What recovery found when the log was opened."""
 
     @classmethod
     def open(
@@ -87,21 +89,23 @@ class CommitLog:
         *,
         must_exist: bool = False,
     ) -> CommitLog:
-        """Opens the log in `folder`, made if missing, and hands all its records to `visit`.
+        """Opens or creates the log in `folder`, and passes all its records to `visit`.
 
-        In the order of writing, and only those of whole batches. The sticky records that a segment
-        repeats at its head are handed over like any other: the owner must not mind to see the
-        latest record of a group and kind again. Where segments were released, the records of a
-        group begin wherever the oldest segment does.
+        Records are visited in write order, and only those of complete batches. The sticky records
+        repeated at the start of each segment are visited too, so `visit` must tolerate seeing the
+        latest record of a group and kind again. If segments were released, a group's records start
+        wherever the oldest remaining segment does.
 
-        A torn tail is cut (`recovery`). When this returns, all that was visited is on stable
-        storage. Raises CorruptionError for damage before the tail or to what had been synced, a
-        missing segment or a foreign file, and with `must_exist` when there is no segment at all;
-        ConfigurationError for a newer format; ResourceExhausted when the disk has no room for a
-        segment; OSError when the disk fails.
+        A torn tail is truncated and reported in `recovery`. On return, every visited record is on
+        stable storage.
+
+        Raises CorruptionError for damage before the tail or to synced data, a missing segment, a
+        foreign file, or, with `must_exist`, a log without segments. Raises ConfigurationError for a
+        newer format, ResourceExhausted if there is no space for a segment, and OSError if the disk
+        fails.
         """
         files.make_folder(folder)
-        # A segment that was named right before a crash may be here without being so for good.
+        # A segment that was renamed just before a crash may be visible but not yet durable.
         files.sync_folder(folder)
         log = cls(files, folder, options)
 
@@ -119,7 +123,7 @@ class CommitLog:
             log._store.tidy()
             if recovered is None:
                 log._begin_segment(0)
-            # Not before there is a segment: a mark without one says that they are gone.
+            # Create the mark only after a segment: a mark alone means that segments were lost.
             log._mark = SyncMark(files, folder)
             log._mark.note(log._next_batch - 1)
         except BaseException:
@@ -129,23 +133,23 @@ class CommitLog:
 
     @property
     def bytes_on_disk(self) -> int:
-        """The size of all its files, reserved space and spare files included."""
+        """The total size of the log's files, including preallocated space and spare files."""
         return self._store.bytes_on_disk
 
     @property
     def segments(self) -> int:
-        """How many segments there are."""
+        """The number of segments."""
         return len(self._store.headers)
 
     @property
     def spares(self) -> int:
-        """How many files are kept ready for segments to come."""
+        """The number of spare files that are ready to become segments."""
         return int(self._store.has_spare)
 
     @property
     def has_room(self) -> bool:
-        """Whether a file is ready for the next segment, or will not be needed soon. If not, there
-        is room for little more: the rest of this segment is for what has to be written."""
+        """Whether a file is ready for the next segment, or none will be needed soon. If False,
+        space is nearly exhausted, and the rest of the active segment is for essential writes."""
         writer = self._writer
         if writer is None or self._store.has_spare:
             return writer is not None
@@ -153,29 +157,29 @@ class CommitLog:
 
     @property
     def oldest_segment(self) -> int:
-        """The number of the oldest segment that is still there."""
+        """The number of the oldest remaining segment."""
         return min(self._store.headers)
 
     @property
     def active_segment(self) -> int:
-        """The number of the segment that is written to. What is appended from now on will stand
-        there or in a later one, and so will what is being appended in another thread."""
+        """The number of the segment being written. Future appends, and any append in progress in
+        another thread, go to this segment or a later one."""
         return self._store.last
 
     def latest(self, group: int, kind: int) -> bytes | None:
-        """The payload of the last record of `group` and a sticky `kind`; None: there is none."""
+        """Returns the payload of the latest record of `group` and a sticky `kind`, or None."""
         record = self._sticky.get((group, kind))
         return None if record is None else record.payload
 
     def append(self, records: Sequence[Record]) -> list[Position]:
-        """Writes `records` as one batch, which is on stable storage when this returns. After a
-        crash before that, all of them are there, or none.
+        """Writes `records` as one atomic batch, and returns their positions once it is synced.
 
-        One write and one sync, however many records, unless a new segment has to be begun.
+        Takes one write and one sync for any number of records, unless a new segment is needed.
 
-        Raises InvalidArgument for a record or batch beyond its limit, and ResourceExhausted when
-        the disk or the bound on its use has no room: `records` will never be part of the log, which
-        can still be used. Raises CommitLogFailed when a write or sync fails, and ever after.
+        Raises InvalidArgument if a record or the batch is too large, and ResourceExhausted if the
+        disk is full or the disk usage limit is reached. In both cases `records` never become part
+        of the log, which remains usable. Raises CommitLogFailed if a write or sync fails, and on
+        every later call.
         """
         if self._failure is not None:
             raise CommitLogFailed(
@@ -195,9 +199,9 @@ class CommitLog:
         return positions
 
     def read(self, position: Position) -> bytes:
-        """The payload of the record at `position`, as `append` or `visit` gave it.
+        """Returns the payload of the record at `position`, which came from `append` or `visit`.
 
-        Raises CorruptionError, with file and offset, when it is not what was written there.
+        Raises CorruptionError, naming the file and offset, if the record is damaged.
         """
         if position.segment < self._store.oldest_needed:
             raise InvariantViolation(
@@ -214,24 +218,24 @@ class CommitLog:
         return self._readers.read(header, position)
 
     def release(self, before: int) -> None:
-        """Says that no record in the segments before number `before` is needed any more.
+        """Marks the segments numbered below `before` as no longer needed.
 
-        But for the latest sticky ones, which later segments repeat. Nothing is written: the
-        segments go, for good, when the next one is begun. They must not be read any more from now
-        on. What makes them needless (say, a record of how far a group's log was compacted) has to
-        have been appended, and synced, before.
+        Their latest sticky records survive, because later segments repeat them. This call writes
+        nothing: the segments are dropped when the next segment is created, but must not be read
+        from now on. Whatever makes them obsolete, such as a record of a group's compaction, must
+        already be appended and synced.
 
-        Raises InvariantViolation when `before` is above the segment that is written to. A lower
-        number than before changes nothing.
+        Raises InvariantViolation if `before` is above the active segment. A lower number than in an
+        earlier call has no effect.
         """
         self._store.release(before)
 
     def let_go(self) -> None:
-        """Gives the space of what was released back at once, and not only when the active segment
-        is full: a new one is begun, in a spare file or a small one.
+        """Frees the space of released segments now, instead of when the active segment is full, by
+        starting a new segment in a spare file or a small new file.
 
-        To be called by the thread that appends. No room for it is no failure. Raises
-        CommitLogFailed, for good, when the disk fails.
+        Must be called by the appending thread. Does nothing if there is no space. Raises
+        CommitLogFailed, which is permanent, if the disk fails.
         """
         if self._failure is not None or self._writer is None or not self._store.can_release:
             return
@@ -243,10 +247,11 @@ class CommitLog:
             raise self._fail(problem) from problem
 
     def prepare(self) -> None:
-        """Keeps a file ready for the next segment once this one is half full.
+        """Preallocates a file for the next segment once the active segment is half full.
 
-        To be called by the thread that appends when it is idle; else a later append does this.
-        No room is no failure. Raises CommitLogFailed, for good, when the disk fails.
+        The appending thread should call this when idle; otherwise a later append does the work.
+        Lack of space is not an error. Raises CommitLogFailed, which is permanent, if the disk
+        fails.
         """
         writer = self._writer
         if self._failure is not None or writer is None or 2 * writer.end < writer.capacity:
@@ -261,12 +266,12 @@ class CommitLog:
             self.shortage = ""
 
     def close(self) -> None:
-        """Lets go of its files."""
+        """Closes the log's files. Later appends fail."""
         self._failure = self._failure or OSError("the log is closed")
         self._close_files()
 
     def _measure(self, records: Sequence[Record]) -> int:
-        """What `records` take as one batch, in bytes; raises InvalidArgument beyond a limit."""
+        """Returns the encoded size of `records`. Raises InvalidArgument if a limit is exceeded."""
         size = 0
         payload_bytes_max = self._options.payload_bytes_max
         for record in records:
@@ -303,7 +308,7 @@ class CommitLog:
         return positions
 
     def _note_synced(self) -> None:
-        """All that was appended is on stable storage."""
+        """Records in the sync mark that all appended batches are on stable storage."""
         if self._mark is not None:
             self._mark.note(self._next_batch - 1)
 
@@ -321,19 +326,21 @@ class CommitLog:
             self._sticky.pop((record.group, record.kind), None)
 
     def _begin_segment(self, needed: int) -> None:
-        """Goes on in a new segment that has room for a batch of `needed` bytes."""
+        """Switches to a new segment with space for a batch of `needed` bytes."""
         try:
             self._make_segment(needed)
         except ResourceExhausted:
             if self._store.can_release:
-                # The smallest finds room where a plain one does not, and lets those go that may.
+                # A minimal segment may fit where a full one does not, and it frees released
+                # segments.
                 self._make_segment(0, Size.LEAST)
                 with contextlib.suppress(ResourceExhausted):
                     self._make_segment(needed)
                     return
             if not self._store.may_be_short(list(self._sticky.values()), needed):
                 raise
-            # So that votes and bounds find a place for as long as there is any.
+            # Use a short segment, so that votes and compaction records can be written while any
+            # space remains.
             self._make_segment(needed, Size.SHORT)
 
     def _make_segment(self, needed: int, size: Size = Size.PLAIN) -> None:
@@ -354,12 +361,12 @@ class CommitLog:
         self._store.drop_released()
 
     def _go_on(self, files: FileSystem, recovered: Recovered) -> None:
-        """Makes what was read durable, and sets the log to go on after it.
+        """Makes the recovered data durable, and positions the log after it.
 
-        Where something follows the last batch, torn or old, the next one begins a new segment. Its
-        header says with which number, so nothing that stands at or above that number in an older
-        one can ever count again: neither a truncation that is lost nor bytes that the disk brings
-        back do any harm.
+        If torn or stale bytes follow the last batch, the next batch starts a new segment. That
+        segment's header records its first batch number, which invalidates any batch with the same
+        or a higher number in older segments. So neither a lost truncation nor stale bytes that
+        reappear on the disk can do harm.
         """
         self._store.adopt(recovered)
         self.recovery = recovered.report
@@ -374,11 +381,11 @@ class CommitLog:
             writer.cut()
             self._store.resized(header.segment, writer.size)
         elif header.payload_bytes_max < self._options.payload_bytes_max:
-            # Its header promises shorter records than may come now.
+            # The segment's header has a lower record size limit than now applies, so end it here.
             writer.capacity = writer.end
 
     def _fail(self, problem: BaseException) -> CommitLogFailed:
-        """Takes no more from now on; returns what to raise."""
+        """Marks the log as permanently failed, and returns the exception to raise."""
         self._failure = problem
         return CommitLogFailed(
             f"a write to the commit log in {self._folder} failed: {problem}{advice(problem)}"

@@ -1,4 +1,4 @@
-"""Every name that the commit log gives a file. Pure."""
+"""Builds and parses the names of segment files and spare files, without I/O."""
 
 from __future__ import annotations
 
@@ -10,22 +10,23 @@ _DIGITS: Final = 16
 
 
 def segment_name(segment: int) -> str:
-    """The file name of a segment."""
+    """Returns the file name of a segment."""
     return f"{segment:0{_DIGITS}x}{_SEGMENT_SUFFIX}"
 
 
 def spare_name(number: int) -> str:
-    """The file name of space that is held ready for a segment; its number says nothing."""
+    """Returns the name of a spare file, preallocated for a future segment. `number` is
+    arbitrary."""
     return f"{number:0{_DIGITS}x}{_SPARE_SUFFIX}"
 
 
 def segment_of_name(name: str) -> int | None:
-    """The segment whose file is called `name`; None for any other file."""
+    """Returns the segment number in file name `name`, or None if it is not a segment's name."""
     return _number(name, _SEGMENT_SUFFIX)
 
 
 def is_spare_name(name: str) -> bool:
-    """Whether `name` was given by `spare_name`."""
+    """Returns whether `name` is the name of a spare file."""
     return _number(name, _SPARE_SUFFIX) is not None
 
 

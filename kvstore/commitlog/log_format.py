@@ -1,4 +1,4 @@
-"""The bytes of the commit log: segment headers and frames (docs/format-commit-log.md). Pure.
+"""Encodes and decodes segment headers and frames (docs/format-commit-log.md), without I/O.
 
 All numbers are little-endian; all checksums are CRC-32C (Castagnoli).
 """
@@ -20,17 +20,17 @@ ALIGNMENT: Final = 8
 GROUP_MAX: Final = 0xFFFFFFFF
 KIND_MAX: Final = 0xFF
 PAYLOAD_BYTES_CEILING: Final = 1 << 30
-"""Above any payload limit: what a segment header may claim at most."""
+"""The highest payload limit that a segment header may declare."""
 
 _RECYCLED: Final = 1
-"""Flag of a segment header."""
+"""The segment header flag for a reused file."""
 _SEAL: Final = 1
-"""Flag of a frame."""
+"""The frame flag for a seal, which ends a segment."""
 
 _SEGMENT_HEADER: Final = Struct("<8sIIQQQQII")
 SEGMENT_HEADER_BYTES: Final = _SEGMENT_HEADER.size
 
-# A frame header's checksum covers the frame's offset, which is not stored, and all that follows.
+# A frame header's checksum covers the frame's offset, which is not stored, and the other fields.
 _FRAME_COVERED: Final = Struct("<QIIIQBBHI")
 _FRAME_STORED: Final = Struct("<IIIIQBBHI")
 _U32: Final = Struct("<I")
@@ -38,7 +38,7 @@ _U64: Final = Struct("<Q")
 _SEED: Final = Struct("<QQ")
 FRAME_HEADER_BYTES: Final = _FRAME_STORED.size
 FRAME_BATCH_OFFSET: Final = 16
-"""Where the batch number stands in a frame header."""
+"""The offset of the batch number within a frame header."""
 _PADDING: Final = tuple(bytes(count) for count in range(ALIGNMENT))
 
 crc32c: Final[Callable[[bytes], int]] = google_crc32c.value
@@ -48,7 +48,7 @@ _EMPTY_CRC: Final = crc32c(b"")
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Record:
-    """What the log keeps: opaque bytes of one group."""
+    """The unit that the log stores: an opaque payload, tagged with a group and a kind."""
 
     group: int
     """0 to 2^32 - 1."""
@@ -64,13 +64,13 @@ class Record:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Position:
-    """Where a record stands."""
+    """The location of a record in the log."""
 
     segment: int
     offset: int
-    """Of its frame, in bytes from the start of the segment's file."""
+    """The offset of the record's frame from the start of the segment file, in bytes."""
     length: int
-    """Of its payload, in bytes."""
+    """The length of the payload, in bytes."""
 
     def __init__(self, segment: int, offset: int, length: int) -> None:
         self.segment = segment
@@ -80,39 +80,40 @@ class Position:
 
 @dataclass(frozen=True, slots=True)
 class SegmentHeader:
-    """The first bytes of a segment."""
+    """The header at the start of a segment file."""
 
     segment: int
     oldest_segment: int
-    """The oldest segment when this one was made; from there on, none may be missing."""
+    """The log's oldest segment when this one was created. No segment from there on may be
+    missing."""
     first_batch: int
-    """The number of its first batch: one more than the last of the segment before."""
+    """The number of the segment's first batch: one more than the previous segment's last."""
     salt: int
     payload_bytes_max: int
-    """The limit in force when the segment was made: a larger length in it is damage."""
+    """The payload limit when the segment was created. A longer payload indicates corruption."""
     is_recycled: bool = False
-    """Whether its file was another segment before: its last batch may be followed by old bytes."""
+    """Whether the file was reused, so that stale bytes may follow the last batch."""
 
     @property
     def seed(self) -> int:
-        """Where the checksums of this segment's frame headers begin."""
+        """The initial value for the checksums of this segment's frame headers."""
         return crc32c(_SEED.pack(self.segment, self.salt))
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class FrameHeader:
-    """What stands before a record's payload."""
+    """The header that precedes a record's payload."""
 
     payload_crc: int
     length: int
-    """Of the payload, in bytes."""
+    """The length of the payload, in bytes."""
     group: int
     batch: int
     kind: int
     remaining: int
-    """Frames of the same batch that follow; 0 on its last."""
+    """The number of frames that follow in the same batch; 0 in the last frame."""
     is_seal: bool = False
-    """It holds no record, but says that the log goes on in the next segment, with this batch."""
+    """Whether the frame is a seal: it has no record, and says that the next segment has `batch`."""
 
     def __init__(
         self,
@@ -134,7 +135,7 @@ class FrameHeader:
 
 
 def encode_segment_header(header: SegmentHeader) -> bytes:
-    """`header` as bytes."""
+    """Returns the encoding of `header`, including its checksum."""
 
     def pack(crc: int) -> bytes:
         return _SEGMENT_HEADER.pack(
@@ -153,11 +154,11 @@ def encode_segment_header(header: SegmentHeader) -> bytes:
 
 
 def decode_segment_header(data: bytes, path: str, segment: int) -> SegmentHeader:
-    """The header at the start of `data`, read from the file of `segment` at `path`.
+    """Decodes the header at the start of `data`, read from the file of `segment` at `path`.
 
-    Raises CorruptionError where it is not what was written, and ConfigurationError where it was
-    written by a newer release. The place of magic, checksum and version and the header's size hold
-    for all formats: damage is told from a newer format.
+    Raises CorruptionError if the header is damaged, and ConfigurationError if it has a newer
+    format. The two can be told apart because all formats share the header size and the positions of
+    magic, checksum and version.
     """
     if len(data) < SEGMENT_HEADER_BYTES:
         raise CorruptionError(
@@ -182,20 +183,20 @@ def decode_segment_header(data: bytes, path: str, segment: int) -> SegmentHeader
         )
     if not (1 <= oldest <= segment and payload_bytes_max <= PAYLOAD_BYTES_CEILING):
         raise CorruptionError(f"{path}: the segment header at byte 0 makes no sense")
-    # Flags that are not known here change nothing: else the format would be a newer one.
+    # Unknown flags are safe to ignore: an incompatible change would raise the format version.
     is_recycled = bool(flags & _RECYCLED)
     return SegmentHeader(segment, oldest, first_batch, salt, payload_bytes_max, is_recycled)
 
 
 def frame_bytes(length: int) -> int:
-    """What a record with a payload of `length` bytes takes in the log."""
+    """Returns the size of the frame for a payload of `length` bytes, including padding."""
     return FRAME_HEADER_BYTES + length + (-length % ALIGNMENT)
 
 
 def encode_batch(
     header: SegmentHeader, offset: int, batch: int, records: Sequence[Record]
 ) -> tuple[list[bytes], list[Position], int]:
-    """The bytes of `records` as one batch at `offset`, where each stands, and where it ends."""
+    """Encodes `records` as one batch at `offset`. Returns its parts, positions and end offset."""
     seed = header.seed
     segment = header.segment
     parts: list[bytes] = []
@@ -227,15 +228,15 @@ def encode_batch(
 
 
 def encode_seal(header: SegmentHeader, offset: int, next_batch: int) -> bytes:
-    """The frame at `offset` that ends a segment: the next one begins with batch `next_batch`."""
+    """Encodes the seal that ends a segment at `offset`. The next segment starts at `next_batch`."""
     covered = _FRAME_COVERED.pack(offset, _EMPTY_CRC, 0, 0, next_batch, 0, _SEAL, 0, 0)
     return _U32.pack(_crc32c_extend(header.seed, covered)) + covered[8:]
 
 
 def decode_frame_header(seed: int, data: bytes, at: int, offset: int) -> FrameHeader | None:
-    """The frame header at `data[at:]`, which stands at `offset` of its file.
+    """Decodes the frame header at `data[at:]`, which was read from `offset` of its file.
 
-    None unless its checksum is right; it then was written there, by this log.
+    Returns None unless the checksum matches, which shows that this log wrote it at that offset.
     """
     if len(data) < at + FRAME_HEADER_BYTES:
         return None
@@ -243,7 +244,7 @@ def decode_frame_header(seed: int, data: bytes, at: int, offset: int) -> FrameHe
         data, at
     )
     covered = _U64.pack(offset) + data[at + 4 : at + FRAME_HEADER_BYTES]
-    # A batch has a number: zeros never are a frame, whatever their checksum.
+    # Batch numbers start at 1, so zeros are never a frame, even if the checksum matches.
     if batch == 0 or _crc32c_extend(seed, covered) != crc:
         return None
     is_seal = bool(flags & _SEAL)
@@ -251,7 +252,7 @@ def decode_frame_header(seed: int, data: bytes, at: int, offset: int) -> FrameHe
 
 
 def decode_payload(header: SegmentHeader, data: bytes, position: Position) -> bytes | None:
-    """The payload in `data`, which are the bytes at `position`; None unless all of it is right."""
+    """Returns the payload of the frame `data`, read from `position`, or None if it is invalid."""
     frame = decode_frame_header(header.seed, data, 0, position.offset)
     payload = data[FRAME_HEADER_BYTES:]
     if frame is None or frame.is_seal or not frame.length == position.length == len(payload):

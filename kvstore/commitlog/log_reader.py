@@ -1,11 +1,11 @@
-"""Reads segments back: a walk over the frames of one, and what to make of the place where it ends.
+"""Reads the frames of a segment, and tells a torn tail from corruption.
 
-The rule (docs/format-commit-log.md): a batch is whole or is not there. Where batch b cannot be
-read, the log ends before it if nothing shows that b had reached stable storage; what follows is a
-torn tail. A later frame that says so makes it corruption, and nothing is cut.
+A batch is either complete or absent (docs/format-commit-log.md). If batch b is unreadable and
+nothing shows that it reached stable storage, the log ends before b and the rest is a torn tail. If
+a later frame shows that b was synced, the segment is corrupt and nothing is truncated.
 
-In the file of a segment that was another one before, old bytes follow. Nothing in them is taken for
-a part of the log: their frames have other checksums and, whatever those are, lower batch numbers.
+In a recycled file, stale bytes follow the last batch. They are never mistaken for part of the log:
+their frames have a different checksum seed and, in any case, lower batch numbers.
 """
 
 from __future__ import annotations
@@ -38,36 +38,36 @@ _ZEROS: Final = bytes(_CHUNK_BYTES + FRAME_HEADER_BYTES)
 
 @dataclass(frozen=True, slots=True)
 class Walk:
-    """How far the whole batches of a segment go."""
+    """The result of reading the complete batches of a segment."""
 
     end: int
-    """The offset after the last whole batch."""
+    """The offset after the last complete batch."""
     stopped: int
-    """The offset of the frame that could not be read; `end` or beyond, in an unfinished batch."""
+    """The offset of the unreadable frame: `end`, or later if it is inside an incomplete batch."""
     next_batch: int
     """The number of the batch that was expected at `end`."""
     records: int
     last_begins: int
-    """Offset of the last whole batch. No later one proves that it reached stable storage."""
+    """The offset of the last complete batch. No later batch proves that it was synced."""
     is_sealed: bool
-    """Whether a seal stands at `end`: the log goes on in the next segment."""
+    """Whether there is a seal at `end`, which means that the log continues in the next segment."""
 
 
 @dataclass(frozen=True, slots=True)
 class Tail:
-    """What stands after the last whole batch."""
+    """A description of the bytes after the last complete batch."""
 
     proof: int | None
-    """Offset of a frame which says that the batch missing here had reached stable storage."""
+    """The offset of a frame that proves that the missing batch was synced, if there is one."""
     bytes_torn: int
-    """From the end of the last whole batch to the end of what was written after it; 0: nothing was.
-    In a recycled segment only whole frame headers tell what was written from what was there."""
+    """The number of bytes written after the last complete batch. In a recycled segment, only intact
+    frame headers distinguish newly written bytes from stale ones."""
     is_blank: bool
     """Whether only zeros follow, so that the next batch may be written there."""
 
 
 class SegmentReader:
-    """Reads one segment from its beginning, in large pieces."""
+    """Reads one segment from its beginning, in large chunks."""
 
     def __init__(self, file: File, header: SegmentHeader) -> None:
         self._file = file
@@ -78,10 +78,10 @@ class SegmentReader:
         self._base = 0
 
     def walk(self, visit: Visit, until: int | None) -> Walk:
-        """Hands the records of whole batches to `visit`, in order.
+        """Passes the records of complete batches to `visit`, in order.
 
-        Ends before batch number `until`, where the next segment goes on, or, if that is None,
-        where there is no whole batch any more.
+        Stops at the first unreadable batch or seal, or before batch number `until`, which is the
+        first batch of the next segment.
         """
         expected = self._header.first_batch
         offset = last_begins = end = SEGMENT_HEADER_BYTES
@@ -113,9 +113,9 @@ class SegmentReader:
         return Walk(end, offset, expected, count, last_begins, is_sealed)
 
     def tail(self, walk: Walk) -> Tail:
-        """Looks at everything after the last whole batch.
+        """Examines everything after the last complete batch.
 
-        A frame can begin at any multiple of 8: what lies between is damaged, lengths included.
+        Lengths there cannot be trusted, so every multiple of 8 is considered as a frame start.
         """
         missing = walk.next_batch
         last_used = last_framed = walk.end
@@ -129,7 +129,7 @@ class SegmentReader:
                 if header.batch > missing:
                     return Tail(offset, last_used - walk.end, is_blank=False)
         if self._header.is_recycled:
-            # A frame may have been begun, and the file may end in the padding of the last batch.
+            # The last frame may be incomplete, and the file may end in the last batch's padding.
             last_written = max(min(last_framed, self._size), walk.end)
         else:
             last_written = last_used
@@ -138,10 +138,10 @@ class SegmentReader:
     def _frames_from(
         self, chunk: bytes, base: int, walk: Walk
     ) -> Iterator[tuple[int, FrameHeader]]:
-        """The frame headers in `chunk`, read at `base`, of the batch that is missing or later ones.
+        """Yields the frame headers of the missing and later batches in `chunk`, read at `base`.
 
-        Their numbers stand in a narrow range (a batch takes at least a frame header), which is
-        looked for first: that decides all but a handful of places.
+        Their batch numbers lie in a narrow range, since a batch takes at least one frame header.
+        Searching for such numbers first rules out all but a handful of offsets.
         """
         missing = walk.next_batch
         highest = missing + (self._size - walk.end) // FRAME_HEADER_BYTES
@@ -154,7 +154,7 @@ class SegmentReader:
     def _frame(
         self, offset: int, batch: int, remaining_before: int | None
     ) -> tuple[FrameHeader, bytes] | None:
-        """The frame at `offset`, if it is whole and the one that must stand there; or a seal."""
+        """Returns the frame or seal at `offset`, or None unless it is intact and in sequence."""
         header = decode_frame_header(self._seed, self._read(offset, FRAME_HEADER_BYTES), 0, offset)
         if header is None or header.batch != batch:
             return None
@@ -170,7 +170,7 @@ class SegmentReader:
         return header, payload
 
     def _read(self, offset: int, length: int) -> bytes:
-        """Up to `length` bytes at `offset`; fewer only at the end of the file."""
+        """Reads `length` bytes at `offset`, or fewer at the end of the file."""
         start = offset - self._base
         if start < 0 or start + length > len(self._buffer):
             if offset >= self._size:
@@ -182,10 +182,10 @@ class SegmentReader:
 
 
 def words_between(data: bytes, low: int, high: int) -> Iterator[int]:
-    """Where in `data`, at multiples of 8, little-endian u64s from `low` to `high` stand; in order.
+    """Yields, in order, the 8-aligned offsets in `data` of little-endian u64s in [low, high].
 
-    Looks at one byte of all words at a time, by translation and on large integers: a loop over the
-    words of a segment would take seconds.
+    Filters one byte position of all words at a time, using `translate` and big integers, because a
+    loop over the words of a segment would take seconds.
     """
     count = len(data) // 8
     hits = int.from_bytes(b"\1" * count)

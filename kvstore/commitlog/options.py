@@ -1,4 +1,4 @@
-"""How the commit log is run."""
+"""The settings of the commit log."""
 
 from __future__ import annotations
 
@@ -9,37 +9,38 @@ from kvstore.commitlog.log_format import PAYLOAD_BYTES_CEILING
 from kvstore.errors import ConfigurationError
 
 BATCH_BYTES_CEILING: Final = 16 << 30
-"""Keeps the number of records in a batch, and offsets, far from the ends of their fields."""
+"""Keeps offsets and the number of records in a batch far from overflowing their fields."""
 _SEGMENT_BYTES_MIN: Final = 256
 
 
 @dataclass(frozen=True, slots=True)
 class CommitLogOptions:
-    """Sizes are in bytes. May change from one start to the next."""
+    """Commit log settings, with sizes in bytes. They may change between restarts."""
 
     segment_bytes: int = 64 << 20
-    """Of a new segment, reserved when it is made. A batch that is larger gets a larger one."""
+    """The preallocated size of a new segment. A larger batch gets a larger segment."""
 
     payload_bytes_max: int = 32 << 20
-    """Of one record. Stands in each segment's header, so that it can be lowered later."""
+    """The limit on a record's payload. Each segment header stores it, so it can be lowered
+    later."""
 
     batch_bytes_max: int = 256 << 20
-    """Of one append with its frames."""
+    """The limit on the size of one append, including frame headers."""
 
     disk_bytes_max: int | None = None
-    """Of all files of the log; beyond it, appends are refused until segments are released. None: as
-    much as the disk has. One segment's space of it is kept back (SegmentStore)."""
+    """The limit on the total size of the log's files, or None for no limit. Appends beyond it are
+    refused until segments are released. One segment's worth is held in reserve (SegmentStore)."""
 
     sticky_kinds: frozenset[int] = frozenset()
-    """Kinds of records of which the latest per group counts: each new segment repeats it. An empty
-    record ends that: it says that nothing is to be remembered of its group and kind any more."""
+    """The record kinds for which only the latest record per group matters. Each new segment repeats
+    that record, until an empty record of the same group and kind clears it."""
 
     open_files_max: int = 16
-    """Segments kept open for `read`."""
+    """The maximum number of segments kept open for `read`."""
 
     salt: int = 0
-    """Any 64-bit number that clients cannot guess, for new segments: with it in every checksum, a
-    value that looks like a piece of the log is never taken for one."""
+    """A 64-bit number that clients cannot guess. It seeds the frame header checksums of new
+    segments, so that a stored value that imitates a frame is never mistaken for one."""
 
     def __post_init__(self) -> None:
         rules = (
@@ -58,10 +59,10 @@ class CommitLogOptions:
                 )
 
     def _batch_limit_holds(self) -> bool:
-        """A largest record fits in a batch; its frame takes less than 64 bytes more."""
+        """Returns whether the largest record fits in a batch. Framing adds less than 64 bytes."""
         return self.payload_bytes_max + 64 <= self.batch_bytes_max <= BATCH_BYTES_CEILING
 
     def _disk_limit_holds(self) -> bool:
-        """The largest batch finds room beside the segment before it and what is kept back."""
+        """Returns whether the largest batch fits alongside the previous segment and the reserve."""
         least = 3 * self.segment_bytes + self.batch_bytes_max
         return self.disk_bytes_max is None or self.disk_bytes_max >= least

@@ -1,4 +1,5 @@
-"""Reads a whole log at start: which segments there are, their records in order, where it ends."""
+"""Reads the whole log at startup: finds its segments, replays their records, and locates its
+end."""
 
 from __future__ import annotations
 
@@ -20,46 +21,45 @@ from kvstore.system.environment import FileSystem
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """A torn tail that was left behind: an unfinished last write, never acknowledged."""
+    """A torn tail that recovery discarded: an incomplete last write that was never acknowledged."""
 
     file: str
     offset: int
-    """Where the log ends in `file`."""
+    """The offset in `file` at which the log ends."""
     bytes_cut: int
-    """From there to the last byte that was written, as far as that can be told (Tail)."""
+    """The number of bytes written after `offset`, as far as it can be told (`Tail.bytes_torn`)."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryReport:
-    """What a start found."""
+    """A summary of what recovery found at startup."""
 
     segments: int
     records: int
-    """Handed to the visitor, those of checkpoints included."""
+    """The number of records visited, including those in checkpoints."""
     cut: Cut | None
 
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """A log that was read."""
+    """The state of a log after recovery has read it."""
 
     headers: dict[int, SegmentHeader]
-    """Of all its segments, oldest first; at least one."""
+    """The headers of all segments, oldest first. Never empty."""
     sizes: dict[int, int]
-    """Of their files, in bytes."""
+    """The size of each segment file, in bytes."""
     last: Walk
-    """Of the last segment."""
+    """The result of reading the last segment."""
     tail: Tail
-    """Of the last segment."""
+    """What follows the last complete batch of the last segment."""
     report: RecoveryReport
 
 
 def recover(files: FileSystem, folder: str, visit: Visit, synced: int = 0) -> Recovered | None:
-    """Hands all records in `folder` to `visit`, in the order of writing; None: there is no log.
+    """Passes all records in `folder` to `visit` in write order. Returns None if there is no log.
 
-    All batches up to `synced` are known to have been on stable storage (sync_mark). Changes nothing
-    on disk. Raises CorruptionError where a record that had reached stable storage
-    cannot be read; `visit` may have been called by then.
+    `synced` is the last batch known to have been synced (sync_mark.py). Changes nothing on disk.
+    Raises CorruptionError if a synced record is unreadable, possibly after calling `visit`.
     """
     headers = _headers(files, folder)
     records = 0
@@ -82,15 +82,15 @@ def recover(files: FileSystem, folder: str, visit: Visit, synced: int = 0) -> Re
 
 @dataclass(frozen=True, slots=True)
 class ReadSegment:
-    """The findings of reading a segment."""
+    """The result of reading one segment."""
 
     walk: Walk
     tail: Tail | None
-    """None: the log goes on in the next segment."""
+    """What follows the last complete batch, or None if the log continues in the next segment."""
     size: int
-    """The size of its file, in bytes."""
+    """The size of the segment file, in bytes."""
     damage: str
-    """The damage that a start would refuse, at the byte where the walk has stopped; else empty."""
+    """A description of the corruption at `walk.stopped`, which prevents startup, or "" if none."""
 
 
 def read_segment(
@@ -101,10 +101,10 @@ def read_segment(
     visit: Visit,
     synced: int,
 ) -> ReadSegment:
-    """Hands the records of one segment to `visit`, and says what its end means.
+    """Passes the records of one segment to `visit`, and classifies the segment's end.
 
-    A next segment is made only after all before it is on stable storage. So nothing is ever torn
-    before it, and what stands there after the last batch is not part of the log.
+    A segment is created only after all earlier data is synced. So a segment with a successor is
+    never torn, and any bytes after its last batch are not part of the log.
     """
     with closing(files.open(path)) as file:
         reader = SegmentReader(file, header)
@@ -126,14 +126,14 @@ def read_segment(
 
 
 def read_header(files: FileSystem, folder: str, segment: int) -> SegmentHeader:
-    """The header of a segment; raises what `decode_segment_header` raises."""
+    """Reads a segment's header. Raises CorruptionError, or ConfigurationError if it is too new."""
     path = posixpath.join(folder, segment_name(segment))
     with closing(files.open(path)) as file:
         return decode_segment_header(file.pread(SEGMENT_HEADER_BYTES, 0), path, segment)
 
 
 def _headers(files: FileSystem, folder: str) -> dict[int, SegmentHeader]:
-    """The headers of the segments that make up the log, in order."""
+    """Returns the headers of the segments that make up the log, in order."""
     present = {segment_of_name(name) for name in files.list(folder)} - {None}
     newest = max((segment for segment in present if segment is not None), default=None)
     if newest is None:
@@ -149,7 +149,7 @@ def _headers(files: FileSystem, folder: str) -> dict[int, SegmentHeader]:
 
 
 def _missing_segment(folder: str, segment: int, witness: int) -> CorruptionError:
-    """The error for a file that is not there, though segment `witness` says that it was."""
+    """Returns the error for a missing segment that segment `witness` shows to have existed."""
     path = posixpath.join(folder, segment_name(segment))
     return CorruptionError(
         f"{path}: the file is missing from byte 0 on, though segment {witness} says that it is"

@@ -1,4 +1,4 @@
-"""The segments that are open for reading: a bounded number of them."""
+"""A bounded cache of segment files that are open for reading."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ from kvstore.system.file_errors import Trouble, trouble_of
 
 
 def size_of(files: FileSystem, path: str) -> int:
-    """The size of the file at `path`, in bytes."""
+    """Returns the size of the file at `path`, in bytes."""
     with closing(files.open(path)) as file:
         return file.size()
 
 
 class SegmentFiles:
-    """Opens segments when they are first read, and closes the least recently read beyond a bound.
+    """Opens segments on first read, and closes the least recently used beyond `open_max`.
 
-    Has files of its own, apart from the writer's: reading and writing share nothing. Safe from any
-    thread; reads wait for each other, so that none finds its file closed.
+    Shares no file handles with the writer. Thread-safe: reads are serialized, so that a file is
+    never closed during a read.
     """
 
     def __init__(self, files: FileSystem, folder: str, open_max: int) -> None:
@@ -41,11 +41,11 @@ class SegmentFiles:
         self._lock = Lock()
 
     def path(self, segment: int) -> str:
-        """Where the file of `segment` is."""
+        """Returns the path of the file of `segment`."""
         return posixpath.join(self._folder, segment_name(segment))
 
     def pread(self, segment: int, length: int, offset: int) -> bytes:
-        """Up to `length` bytes at `offset`; fewer only at the end of the file. Raises OSError."""
+        """Reads `length` bytes at `offset`, or fewer at the end of the file. Raises OSError."""
         with self._lock:
             if self._closed:
                 raise OSError("the log is closed")
@@ -59,8 +59,8 @@ class SegmentFiles:
             return file.pread(length, offset)
 
     def read(self, header: SegmentHeader, position: Position) -> bytes:
-        """The payload of the record at `position`, in the segment with `header`. Raises
-        CorruptionError when it is not what was written there, and OSError."""
+        """Returns the payload of the record at `position`, in the segment with `header`. Raises
+        CorruptionError if the record is damaged, or OSError if the read fails."""
         data = self.pread(header.segment, FRAME_HEADER_BYTES + position.length, position.offset)
         payload = decode_payload(header, data, position)
         if payload is None:
@@ -71,7 +71,7 @@ class SegmentFiles:
         return payload
 
     def _opened(self, segment: int) -> File:
-        """The file of `segment`, in the place of others where the process may have no more."""
+        """Opens the file of `segment`, closing others if the process is out of file descriptors."""
         while True:
             try:
                 return self._files.open(self.path(segment))
@@ -85,14 +85,14 @@ class SegmentFiles:
         unused.close()
 
     def forget(self, segment: int) -> None:
-        """Closes `segment`, whose file may become another one."""
+        """Closes `segment`, whose file may be about to be recycled."""
         with self._lock:
             file = self._open.pop(segment, None)
             if file is not None:
                 file.close()
 
     def close(self) -> None:
-        """Closes them all; later reads raise OSError."""
+        """Closes all files. Later reads raise OSError."""
         with self._lock:
             self._closed = True
             for file in self._open.values():

@@ -1,8 +1,8 @@
-"""The files of a log: which segments there are, what they take, which may go; and spare files.
+"""Manages the log's files: its segments, their disk usage, and spare files.
 
-A segment that nobody needs any more goes when the next one is made, whose header says from where on
-the log has to be there. Its file becomes a spare, if one is wanted: the space is reserved, and no
-block has to be found when it becomes a segment again.
+A released segment is dropped when the next segment is created, whose header records the oldest
+segment that must exist. The dropped file becomes a spare if one is needed: its blocks are already
+allocated, so reusing it as a segment is cheap.
 """
 
 from __future__ import annotations
@@ -30,26 +30,30 @@ from kvstore.system.environment import FileSystem
 from kvstore.system.file_errors import refusal
 
 _SHORT_SEGMENT_BYTES: Final = 64 << 10
-"""What a segment that is made in want of room has for what comes after its first batch."""
+"""The space after the first batch in a short segment, which is used when disk space is low."""
 
 _FIRST_SEGMENT_BYTES: Final = 8 << 20
-"""The first segment is no larger: clusters for tests and trials then take little room."""
+"""The maximum size of the first segment, so that test and trial clusters use little space."""
 
 
 @unique
 class Size(Enum):
-    """Of a new segment."""
+    """The size class of a new segment."""
 
     PLAIN = auto()
-    """As the options say, or larger where the batch is."""
+    """The configured size, or larger if the batch needs it."""
     SHORT = auto()
-    """Room for the batch and a little more: where there is no room for a plain one."""
+    """Space for the batch and a little more. Used when a PLAIN segment does not fit."""
     LEAST = auto()
-    """As small as it can be, whatever the bound on disk use: it lets other segments go."""
+    """As small as possible, and exempt from the disk usage limit. Used to drop released
+    segments."""
 
 
 class SegmentStore:
-    """See the module. Used by the thread that appends; `release` and reading from any."""
+    """Creates, recycles and removes segment files, and enforces the disk usage limit.
+
+    Belongs to the appending thread, but any thread may call `release` and read attributes.
+    """
 
     def __init__(self, files: FileSystem, folder: str, options: CommitLogOptions) -> None:
         self._files = files
@@ -59,12 +63,12 @@ class SegmentStore:
         self._sizes: dict[int, int] = {}
         self._spare: Spare | None = None
         self.headers: dict[int, SegmentHeader] = {}
-        """The headers of the log's segments, oldest first. Replaced, never changed: other threads
-        look."""
+        """The headers of the log's segments, oldest first. The dict is replaced rather than
+        mutated, because other threads read it."""
         self.bytes_on_disk = 0
         """The size of all segments and spares."""
         self.oldest_needed = 0
-        """Segments below it may go."""
+        """Segments with lower numbers have been released."""
 
     @property
     def has_spare(self) -> bool:
@@ -73,21 +77,21 @@ class SegmentStore:
 
     @property
     def last(self) -> int:
-        """The number of the segment that is written to; 0 before the first is made."""
+        """The number of the segment being written, or 0 before the first is created."""
         return next(reversed(self.headers), 0)
 
     @property
     def can_release(self) -> bool:
-        """Whether making a segment would let older ones go."""
+        """Whether creating a segment would drop released ones."""
         return min(self.headers, default=self.oldest_needed) < self.oldest_needed
 
     def may_be_short(self, checkpoint: Sequence[Record], batch_bytes: int) -> bool:
-        """Whether a short segment for that batch would take less than a plain one."""
+        """Returns whether a SHORT segment for this batch would be smaller than a PLAIN one."""
         capacity = segment_capacity(checkpoint, batch_bytes)
         return capacity + _SHORT_SEGMENT_BYTES < self._plain_bytes
 
     def release(self, before: int) -> None:
-        """See CommitLog."""
+        """Marks the segments below `before` to be dropped when the next segment is created."""
         if before > self.last:
             raise InvariantViolation(
                 f"segments before {before} released, but segment {self.last} is written to"
@@ -95,18 +99,18 @@ class SegmentStore:
         self.oldest_needed = max(self.oldest_needed, before)
 
     def path(self, name: str) -> str:
-        """Where the file of that name is."""
+        """Returns the path of the file `name` in the log's directory."""
         return posixpath.join(self._folder, name)
 
-    # Making segments
+    # Creating segments
 
     def make(
         self, first_batch: int, checkpoint: Sequence[Record], batch_bytes: int, size: Size
     ) -> SegmentWriter:
-        """Makes the next segment, with room for a batch of `batch_bytes` after `checkpoint`.
+        """Creates the next segment, with space for a batch of `batch_bytes` after `checkpoint`.
 
-        When this returns it is part of the log for good. Raises ResourceExhausted when there is no
-        room for it: the log is as it was. After an OSError it may be part of the log, or not.
+        On return, the segment is durably part of the log. Raises ResourceExhausted if there is no
+        space, leaving the log unchanged. After an OSError, the segment may or may not exist.
         """
         number = self.last + 1
         capacity = segment_capacity(checkpoint, batch_bytes)
@@ -124,7 +128,7 @@ class SegmentStore:
             oldest_segment=max(self.oldest_needed, min(self.headers, default=number)),
             first_batch=first_batch,
             salt=self._options.salt,
-            # A sticky record may be from a time when the limit was higher.
+            # A sticky record may date from a time when the limit was higher.
             payload_bytes_max=max(self._options.payload_bytes_max, max(lengths, default=0)),
             is_recycled=not spare.is_blank,
         )
@@ -143,20 +147,20 @@ class SegmentStore:
         return writer
 
     def prepare(self) -> None:
-        """Sees to it that there is a spare, unless the log may have no more files. Raises
-        ResourceExhausted where there is no room for one, and OSError."""
+        """Ensures that a spare exists, if the disk usage limit allows one. Raises ResourceExhausted
+        if the disk is full, or OSError if it fails."""
         if self._wants_spare():
             self._add_spare(self._reserve(self._plain_bytes))
 
     def released(self) -> list[int]:
-        """The segments that the newest one says are not part of the log any more."""
+        """Returns the segments that the newest header excludes from the log."""
         oldest = self.headers[self.last].oldest_segment
         return [number for number in self.headers if number < oldest]
 
     def drop_released(self) -> None:
-        """Lets go of them: their files become spares or are removed.
+        """Recycles or removes the files of the segments that are no longer part of the log.
 
-        Not synced: files that are still there at the next start are not part of the log either.
+        Does not sync: files that reappear at the next startup are still excluded from the log.
         """
         gone = self.released()
         self.headers = {n: header for n, header in self.headers.items() if n not in gone}
@@ -165,27 +169,27 @@ class SegmentStore:
             self.bytes_on_disk -= size
             self._recycle(self.path(segment_name(number)), size)
 
-    # At a start
+    # Startup
 
     def adopt(self, recovered: Recovered) -> None:
-        """Takes over the segments that a start has found."""
+        """Takes over the segments that recovery found."""
         self.headers = recovered.headers
         self._sizes = recovered.sizes
         self.bytes_on_disk = sum(recovered.sizes.values())
 
     def resized(self, segment: int, size: int) -> None:
-        """Notes that the file of `segment` has `size` bytes now."""
+        """Records that the file of `segment` now has `size` bytes."""
         self.bytes_on_disk += size - self._sizes[segment]
         self._sizes[segment] = size
 
     def tidy(self) -> None:
-        """Takes over the spares that are there, and lets go of segments that were dropped before
-        but are still there. Raises OSError."""
+        """Adopts or removes existing spares, and cleans up the leftover files of dropped segments.
+        Raises OSError."""
         names = self._files.list(self._folder)
         for name in filter(is_spare_name, names):
             path = self.path(name)
             size = size_of(self._files, path)
-            # Nobody knows what a file holds that was here before.
+            # The contents of a spare from an earlier run are unknown.
             spare = Spare(path, size, is_blank=False)
             if size == self._plain_bytes and self._wants_spare():
                 self._add_spare(spare)
@@ -200,10 +204,10 @@ class SegmentStore:
     # Space
 
     def _check_bound(self, capacity: int) -> None:
-        """Raises ResourceExhausted when a segment of `capacity` bytes is above the bound.
+        """Raises ResourceExhausted if a segment of `capacity` bytes would exceed the usage limit.
 
-        The space of one segment is kept back, so that old ones can always be let go: for that, a
-        new one has to be made first.
+        One segment's worth of space is held in reserve, because dropping old segments requires
+        creating a new one first.
         """
         most = self._options.disk_bytes_max
         if most is None:
@@ -245,7 +249,8 @@ class SegmentStore:
             return make_spare(self._files, path, size)
 
     def _recycle(self, path: str, size: int) -> None:
-        """Makes the file of a segment that is gone a spare, if one of its size is wanted."""
+        """Turns a dropped segment's file into a spare if one of its size is needed, or removes
+        it."""
         if size != self._plain_bytes or not self._wants_spare():
             self._files.remove(path)
             return
@@ -254,15 +259,16 @@ class SegmentStore:
         self._add_spare(spare)
 
     def _spare_path(self) -> str:
-        """A name that the spare does not have; its number says nothing."""
+        """Returns a spare file path that the current spare does not use. Its number is
+        arbitrary."""
         path = self.path(spare_name(self.last + 1))
         is_taken = self._spare is not None and self._spare.path == path
         return self.path(spare_name(self.last + 2)) if is_taken else path
 
     @contextlib.contextmanager
     def _removed_on_failure(self, path: str, size: int) -> Iterator[None]:
-        """Removes the file at `path` when there is no room for it or the disk fails, as far as that
-        goes: what stays is removed at the next try or start."""
+        """Tries to remove the file at `path` if the block raises OSError. A leftover file is
+        removed on the next attempt or at startup."""
         try:
             yield
         except OSError as problem:

@@ -1,7 +1,7 @@
-"""Reads a log as it lies there: all of it that can be read, past any damage. Changes nothing.
+"""Inspects a log without changing it, and reads as much as possible, even past damage.
 
-For those who look at the files of a stopped node. What a start makes of the same files is decided
-in `recovery`: it refuses whatever is called damage here.
+Used to examine the files of a stopped node. Startup uses recovery.py instead, which refuses to open
+a log with anything that is reported as damage here.
 """
 
 from __future__ import annotations
@@ -22,61 +22,61 @@ from kvstore.system.environment import FileSystem
 
 @unique
 class SegmentState(StrEnum):
-    """What was found of a segment."""
+    """The condition in which a segment was found."""
 
     WHOLE = "whole"
     TORN = "torn"
-    """Its last write is unfinished: a start cuts that."""
+    """The last write is incomplete, and startup will truncate it."""
     DAMAGED = "damaged"
-    """It can be read up to some batch that had been on stable storage."""
+    """A batch that had been synced is unreadable. Earlier batches can be read."""
     UNREADABLE = "unreadable"
-    """Its header is damaged."""
+    """The segment's header is damaged."""
     MISSING = "missing"
     RELEASED = "released"
-    """It is no part of the log any more: a start removes it."""
+    """The segment is no longer part of the log, and startup will remove it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """Something that a start would not read over."""
+    """A problem in the log: damage or a torn tail."""
 
     file: str
     byte: int
     problem: str
     is_damage: bool
-    """Whether a start refuses it; else it is a torn tail, which a start cuts."""
+    """True for damage, which prevents startup; False for a torn tail, which startup truncates."""
 
 
 @dataclass(frozen=True, slots=True)
 class SurveyedSegment:
-    """One segment; sizes and offsets in bytes."""
+    """The survey of one segment, with sizes and offsets in bytes."""
 
     segment: int
     file: str
     state: SegmentState
     size: int = 0
     used: int = 0
-    """Up to the end of its last whole batch."""
+    """The offset after the last complete batch."""
     first_batch: int | None = None
     last_batch: int | None = None
-    """None: it has none that can be read."""
+    """The number of the last readable batch, or None if there is none."""
     records: int = 0
     is_recycled: bool = False
 
 
 @dataclass(slots=True)
 class LogSurvey:
-    """What there is of a log."""
+    """The survey of a whole log."""
 
     segments: list[SurveyedSegment] = field(default_factory=list)
-    """In order, with those that are missing or not part of the log any more."""
+    """The segments in order, including missing and released ones."""
     spares: int = 0
     bytes_on_disk: int = 0
     findings: list[Finding] = field(default_factory=list)
 
 
 class LogSurveyor:
-    """Surveys the log in one folder, and reads single records of it afterwards."""
+    """Surveys the log in one directory, and can then read individual records."""
 
     def __init__(self, files: FileSystem, folder: str) -> None:
         self._files = files
@@ -86,9 +86,9 @@ class LogSurveyor:
         self._survey = LogSurvey()
 
     def survey(self, visit: Visit) -> LogSurvey:
-        """Hands all records that can be read to `visit`, in the order of writing.
+        """Passes all readable records to `visit` in write order, and returns the survey.
 
-        Raises ConfigurationError for a newer format, and OSError when the disk fails.
+        Raises ConfigurationError for a newer format, and OSError if the disk fails.
         """
         survey = self._survey
         names = self._files.list(self._folder) if self._files.exists(self._folder) else []
@@ -117,11 +117,11 @@ class LogSurveyor:
         return survey
 
     def read(self, position: Position) -> bytes:
-        """The payload of the record at `position`, as `visit` had it. Raises CorruptionError."""
+        """Returns the payload of the visited record at `position`. Raises CorruptionError."""
         return self._readers.read(self._headers[position.segment], position)
 
     def close(self) -> None:
-        """Lets go of all files."""
+        """Closes all files."""
         self._readers.close()
 
     def _read(self, number: int, visit: Visit, *, is_last: bool, synced: int) -> None:
@@ -154,7 +154,7 @@ class LogSurveyor:
             self._miss(number + 1, number + 1, number)
 
     def _read_header(self, number: int) -> str:
-        """Keeps the header of a segment; returns what is wrong with it."""
+        """Reads and stores a segment's header. Returns what is wrong with it, or ""."""
         try:
             self._headers[number] = read_header(self._files, self._folder, number)
         except CorruptionError as problem:
@@ -162,7 +162,7 @@ class LogSurveyor:
         return ""
 
     def _miss(self, first: int, last: int, witness: int) -> None:
-        """Segments `first` to `last` are not there."""
+        """Records that segments `first` to `last` are missing."""
         which = "the file is" if first == last else f"this file and all to {segment_name(last)} are"
         problem = f"{which} missing, though segment {witness} says that the log has more"
         self._find(first, 0, problem, is_damage=True)

@@ -1,4 +1,4 @@
-"""Up to which batch the log was on stable storage when it was synced last: a file beside it.
+"""The sync mark: a small file next to the segments that records the last synced batch.
 
 ```
 +------------+-------------------------+-------------+
@@ -6,10 +6,10 @@
 +------------+-------------------------+-------------+
 ```
 
-Written after each sync and before anybody is told of it, and never synced itself: a process that
-is killed leaves it as it is, and what a power loss leaves of it is at most too low. So a batch up
-to it that cannot be read at a start is no torn write, but damage. Nothing in the last batch itself
-could tell that. Where the file is missing or damaged, it proves nothing and is made anew.
+The mark is written after each sync and before the write is acknowledged, but is never synced
+itself. It survives a killed process, and after a power loss it can only be too low. So an
+unreadable batch at or below the mark is corruption rather than a torn write, which the last batch
+alone could not show. A missing or damaged mark proves nothing, and is recreated.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ _MARK: Final = Struct("<4sI8s")
 
 
 class SyncMark:
-    """See the module. One thread at a time."""
+    """Writes the number of the last synced batch to the mark file. For one thread at a time."""
 
     def __init__(self, files: FileSystem, folder: str) -> None:
-        """Opens or makes the file; goes without one for want of room. Raises OSError."""
+        """Opens or creates the file, or does without it if space is short. Raises OSError."""
         path = posixpath.join(folder, MARK_NAME)
         self._file: File | None = None
         try:
@@ -43,8 +43,8 @@ class SyncMark:
                 raise
 
     def note(self, batch: int) -> None:
-        """All batches up to `batch` are on stable storage. Raises OSError, but not for want of
-        room or the like: the mark stays too low then."""
+        """Records that all batches up to `batch` are synced. Raises OSError if the disk fails. A
+        lack of space or other resources is ignored, and only leaves the mark too low."""
         if self._file is None:
             return
         try:
@@ -54,13 +54,13 @@ class SyncMark:
                 raise
 
     def close(self) -> None:
-        """Lets go of the file, without a sync."""
+        """Closes the file without syncing it."""
         if self._file is not None:
             self._file.close()
 
 
 def read_mark(files: FileSystem, folder: str) -> int:
-    """Up to which batch the log in `folder` certainly was synced; 0: unknown. Raises OSError."""
+    """Returns the last batch known to be synced in `folder`, or 0 if unknown. Raises OSError."""
     path = posixpath.join(folder, MARK_NAME)
     if not files.exists(path):
         return 0
@@ -69,13 +69,13 @@ def read_mark(files: FileSystem, folder: str) -> int:
 
 
 def encode_mark(batch: int) -> bytes:
-    """The file's bytes."""
+    """Returns the contents of the mark file for `batch`."""
     number = _BATCH.pack(batch)
     return _MARK.pack(MAGIC, crc32c(number), number)
 
 
 def decode_mark(data: bytes) -> int:
-    """The batch in the file's bytes; 0 where they are damaged."""
+    """Returns the batch number in the contents of a mark file, or 0 if they are damaged."""
     if len(data) != _MARK.size:
         return 0
     magic, crc, number = _MARK.unpack(data)
