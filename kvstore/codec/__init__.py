@@ -1,5 +1,6 @@
-"""Byte formats that several rooms share: commands, records, scans, results. Pure.
+"""Byte formats that several packages share: commands, records, scans and results. No I/O.
 
-They are not protobuf, since they also stand on disk. Whole lists are packed and unpacked in one
-call, and a node forwards and answers them without taking them apart.
+The formats are not protobuf, because they are also stored on disk. Whole lists are encoded and
+decoded in one call, and a node forwards and returns them without parsing them. Start with
+byteslist.py, then command.py, record.py and results.py.
 """

@@ -1,11 +1,11 @@
-"""A partition's data in a backup: rows, in chunks, on the wire and in the file.
+"""The encoding of a partition's data in a backup: chunks of rows, on the wire and in the file.
 
 ```
 rows   list of keys | list of records                                    byteslist.py, record.py
 ```
 
-A chunk's rows are in byte order of their keys, and so are the chunks. The bytes that a node sends
-go into the file as they are.
+Rows are sorted by key, within and across chunks. The bytes that a node sends are written to the
+file unchanged.
 """
 
 from __future__ import annotations
@@ -24,41 +24,41 @@ from kvstore.codec.record import HEADER_BYTES, RECORD_FORMAT
 from kvstore.codec.routing import key_hash
 
 CHUNK_BYTES: Final = 256 << 10
-"""A node puts so many bytes of keys and records into one chunk, unless a single row has more."""
+"""The target size of a chunk's keys and records. A single larger row gets its own chunk."""
 ROWS_BYTES_MAX: Final = VALUE_BYTES_MAX_CEILING + KEY_BYTES_MAX + HEADER_BYTES + 1024
-"""A chunk has no more bytes: it is the largest possible row, with its framing."""
+"""The maximum size of a chunk: the largest possible row, plus framing."""
 
 
 @dataclass(frozen=True, slots=True)
 class SectionStart:
-    """Says as of which moment the data of a partition are."""
+    """Identifies the point in a partition's history at which its data was read."""
 
     partition: PartitionId
     applied_index: Index
     term: Term
-    """The term of the entry at `applied_index`; 0: not known."""
+    """The term of the entry at `applied_index`, or 0 if unknown."""
     revision: int
-    """The revision of the last write that is in the data."""
+    """The revision of the last write included in the data."""
 
 
 @dataclass(frozen=True, slots=True)
 class SectionEnd:
-    """Sums up the data of a partition."""
+    """The record count and checksum of a partition's data."""
 
     partition: PartitionId
     records: int
     rows_hash: int
-    """XXH3 (64 bits) of the rows of all chunks."""
+    """The 64-bit XXH3 of the rows of all chunks."""
 
 
 def encode_rows(keys: Sequence[bytes], records: Sequence[bytes]) -> bytes:
-    """One chunk's rows; both are parallel."""
+    """Encodes one chunk from the parallel lists `keys` and `records`."""
     return encode_list(keys) + encode_list(records)
 
 
 def decode_rows(data: bytes) -> tuple[list[bytes], list[bytes]]:
-    """Keys and records in `data`, parallel; raises CodecError where it does not follow the
-    format, and where keys do not rise."""
+    """Returns the keys and records of a chunk, as parallel lists. Raises CodecError if the chunk is
+    malformed or its keys are not strictly ascending."""
     keys, position = decode_list(data)
     records, position = decode_list(data, position)
     if position != len(data) or len(keys) != len(records):
@@ -75,12 +75,13 @@ def decode_rows(data: bytes) -> tuple[list[bytes], list[bytes]]:
 
 
 class SectionTally:
-    """Checks the chunks of one partition as they come, and sums them up."""
+    """Verifies the chunks of one partition as they arrive, and computes their count and
+    checksum."""
 
     __slots__ = ("_digest", "_last_key", "_partition", "_partitions", "records")
 
     def __init__(self, partition: PartitionId, partitions: int) -> None:
-        """`partitions`: how many there are in the cluster."""
+        """`partitions` is the number of partitions in the cluster."""
         self._partition = partition
         self._partitions = partitions
         self._last_key = b""
@@ -88,7 +89,7 @@ class SectionTally:
         self.records = 0
 
     def add(self, rows: bytes) -> tuple[list[bytes], list[bytes]]:
-        """Keys and records of the next chunk; raises CodecError when it cannot be that."""
+        """Verifies the next chunk and returns its keys and records. Raises CodecError."""
         keys, records = decode_rows(rows)
         if keys and keys[0] <= self._last_key:
             raise CodecError(f"key {keys[0]!r} stands after {self._last_key!r}")
@@ -102,5 +103,5 @@ class SectionTally:
         return keys, records
 
     def end(self) -> SectionEnd:
-        """The sum of all chunks."""
+        """Returns the summary of all chunks added so far."""
         return SectionEnd(self._partition, self.records, self._digest.intdigest())

@@ -1,4 +1,4 @@
-"""A list of byte strings in one: the building block of commands, reads and results.
+"""The encoding of a list of byte strings: the building block of commands, reads and results.
 
 ```
 u32 n | n × u32 length (0xFFFFFFFF: absent) | the strings, one after another        little-endian
@@ -19,34 +19,34 @@ _U32: Final = Struct("<I")
 
 
 class CodecError(ValueError):
-    """Bytes that do not follow their format."""
+    """Encoded data is malformed."""
 
 
 def checksum(data: bytes) -> int:
-    """The CRC32C that stands beside `data`."""
+    """Returns the CRC32C of `data`."""
     return int(google_crc32c.value(data))
 
 
 @lru_cache(maxsize=4096)
 def u32s(count: int) -> Struct:
-    """The Struct of `count` unsigned 32-bit numbers."""
+    """Returns the Struct for `count` unsigned 32-bit integers."""
     return Struct(f"<{count}I")
 
 
 @lru_cache(maxsize=4096)
 def u64s(count: int) -> Struct:
-    """The Struct of `count` unsigned 64-bit numbers."""
+    """Returns the Struct for `count` unsigned 64-bit integers."""
     return Struct(f"<{count}Q")
 
 
 def encode_list(strings: Sequence[bytes]) -> bytes:
-    """`strings` as bytes."""
+    """Encodes a list of byte strings."""
     count = len(strings)
     return b"".join((_U32.pack(count), u32s(count).pack(*map(len, strings)), *strings))
 
 
 def encode_optional_list(strings: Sequence[bytes | None]) -> bytes:
-    """`strings` as bytes, where None is told from an empty string."""
+    """Encodes a list that may contain None, which is distinct from an empty string."""
     count = len(strings)
     lengths = [ABSENT if string is None else len(string) for string in strings]
     present = [string for string in strings if string is not None]
@@ -54,8 +54,8 @@ def encode_optional_list(strings: Sequence[bytes | None]) -> bytes:
 
 
 def decode_list(data: bytes, offset: int = 0, count_max: int = ABSENT) -> tuple[list[bytes], int]:
-    """The strings of a list without absent ones that begins at `offset`, and where it ends. A list
-    of more than `count_max` strings is refused before any of them is read."""
+    """Decodes the list at `offset`, which must have no absent strings. Returns the strings and the
+    end offset. Raises CodecError before reading any string if there are more than `count_max`."""
     lengths, position = _lengths(data, offset, count_max)
     strings: list[bytes] = []
     for length in lengths:
@@ -69,8 +69,8 @@ def decode_list(data: bytes, offset: int = 0, count_max: int = ABSENT) -> tuple[
 def decode_optional_list(
     data: bytes, offset: int = 0, count_max: int = ABSENT
 ) -> tuple[list[bytes | None], int]:
-    """The strings of a list that begins at `offset`, and where it ends. A list of more than
-    `count_max` strings is refused before any of them is read."""
+    """Decodes the list at `offset`, with None for absent strings. Returns the strings and the end
+    offset. Raises CodecError before reading any string if there are more than `count_max`."""
     lengths, position = _lengths(data, offset, count_max)
     strings: list[bytes | None] = []
     for length in lengths:
@@ -85,14 +85,15 @@ def decode_optional_list(
 
 
 def string_at(data: bytes, offset: int, place: int) -> tuple[bytes, int]:
-    """One string of a list that begins at `offset` and has none absent, and where the list ends."""
+    """Returns string number `place` of the list at `offset`, and the list's end offset. The list
+    must have no absent strings."""
     lengths, start = _lengths(data, offset)
     begin = start + sum(lengths[:place])
     return data[begin : begin + lengths[place]], start + sum(lengths)
 
 
 def length_at(data: bytes, offset: int, place: int) -> int:
-    """The length of one string of a list that begins at `offset`; ABSENT: it has none."""
+    """Returns the length of string number `place` of the list at `offset`, or ABSENT."""
     return int(_U32.unpack_from(data, offset + 4 + 4 * place)[0])
 
 
@@ -114,12 +115,12 @@ def _check_end(data: bytes, end: int) -> None:
 
 
 def encode_places(places: Sequence[int]) -> bytes:
-    """Numbers of 32 bits, one after another, as bytes."""
+    """Encodes unsigned 32-bit integers back to back, without a count."""
     return u32s(len(places)).pack(*places)
 
 
 def decode_places(data: bytes) -> tuple[int, ...]:
-    """The numbers in `data`; raises CodecError."""
+    """Decodes a sequence of unsigned 32-bit integers. Raises CodecError."""
     if len(data) % _U32.size:
         raise CodecError(f"{len(data)} bytes are no numbers of 32 bits")
     return u32s(len(data) // _U32.size).unpack(data)

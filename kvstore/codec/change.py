@@ -1,26 +1,26 @@
-"""Changes: writes that depend on what is there, or do more than to replace it.
+"""Changes: writes that are conditional, or that do more than replace a value.
 
 ```
 u8 action | u8 conditions and options
 u64 revision        with IF_REVISION
 u32 length | value  with IF_VALUE
-u64 lifetime ms     with LIFETIME
+u64 TTL ms          with TTL
 u16 length | name of the lock | u64 token    with FENCE
-operand             by action; the rest
+operand             the remaining bytes; depends on the action
 ```
 
-| action | operand | does |
+| action | operand | effect |
 | --- | --- | --- |
-| put | the value | replaces the value; without LIFETIME the key then does not expire |
+| put | the value | replaces the value; without TTL, the key no longer expires |
 | delete | empty | removes the key |
-| increment | i64 by, i64 initial | adds to the number, written in decimal digits; absent: initial |
-| append | u32 most bytes, bytes | adds to the end of the value; absent: an empty one |
-| touch | empty | gives the key a new lifetime; without LIFETIME it then does not expire |
+| increment | i64 by, i64 initial | adds to a decimal number; an absent key counts as `initial` |
+| append | u32 size limit, bytes | appends to the value; an absent key counts as empty |
+| touch | empty | sets a new TTL; without TTL, the key no longer expires |
 
-Increment and append leave the lifetime as it is unless there is LIFETIME.
+Increment and append keep the key's expiry unless the TTL option is set.
 
 ```
-answer    u8 status | i64 number | u8 has record | record
+response  u8 status | i64 number | u8 has record | record
 ```
 """
 
@@ -36,10 +36,10 @@ from kvstore.codec.byteslist import CodecError
 INTEGER_MIN: Final = -(1 << 63)
 INTEGER_MAX: Final = (1 << 63) - 1
 TTL_MS_MAX: Final = 100 * 366 * 24 * 3600 * 1000
-"""A hundred years: sums of a clock and a lifetime stay far from 64 bits."""
+"""A hundred years, so that a clock value plus a TTL stays far below 2^64."""
 
 _INTEGER_BYTES_MAX: Final = 20
-"""Digits and sign of a 64-bit number."""
+"""The maximum length of a 64-bit integer in decimal, including its sign."""
 _HEAD: Final = Struct("<BB")
 _U16: Final = Struct("<H")
 _U32: Final = Struct("<I")
@@ -50,7 +50,7 @@ _ANSWER: Final = Struct("<BqB")
 
 @unique
 class Action(IntEnum):
-    """The numbers stand in logs: never renumber."""
+    """What a change does to its key. The values are stored in logs: never renumber them."""
 
     PUT = 1
     DELETE = 2
@@ -60,7 +60,7 @@ class Action(IntEnum):
 
 
 class _Option(IntEnum):
-    """Bits. The operators of an IntFlag would take most of the time that decoding takes."""
+    """Option bits. Not an IntFlag, whose slow operators would dominate the decoding time."""
 
     IF_ABSENT = 1
     IF_REVISION = 2
@@ -75,47 +75,47 @@ _OPTIONS: Final = 63
 
 @unique
 class ChangeStatus(IntEnum):
-    """How a change ended. All but DONE have changed nothing."""
+    """The outcome of a change. Any status other than DONE means that nothing changed."""
 
     DONE = 0
-    """`number`: of an increment, the sum; of an append, the length."""
+    """`number` is the new value after an increment, or the new length after an append."""
     CONDITION_FAILED = 1
-    """`number`: the revision that the key has, 0 where it is absent."""
+    """`number` is the key's current revision, or 0 if the key is absent."""
     NOT_A_NUMBER = 2
-    """An increment of what is not a decimal number of 64 bits."""
+    """The value to increment is not a decimal 64-bit integer."""
     OVERFLOW = 3
-    """`number`: what is there, to which the increment cannot be added."""
+    """The increment would overflow. `number` is the current value."""
     FENCED = 4
-    """`number`: the token of a later holder of the lock that was seen here."""
+    """The partition has seen a later holder of the lock. `number` is that holder's token."""
     TOO_LARGE = 5
-    """`number`: the bytes that the value would have had."""
+    """The value would exceed the size limit. `number` is the size that it would have had."""
     ABSENT = 6
-    """A touch or delete of a key that is not there."""
+    """The key to touch or delete does not exist."""
     BUSY = 7
-    """The command rewrites or returns more than one may; in a smaller one it can be done."""
+    """The command exceeded its budget of bytes to rewrite or return. Retry in a smaller command."""
     HELD = 8
-    """A transaction over several partitions holds the key; it will soon be over."""
+    """The key is briefly locked by an intent of a cross-partition transaction."""
 
 
 @dataclass(frozen=True, slots=True)
 class Fence:
-    """Proof that the writer holds a lock, as far as the partition written to can tell."""
+    """A fencing token: evidence that the writer holds a lock, checked by the target partition."""
 
     lock: bytes
     """The lock's name."""
     token: int
-    """Larger for each later holder; from 1."""
+    """Starts at 1, and is larger for each later holder."""
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Change:
-    """One change; see the module."""
+    """A put, delete, increment, append or touch of one key, with optional conditions and TTL."""
 
     action: Action
     operand: bytes = b""
     if_absent: bool = False
     if_revision: int | None = None
-    """The revision that the key must have; 0: it must be absent."""
+    """The revision that the key must have, or 0 if the key must be absent."""
     if_value: bytes | None = None
     ttl_ms: int | None = None
     returns_previous: bool = False
@@ -144,12 +144,12 @@ class Change:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class ChangeAnswer:
-    """The answer to a change."""
+    """The result of a change. The meaning of `number` depends on `status`."""
 
     status: ChangeStatus
     number: int = 0
     record: bytes | None = None
-    """The record before the change, where the client asked for it (codec/record.py)."""
+    """The previous record (codec/record.py), if the client asked for it."""
 
     def __init__(
         self,
@@ -167,7 +167,7 @@ _ABSENT: Final = ChangeAnswer(ChangeStatus.ABSENT)
 
 
 def encode_change(change: Change) -> bytes:
-    """`change` as the argument of an operation."""
+    """Encodes `change` as the argument of a CHANGE operation."""
     options = 0
     parts: list[bytes] = []
     if change.if_absent:
@@ -191,12 +191,12 @@ def encode_change(change: Change) -> bytes:
 
 
 def needs_clock(argument: bytes) -> bool:
-    """Whether the change in `argument`, which decodes, begins a lifetime."""
+    """Returns whether the valid encoded change in `argument` sets a TTL."""
     return bool(argument[1] & _Option.TTL)
 
 
 def decode_change(data: bytes) -> Change:
-    """The change in `data`; raises CodecError where it does not follow the format."""
+    """Decodes a change. Raises CodecError if `data` is malformed."""
     try:
         return _decode(data)
     except (error, ValueError) as problem:
@@ -262,29 +262,31 @@ def _check_operand(action: Action, operand: bytes) -> None:
 
 
 def increment_operand(by: int, initial: int) -> bytes:
-    """The operand of an increment; both are 64-bit signed numbers."""
+    """Encodes the operand of an increment. Both arguments are signed 64-bit integers."""
     return _INCREMENT.pack(by, initial)
 
 
 def increment_of(operand: bytes) -> tuple[int, int]:
-    """By how much, and what an absent key counts as."""
+    """Decodes an increment's operand into the amount and the initial value of an absent key."""
     by, initial = _INCREMENT.unpack(operand)
     return by, initial
 
 
 def append_operand(value_bytes_max: int, suffix: bytes) -> bytes:
-    """The operand of an append that may make a value of so many bytes at most."""
+    """Encodes the operand of an append whose result may have at most `value_bytes_max` bytes."""
     return _U32.pack(value_bytes_max) + suffix
 
 
 def append_of(operand: bytes) -> tuple[int, bytes]:
-    """The most bytes that the value may have then, and what to append."""
+    """Decodes an append's operand into the size limit of the result and the suffix."""
     return _U32.unpack_from(operand)[0], operand[_U32.size :]
 
 
 def changed_value(change: Change, value: bytes | None) -> tuple[ChangeAnswer, bytes | None]:
-    """The answer to `change`, whose conditions hold, and what it makes of `value`; None: there is
-    no such key. A change that is refused leaves it as it is."""
+    """Returns the result of `change` and the new value, assuming that its conditions hold.
+
+    A value of None means that the key is absent. A refused change returns `value` unchanged.
+    """
     if change.action is Action.PUT:
         return _DONE, change.operand
     if change.action is Action.INCREMENT:
@@ -309,7 +311,7 @@ def _sum(by: int, initial: int, value: bytes | None) -> tuple[ChangeAnswer, byte
 
 
 def _integer_in(value: bytes) -> int | None:
-    """The number that `value` has in decimal digits; None where it has none of 64 bits."""
+    """Parses `value` as a decimal 64-bit integer. Returns None if it is not one."""
     digits = value[1:] if value[:1] == b"-" else value
     if len(value) > _INTEGER_BYTES_MAX or not digits.isdigit():
         return None
@@ -318,14 +320,14 @@ def _integer_in(value: bytes) -> int | None:
 
 
 def encode_answer(answer: ChangeAnswer) -> bytes:
-    """`answer` as the extra of a result (codec/results.py)."""
+    """Encodes `answer` as the extra of a result (codec/results.py)."""
     record = answer.record
     head = _ANSWER.pack(answer.status, answer.number, record is not None)
     return head if record is None else head + record
 
 
 def decode_answer(data: bytes) -> ChangeAnswer:
-    """The answer in `data`; raises CodecError."""
+    """Decodes the result of a change. Raises CodecError."""
     try:
         number, value, has_record = _ANSWER.unpack_from(data)
         status = ChangeStatus(number)

@@ -1,23 +1,22 @@
 """Commands: the writes to one partition that become one log entry (docs/format-command.md).
 
 ```
-u8 format = 3 | u8 flags: 1 = timed, 2 = knows holds | u16 rules | u32 n
+u8 format = 3 | u8 flags: 1 = timed, 2 = knows intents | u16 rules | u32 n
 16 bytes client id | u64 sequence | u64 lowest | u64 opened after     zero: no session
 u64 clock ms                                                          zero until it is proposed
 n × u8 operation kind
 list of n keys | list of n arguments                                  (codec/byteslist.py)
 ```
 
-The client encodes a command once; leader and followers store and forward it undecoded, and each
-replica decodes it when it applies it. A leader adds the time, to those that ask for it (`timed`): a
-lifetime begins at the moment that stands in the log, the same on every replica. Format 2 is a mark
-(codec/scrub.py).
+The client encodes a command once. Leader and followers store and forward it without decoding it,
+and each replica decodes it to apply it. The leader adds the time to *timed* commands, so that a TTL
+starts at the same logged moment on every replica. Format 2 is a scrub mark (codec/scrub.py).
 
 From feature level 2 on, the leader also adds the version of the *rules* by which replicas apply the
 command. So an entry keeps its meaning when a release corrects the state machine.
 
-A client that *knows holds* sends an operation again if a transaction held its key. For any other
-client, the partition refuses the whole command as if it had come too early.
+A client that *knows intents* retries an operation whose key was locked by a transaction. For any
+other client, the partition refuses the whole command as if it had arrived too early.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ from kvstore.codec.byteslist import ABSENT, CodecError, decode_list, encode_list
 
 COMMAND_FORMAT: Final = 3
 RULES: Final = 1
-"""The newest rules of apply. 0 are those of release 0.2.0; docs/format-command.md lists both."""
+"""The latest version of the apply rules. Release 0.2.0 has version 0 (docs/format-command.md)."""
 CLIENT_ID_BYTES: Final = 16
 _TIMED: Final = 1
 _KNOWS_INTENTS: Final = 2
@@ -45,38 +44,38 @@ _CLOCK: Final = Struct("<Q")
 _CLOCK_AT: Final = _HEADER.size - _CLOCK.size
 _NO_CLIENT: Final = bytes(CLIENT_ID_BYTES)
 BODY_AT: Final = _HEADER.size
-"""Where the operations of a command begin."""
+"""The offset at which a command's operations begin."""
 
 
 @unique
 class OperationKind(IntEnum):
-    """The kinds of operations on a key. The numbers stand in logs: never renumber."""
+    """The kinds of operations in a command. The values are stored in logs: never renumber them."""
 
     PUT = 1
-    """argument: the value, as it is."""
+    """argument: the raw value."""
     DELETE = 2
     """argument: empty."""
     CHANGE = 3
     """argument: a change with its conditions (codec/change.py)."""
     TRANSACTION = 4
-    """argument: comparisons and operations (codec/transaction.py); its key is one of theirs."""
+    """argument: comparisons and operations (codec/transaction.py). The key is any of their keys."""
     GET = 5
     """argument: empty. Inside transactions only."""
     EXPIRE = 6
-    """argument: u64 expiry ms. Removes the key if it expires then. Leaders only."""
+    """argument: u64 expiry ms. Removes the key if it still has that expiry. Leaders only."""
     HISTORY = 7
-    """argument: what the partition is to keep for the change stream (codec/history.py); the key is
-    empty. Stands alone in its command. Leaders only."""
+    """argument: what history the partition keeps for watches (codec/history.py); the key is empty.
+    Must be the only operation of its command. Leaders only."""
     PREPARE = 8
-    """This and the next four are the steps of a transaction over several partitions
-    (codec/steps.py). The key is any one of the partition."""
+    """This and the next four are the steps of a cross-partition transaction (codec/steps.py). The
+    key is any key of the partition."""
     COMMIT = 9
     RESOLVE = 10
     ABORT = 11
     FORGET = 12
     YIELD = 13
-    """argument: a key or the name of a lock. Takes the place of a prepare that has to yield to a
-    waiting write, and is answered as if that key were held. Leaders only, from rules 1 on."""
+    """argument: a key or the name of a lock. Replaces a prepare that has to yield to a waiting
+    write, and gets the same response as if that key were held. Leaders only, from rules 1 on."""
     DROP_RESULTS = 14
     """argument: u64 index; the key is empty. Drops the large results of the sessions that have not
     written after that entry (storage/state/sessions.py). Leaders only, from rules 1 on."""
@@ -88,7 +87,7 @@ class OperationKind(IntEnum):
 CLIENT_KINDS: Final = bytes(
     (OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE, OperationKind.TRANSACTION)
 )
-"""Operations that a client may ask for."""
+"""The operations that a client may request."""
 STEP_KINDS: Final = bytes(
     (
         OperationKind.PREPARE,
@@ -98,34 +97,34 @@ STEP_KINDS: Final = bytes(
         OperationKind.FORGET,
     )
 )
-"""The steps of a transaction over several partitions."""
+"""The steps of a cross-partition transaction."""
 TIMED_STEPS: Final = frozenset((OperationKind.PREPARE, OperationKind.COMMIT))
-"""Those that always need to know the time."""
+"""The steps that always need the leader's clock."""
 SIMPLE_KINDS: Final = bytes((OperationKind.PUT, OperationKind.DELETE))
-"""Operations of clients that do not depend on the value that is there."""
+"""The client operations that do not depend on the current value."""
 HEAD_KINDS: Final = SIMPLE_KINDS + bytes((OperationKind.EXPIRE,))
-"""Operations that need only the head of the record that they replace."""
+"""The operations that need only the header of the record that they replace."""
 _BLIND_KINDS: Final = bytes((OperationKind.PUT,))
 _LEADER_KINDS: Final = bytes(
     (OperationKind.EXPIRE, OperationKind.YIELD, OperationKind.DROP_RESULTS, OperationKind.POSTPONE)
 )
 _KINDS: Final = CLIENT_KINDS + STEP_KINDS + _LEADER_KINDS
 ORDER: Final = bytes((OperationKind.HISTORY,))
-"""The kinds of a command about the history."""
+"""The `kinds` of a HISTORY command."""
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class RequestId:
-    """Identifies a command, so that it applies once though it is sent again (exactly-once.md)."""
+    """Identifies a command, so that it is applied once even if resent (docs/exactly-once.md)."""
 
     client: bytes
-    """CLIENT_ID_BYTES of chance, not all zero."""
+    """The client's id: CLIENT_ID_BYTES random bytes, not all zero."""
     sequence: int
-    """The command's number among those of this client to this partition, from 1."""
+    """The command's number among this client's commands to this partition, starting at 1."""
     lowest: int
     """The lowest sequence whose result the client may still ask for; at most `sequence`."""
     opened_after: int
-    """An index that the partition had applied before the client's first command to it was made."""
+    """An index that the partition had applied before the client built its first command for it."""
 
     def __init__(self, client: bytes, sequence: int, lowest: int, opened_after: int) -> None:
         self.client = client
@@ -136,7 +135,7 @@ class RequestId:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Command:
-    """Parallel lists, in order: operation i does `kinds[i]` to `keys[i]` with `arguments[i]`."""
+    """A decoded command. Operation i applies `kinds[i]` to `keys[i]` with `arguments[i]`."""
 
     kinds: bytes
     keys: list[bytes]
@@ -144,9 +143,9 @@ class Command:
     stamp: RequestId | None = None
     is_timed: bool = False
     clock_ms: int = 0
-    """The partition's clock when its leader proposed the command; 0: not timed."""
+    """The partition's clock when its leader proposed the command, or 0 if it is not timed."""
     knows_intents: bool = False
-    """The client sends an operation again whose key was held."""
+    """Whether the client retries operations whose keys were locked by an intent."""
     rules: int = 0
     """The version of the rules by which replicas apply the command."""
 
@@ -180,8 +179,11 @@ def encode_command(
     timed: bool = False,
     knows_intents: bool = False,
 ) -> bytes:
-    """A command as bytes; the three are parallel. `timed`: one of the operations needs to know the
-    time. Nodes of feature level 0 cannot read a command that `knows_intents`."""
+    """Encodes a command from the parallel sequences `kinds`, `keys` and `arguments`.
+
+    `stamp` is the request id. Set `timed` if any operation needs the leader's clock. Nodes of
+    feature level 0 cannot read a command with `knows_intents`.
+    """
     flags = _TIMED * timed | _KNOWS_INTENTS * knows_intents
     if stamp is None:
         header = _HEADER.pack(COMMAND_FORMAT, flags, 0, len(kinds), _NO_CLIENT, 0, 0, 0, 0)
@@ -201,37 +203,37 @@ def encode_command(
 
 
 def is_timed(command: bytes) -> bool:
-    """Whether the leader has to say what time it is when it proposes `command`."""
+    """Returns whether the leader must add its clock to `command` when proposing it."""
     return (
         len(command) >= _HEADER.size and command[0] == COMMAND_FORMAT and bool(command[1] & _TIMED)
     )
 
 
 def looks_at_keys(command: bytes) -> bool:
-    """Whether what `command`, which decodes, does or answers depends on what is under its keys."""
+    """Returns whether the effect or result of the valid `command` depends on its keys' contents."""
     (count,) = _COUNT.unpack_from(command, _COUNT_AT)
     return bool(command[_HEADER.size : _HEADER.size + count].translate(None, _BLIND_KINDS))
 
 
 def with_clock(command: bytes, clock_ms: int) -> bytes:
-    """A timed command, as it is proposed at `clock_ms` of its partition."""
+    """Returns the timed `command` with the partition's clock set to `clock_ms`."""
     return command[:_CLOCK_AT] + _CLOCK.pack(clock_ms) + command[_HEADER.size :]
 
 
 def with_rules(command: bytes) -> bytes:
-    """`command`, marked with RULES. Nodes below feature level 2 cannot read the result."""
+    """Returns `command` marked with RULES. Nodes below feature level 2 cannot read the result."""
     return command[:_RULES_AT] + _RULES.pack(RULES) + command[_COUNT_AT:]
 
 
 def with_operations(command: bytes, changed: Command) -> bytes:
-    """The header of `command` with the operations of `changed`, which has as many."""
+    """Returns `command` with its operations replaced by the equally many of `changed`."""
     lists = encode_list(changed.keys), encode_list(changed.arguments)
     return b"".join((command[:BODY_AT], changed.kinds, *lists))
 
 
 def decode_command(data: bytes, operations_max: int = ABSENT) -> Command:
-    """The command in `data`; raises CodecError where it does not follow the format, or has more
-    than `operations_max` operations."""
+    """Decodes a command. Raises CodecError if `data` is malformed or has more than `operations_max`
+    operations."""
     if len(data) < _HEADER.size:
         raise CodecError(f"a command of {len(data)} bytes is shorter than its header")
     command_format, flags, rules, count, client, sequence, lowest, opened_after, clock_ms = (

@@ -10,10 +10,10 @@ from kvstore.codec.steps import transaction_in
 
 
 def only_deletes(command: bytes) -> bool:
-    """Whether every write in `command`, which is valid, is a delete, with or without conditions.
+    """Returns whether every write in the valid `command` is a delete, conditional or not.
 
-    The steps that end a prepared transaction count as deletes: its values are on disk already, and
-    its keys cannot be deleted while it holds them.
+    The steps that end a prepared transaction count as deletes: its values are already on disk, and
+    its keys cannot be deleted while its intents lock them.
     """
     decoded = decode_command(command)
     return _only_deletes(decoded.kinds, decoded.arguments)

@@ -1,4 +1,4 @@
-"""Some of the events of a log entry, encoded like all of them."""
+"""Encodes a subset of a log entry's events, in the format of codec/events.py."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from kvstore.codec.events import Events, TransactionEvents, encode_events
 
 
 def encode_some(events: Events, places: Sequence[int], *, keys_only: bool, previous: bool) -> bytes:
-    """The events at `places`, which rise. `keys_only`: without values. `previous`: with the records
-    that they replaced, where these were kept."""
+    """Encodes the events at the ascending indexes `places`. `keys_only` omits the values.
+    `previous` includes the replaced records, if they were kept."""
     replaced = events.previous if previous else None
     return encode_events(
         Events(
@@ -27,7 +27,7 @@ def encode_some(events: Events, places: Sequence[int], *, keys_only: bool, previ
 def _transactions(
     transactions: Sequence[TransactionEvents], places: Sequence[int]
 ) -> list[TransactionEvents]:
-    """Those that still have events, which follow one another as before."""
+    """Returns the transactions that have events among `places`, renumbered for that subset."""
     left: list[TransactionEvents] = []
     for each in transactions:
         first = bisect_left(places, each.first)

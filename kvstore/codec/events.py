@@ -1,4 +1,4 @@
-"""Events: what the writes of one log entry changed, as the history keeps it and watchers get it.
+"""Events: the changes made by one log entry, as stored in the history and sent to watchers.
 
 ```
 u8 format = 1 | u8 flags: 1 = previous, 2 = transactions | u16 reserved = 0
@@ -9,11 +9,11 @@ with previous:      list of n records that were replaced, absent where there was
 with transactions:  u32 m | m × (u32 first | u32 events | u32 writes) | list of m ids
 ```
 
-Behind the revisions stands what a command has behind its header (codec/command.py). So a command of
-puts and deletes is kept as it came, without encoding it anew.
+The part after the revisions has the same layout as a command's body (codec/command.py), so a
+command of puts and deletes is stored without re-encoding.
 
-Events of one transaction follow one another: `events` of them from the place `first` on. `writes`
-is how many the whole transaction made, in all partitions.
+The events of one transaction are contiguous: `events` of them, starting at index `first`. `writes`
+is the number of writes of the whole transaction, across all partitions.
 """
 
 from __future__ import annotations
@@ -45,39 +45,39 @@ _SIMPLE_HEAD: Final = _HEAD.pack(EVENTS_FORMAT, 0, 0)
 
 @dataclass(frozen=True, slots=True)
 class TransactionEvents:
-    """The events of one transaction among those of an entry."""
+    """Locates the events of one transaction among the events of an entry."""
 
     first: int
-    """The place of its first event."""
+    """The index of the transaction's first event."""
     events: int
     writes: int
-    """Of the whole transaction, in all partitions."""
+    """The number of writes of the whole transaction, across all partitions."""
     id: bytes
-    """Unique in the cluster."""
+    """The transaction's id, unique in the cluster."""
 
 
 @dataclass(slots=True)
 class Events:
-    """Parallel lists, in order of revision."""
+    """The decoded events of one log entry, as parallel lists in revision order."""
 
     revisions: Sequence[int]
-    """0: that operation changed nothing, and is no event."""
+    """The revision of each event. 0 marks an operation that changed nothing and is not an event."""
     kinds: bytes
     keys: list[bytes]
     arguments: list[bytes]
     previous: list[bytes | None] | None = None
-    """The records that were replaced; None: they were not kept."""
+    """The replaced records, or None if they were not kept."""
     transactions: list[TransactionEvents] = field(default_factory=list)
 
 
 def events_of_command(revisions: bytes, command_body: bytes) -> bytes:
-    """The events of a command of puts, deletes and ends of keys. `revisions` are encoded, with
-    their count before them; `command_body` is what follows the command's header."""
+    """Builds the encoded events of a command of puts, deletes and expirations. `revisions` is
+    already encoded, with its count first; `command_body` is what follows the command's header."""
     return _SIMPLE_HEAD + revisions + command_body
 
 
 def encode_events(events: Events) -> bytes:
-    """`events` as bytes."""
+    """Encodes `events` for the history or for a watcher."""
     has_previous, has_transactions = events.previous is not None, bool(events.transactions)
     flags = _PREVIOUS * has_previous | _TRANSACTIONS * has_transactions
     count = len(events.revisions)
@@ -99,7 +99,7 @@ def encode_events(events: Events) -> bytes:
 
 
 def decode_events(data: bytes) -> Events:
-    """The events in `data`; raises CodecError where it does not follow the format."""
+    """Decodes the events of one entry. Raises CodecError if `data` is malformed."""
     try:
         number, flags, reserved = _HEAD.unpack_from(data)
         if number != EVENTS_FORMAT or flags & ~(_PREVIOUS | _TRANSACTIONS) or reserved:

@@ -1,4 +1,4 @@
-"""What a partition keeps for the change stream: the order of a leader, and the head of the history.
+"""Formats that control a partition's watch history: the leader's order, and the history's head.
 
 ```
 order    u8 format = 1 | u8 flags: 1 = keeps, 2 = previous | u64 trim through
@@ -6,9 +6,9 @@ head     u8 format = 1 | u8 flags: 2 = previous | u32 n | n × point
 point    u64 clock ms | u64 revision | u64 bytes
 ```
 
-The order is the argument of an operation HISTORY. The head stands in the engine. Its n *points* are
-places in the history, one at least, in order. The first is where the history begins: the events of
-later revisions are kept. The clock is that of the partition (storage/state/expiry.py).
+An *order* is the argument of a HISTORY operation. The *head* is stored in the engine, and lists one
+or more *points* of the history in order. The history starts at the first point: the events of later
+revisions are kept. The clock is the partition's clock (storage/state/expiry.py).
 """
 
 from __future__ import annotations
@@ -29,49 +29,49 @@ _POINT: Final = Struct("<QQQ")
 
 @dataclass(frozen=True, slots=True)
 class HistoryOrder:
-    """What a partition is to keep from now on."""
+    """A leader's instruction on what history a partition keeps from now on."""
 
     keeps: bool
-    """False: nothing, and what there is goes."""
+    """If False, the partition keeps no history and deletes what it has."""
     trim_through: int = 0
-    """The revision of the point with which the history is to begin; 0: as before."""
+    """The revision of the point at which the history should start, or 0 to trim nothing."""
     previous: bool = False
-    """Whether events have the records that they replaced."""
+    """Whether events include the records that they replaced."""
 
 
 @dataclass(frozen=True, slots=True)
 class HistoryPoint:
-    """A place in the history, noted when an order was applied."""
+    """A position in the history, recorded when an order was applied."""
 
     clock_ms: int
     revision: int
-    """The last one then."""
+    """The partition's latest revision at that time."""
     bytes: int
-    """Of all events that the partition had ever kept then, without a break."""
+    """The total size of all events recorded by then, since the history was last turned on."""
 
 
 @dataclass(frozen=True, slots=True)
 class HistoryHead:
-    """What a partition keeps."""
+    """The stored description of the history that a partition keeps."""
 
     points: tuple[HistoryPoint, ...]
     previous: bool = False
-    """Whether new events have the records that they replace."""
+    """Whether new events include the records that they replace."""
 
     @property
     def since(self) -> int:
-        """The events of later revisions are kept."""
+        """The revision after which events are kept."""
         return self.points[0].revision
 
 
 def encode_order(order: HistoryOrder) -> bytes:
-    """`order` as the argument of an operation."""
+    """Encodes `order` as the argument of a HISTORY operation."""
     flags = _KEEPS * order.keeps | _PREVIOUS * order.previous
     return _ORDER.pack(HISTORY_FORMAT, flags, order.trim_through)
 
 
 def decode_order(data: bytes) -> HistoryOrder:
-    """The order in `data`; raises CodecError."""
+    """Decodes the argument of a HISTORY operation. Raises CodecError."""
     try:
         number, flags, trim_through = _ORDER.unpack(data)
     except error as problem:
@@ -82,13 +82,13 @@ def decode_order(data: bytes) -> HistoryOrder:
 
 
 def encode_head(head: HistoryHead) -> bytes:
-    """`head` as it is stored."""
+    """Encodes `head` for storage in the engine."""
     start = _HEAD.pack(HISTORY_FORMAT, _PREVIOUS * head.previous, len(head.points))
     return start + b"".join(_POINT.pack(p.clock_ms, p.revision, p.bytes) for p in head.points)
 
 
 def decode_head(data: bytes) -> HistoryHead:
-    """The head in `data`; raises CodecError."""
+    """Decodes a stored history head. Raises CodecError."""
     try:
         number, flags, count = _HEAD.unpack_from(data)
         is_known = number == HISTORY_FORMAT and not flags & ~_PREVIOUS

@@ -1,7 +1,7 @@
-"""The messages between hosts, beside those between their Raft cores (proto/cluster/v1/peer.proto).
+"""The messages that hosts exchange in addition to Raft's own (proto/cluster/v1/peer.proto).
 
-Their senders and receivers are members of a group, as in Raft's own messages. Messages about
-nodes go between members of the meta group.
+Senders and receivers are members of a group, as in Raft messages. Messages that concern whole nodes
+are addressed between members of the meta group.
 
 These messages are not frozen dataclasses, for the reason given in cluster/raft/messages.py.
 """
@@ -19,81 +19,81 @@ from kvstore.cluster.scrub import Outcome
 
 @dataclass(slots=True)
 class UnfitToLead:
-    """The sender should not lead for now: its disk has little room, or does not answer.
+    """Announces that the sender should not lead for now, because its disk is nearly full or stuck.
 
-    A node repeats it while that is so. A hint: it may be lost, ends by itself when it is not heard
-    any more, and does no harm if nobody heeds it.
+    The node repeats the message while the condition lasts. It is only a hint: it may be lost or
+    ignored without harm, and expires automatically when it is no longer repeated.
     """
 
     sender: MemberId
     to: MemberId
     takes_entries: bool
-    """Whether it can store what it is sent."""
+    """Whether the sender can still store entries."""
 
 
-# Leadership: does the sender still lead? A read needs to know that of its group alone (ReadIndex,
-# dissertation 6.4). But a node that leads many groups has reads of many in each round, and a
-# heartbeat for each group would cost more than the reads. So one question covers all groups.
+# Leadership checks. A read needs the leadership of its own group confirmed (ReadIndex, dissertation
+# 6.4). But a node that leads many groups has reads for many of them in each round, and a heartbeat
+# per group would cost more than the reads. So one request covers all groups.
 
 ROW: Final = 4
-"""Numbers of a group: its id, the term, the round of reads (cluster/raft/reads.py), and what is
-committed and known to be persisted at the receiver."""
+"""The number of integers per group in a leadership check: group id, term, read round
+(cluster/raft/reads.py), and the commit index, capped at what the receiver has persisted."""
 
 
 @dataclass(slots=True)
 class LeadershipRequest:
-    """Does the receiver follow the sender, in each of these groups and terms?"""
+    """Asks whether the receiver follows the sender in each of the listed groups and terms."""
 
     sender: MemberId
     to: MemberId
     numbers: list[int]
-    """ROW of each group, one group after another."""
+    """ROW integers for each group, concatenated."""
     stays: dict[int, tuple[MemberId, MemberId]] = field(default_factory=dict)
-    """Sender and receiver in the groups that one of them came to by a move, by the place of the
-    group's row in `numbers`. In the others they have the same ids as in the meta group."""
+    """The member ids of sender and receiver, by row position in `numbers`, for groups in which
+    either has a nonzero member epoch (`stay`). Elsewhere their ids are those of the meta group."""
 
 
 @dataclass(slots=True)
 class LeadershipResponse:
-    """The rows of a LeadershipRequest for which the answer is yes, and no others."""
+    """Repeats exactly those rows of a LeadershipRequest that the sender confirms."""
 
     sender: MemberId
     to: MemberId
     numbers: list[int]
     stays: dict[int, tuple[MemberId, MemberId]] = field(default_factory=dict)
-    """As in the question; the sender is the one that was asked."""
+    """The member ids for rows with a nonzero member epoch. The sender is the responding member."""
 
 
-# Points: how old may the state of a follower be? The follower notes by its own clock when it asks.
-# The leader makes sure, after the question came, that it still leads, and answers with an index
-# that covers whatever was committed by then. A replica that has applied so much lacks nothing that
-# was committed before it asked (docs/consistency.md).
+# Read indexes bound the staleness of a follower. The follower notes the time of its request on its
+# own clock. After receiving the request, the leader confirms its leadership and responds with an
+# index that covers everything committed by then. Once the follower has applied that index, it has
+# everything that was committed before it asked (docs/consistency.md).
 
 
 @dataclass(slots=True)
 class ReadIndexRequest:
-    """A replica asks the leader how much is committed now."""
+    """A replica's request to the leader for a read index."""
 
     sender: MemberId
     to: MemberId
     number: int
-    """The question's number: 64 bits that the sender has never used before, in any run."""
+    """A 64-bit request number that the sender has never used before, even across restarts."""
 
 
 @dataclass(slots=True)
 class ReadIndexResponse:
-    """The answer to a ReadIndexRequest, whose number it repeats."""
+    """The response to a ReadIndexRequest, which repeats the request's number."""
 
     sender: MemberId
     to: MemberId
     number: int
     index: Index | None
-    """None: the sender does not lead, or cannot find out in time whether it does."""
+    """The read index, or None if the sender does not lead or cannot confirm that in time."""
 
 
 @dataclass(slots=True)
 class StateChunk:
-    """A piece of the applied state that `snapshot` describes (codec/state_transfer.py)."""
+    """One chunk of the snapshot that `snapshot` describes (codec/state_transfer.py)."""
 
     sender: MemberId
     to: MemberId
@@ -101,7 +101,7 @@ class StateChunk:
     """The term in which the sender leads."""
     snapshot: SnapshotMeta
     stream: int
-    """Tells one attempt from all others."""
+    """Distinguishes this transfer attempt from all others."""
     sequence: int
     """The chunk's number in its stream, from 0."""
     data: bytes
@@ -112,31 +112,31 @@ class StateChunk:
 
     @property
     def request(self) -> SnapshotRequest:
-        """The request that the receiver's core gets once the whole stream is there."""
+        """The request that is passed to the receiver's core once the whole stream has arrived."""
         return SnapshotRequest(self.sender, self.to, self.term, self.snapshot)
 
 
 @dataclass(slots=True)
 class StateAck:
-    """Answers each StateChunk."""
+    """The acknowledgement of a StateChunk."""
 
     sender: MemberId
     to: MemberId
     stream: int
     expected: int
-    """All chunks below it have arrived."""
+    """The next sequence number expected. All earlier chunks have arrived."""
     refused: bool = False
-    """The receiver does not want the stream, or no longer."""
+    """Whether the receiver rejects or abandons the stream."""
 
     @property
     def term(self) -> Term:
-        """It claims none."""
+        """Always 0, since an acknowledgement carries no term."""
         return Term(0)
 
 
 @dataclass(slots=True)
 class ScrubHash:
-    """A replica tells the leader what it has read as of a mark; again until it is answered."""
+    """Reports a replica's state hash at a scrub mark to the leader. Resent until answered."""
 
     sender: MemberId
     to: MemberId
@@ -145,12 +145,12 @@ class ScrubHash:
     index: Index
     """The index of the mark, as of which the state was read."""
     hash: int | None
-    """None: the state could not be read."""
+    """The hash, or None if the state could not be read."""
 
 
 @dataclass(slots=True)
 class ScrubReply:
-    """The leader's answer to a ScrubHash, and what came of the comparison."""
+    """The leader's response to a ScrubHash, with the outcome of the comparison."""
 
     sender: MemberId
     to: MemberId
@@ -158,22 +158,22 @@ class ScrubReply:
     index: Index
     outcome: Outcome
     hash: int | None
-    """The hash of the right state, as a majority has it; None: there is none, or not yet."""
+    """The hash of the majority's state, or None if there is none or it is not known yet."""
     is_named: bool
-    """Whether the receiver is one of those that the outcome names."""
+    """Whether the receiver is among the members that the verdict names (`Verdict.named`)."""
 
 
 @dataclass(slots=True)
 class TracedEntry:
-    """The receiver is to tell under `span` when its disk has an entry (replica/traces.py). A hint:
-    nodes that follow nothing pass over it."""
+    """Asks the receiver to report under `span` when it has persisted an entry (replica/traces.py).
+    Only a hint: nodes that do not trace ignore it."""
 
     sender: MemberId
     to: MemberId
     index: Index
     term: Term
     span: bytes
-    """The id of the trace, 16 bytes, and that of the span, 8 bytes."""
+    """The 16-byte trace id, followed by the 8-byte span id."""
 
 
 HostMessage = (

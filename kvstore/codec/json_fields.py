@@ -1,7 +1,6 @@
-"""JSON whose every field is expected: what is missing, unknown, repeated or of another type is an
-error that names it.
+"""Strict JSON: a missing, unknown, duplicate or mistyped field raises an error that names it.
 
-One value has one encoding: sorted keys, no spaces, ASCII.
+The encoding is canonical: sorted keys, no spaces, ASCII.
 """
 
 from __future__ import annotations
@@ -15,14 +14,14 @@ _INTEGERS: Final = frozenset({int})
 
 
 def dump_json(fields: dict[str, object]) -> bytes:
-    """`fields` as bytes."""
+    """Returns the canonical JSON encoding of `fields`."""
     return json.dumps(fields, sort_keys=True, separators=(",", ":"), allow_nan=False).encode()
 
 
 def load_json(data: bytes) -> object:
-    """The value in `data`; raises CodecError where that is no such JSON."""
+    """Parses ASCII JSON. Raises CodecError if `data` is invalid or has duplicate fields."""
     try:
-        # Decoded here, for json.loads would guess at UTF-16 and UTF-32.
+        # Decode explicitly, because json.loads would also accept UTF-16 and UTF-32.
         return json.loads(data.decode("ascii"), object_pairs_hook=_unrepeated)
     except CodecError:
         raise
@@ -40,7 +39,10 @@ def _unrepeated(pairs: list[tuple[str, object]]) -> dict[str, object]:
 
 
 class JsonFields:
-    """A JSON object that is taken apart field by field, and must be empty in the end."""
+    """Consumes a JSON object field by field. `end` checks that no field is left.
+
+    The accessors raise CodecError if their field is missing or has another type.
+    """
 
     __slots__ = ("_left", "path")
 
@@ -51,44 +53,44 @@ class JsonFields:
         self._left: dict[str, object] = dict(value)
 
     def has(self, name: str) -> bool:
-        """Whether a field is there, and was not taken yet."""
+        """Returns whether the field exists and has not been consumed yet."""
         return name in self._left
 
     def number(self, name: str) -> int:
-        """A whole number."""
+        """Consumes an integer field."""
         return _number(f"{self.path}.{name}", self._take(name))
 
     def flag(self, name: str) -> bool:
-        """True or false."""
+        """Consumes a boolean field."""
         value = self._take(name)
         if not isinstance(value, bool):
             raise CodecError(f"{self.path}.{name} must be true or false, not {_kind_of(value)}")
         return value
 
     def text(self, name: str) -> str:
-        """A text."""
+        """Consumes a string field."""
         value = self._take(name)
         if not isinstance(value, str):
             raise CodecError(f"{self.path}.{name} must be text, not {_kind_of(value)}")
         return value
 
     def nested(self, name: str) -> JsonFields:
-        """An object."""
+        """Consumes an object field."""
         return JsonFields(f"{self.path}.{name}", self._take(name))
 
     def nested_list(self, name: str) -> list[JsonFields]:
-        """A list of objects."""
+        """Consumes a field that is a list of objects."""
         return [JsonFields(path, value) for path, value in self._list(name)]
 
     def numbers(self, name: str) -> list[int]:
-        """A list of whole numbers."""
+        """Consumes a field that is a list of integers."""
         value = self._left.get(name)
         if type(value) is list and _INTEGERS.issuperset(map(type, value)):
             return self._left.pop(name)  # type: ignore[return-value]
         return [_number(path, item) for path, item in self._list(name)]
 
     def texts(self, name: str) -> list[str]:
-        """A list of texts."""
+        """Consumes a field that is a list of strings."""
         found: list[str] = []
         for path, item in self._list(name):
             if not isinstance(item, str):
@@ -97,7 +99,7 @@ class JsonFields:
         return found
 
     def end(self) -> None:
-        """Raises CodecError when fields are left that nobody asked for."""
+        """Raises CodecError if any field has not been consumed."""
         for name in self._left:
             raise CodecError(f"{self.path}.{name} is not known here")
 

@@ -1,4 +1,4 @@
-"""The limits of keys, values and batches: one place that says them and checks them."""
+"""Defines and checks the size limits of keys, values and batches."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ VALUE_BYTES_MAX_CEILING: Final = 16 << 20
 _BATCH_BYTES_MIN: Final = 4 << 20
 _CALL_BYTES: Final = 12 << 20
 MESSAGE_BYTES_MAX: Final = 64 << 20
-"""The largest message that gRPC takes; leaves room for the largest batch and its framing."""
+"""The maximum gRPC message size, large enough for the largest batch and its framing."""
 SECTION_OPERATIONS_MAX: Final = 16_384
-"""The most keys that one section reads, and the greatest weight of a command (codec/weight.py)."""
+"""The limit on the keys that one section reads, and on a command's weight (codec/weight.py)."""
 
 
 def check_scan_bound(name: str, bound: bytes) -> None:
@@ -30,15 +30,15 @@ def check_scan_bound(name: str, bound: bytes) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """In bytes. The cluster's settings decide `value_bytes_max`; the others follow."""
+    """Size limits in bytes. The cluster's settings give `value_bytes_max`; the others follow."""
 
     value_bytes_max: int = VALUE_BYTES_MAX_DEFAULT
     key_bytes_max: int = KEY_BYTES_MAX
 
     @property
     def batch_bytes_max(self) -> int:
-        """The most for one partition's section of a batch, so for one log entry. A value of the
-        largest size fits."""
+        """The size limit of one partition's section of a batch, and so of one log entry. The
+        largest value always fits."""
         return max(_BATCH_BYTES_MIN, self.value_bytes_max + self.key_bytes_max + 1024)
 
     @property

@@ -1,4 +1,4 @@
-"""The cluster map and the commands of the meta group, as JSON.
+"""The JSON encoding of the cluster map and of the meta group's commands.
 
 ```
 map       {"cluster_id": "…", "epoch": 1, "format": 2, "next_replica": 4,
@@ -6,26 +6,25 @@ map       {"cluster_id": "…", "epoch": 1, "format": 2, "next_replica": 4,
            "partitions": [{"founders": [1, 2, 3], "partition": 0, "replicas": [1, 2, 3]}, …],
            "settings": {"key_bytes_max": …, "partitions": …, "replication_factor": …,
                         "value_bytes_max": …}}
-          of format 3, from level 1 on, also: "is_paused": false, "level": 1, "meta_voters": […];
+          format 3, used from level 1 on, adds: "is_paused": false, "level": 1, "meta_voters": […];
           in each node: "is_draining": false, "weight": 1, "zone": "";
           in each partition: "coming": 0, "leaving": […], and "members": […] for "replicas";
-          once a move of it was taken back, also "cancelled_at": 7
+          after a cancelled move, also "cancelled_at": 7
 command   {"format": 1, "kind": "bootstrap_cluster", "map": map}
           {"format": 1, "kind": "set_preferred_leaders",
-           "leaders": [{"partition": 0, "replica": 2}, …]}        in order of partition
+           "leaders": [{"partition": 0, "replica": 2}, …]}        sorted by partition
           {"format": 1, "kind": "record_lives",
-           "lives": [{"life": …, "replica": 2}, …]}               in order of replica
+           "lives": [{"life": …, "replica": 2}, …]}               sorted by replica
           {"format": 1, "kind": "replace_replica", "life": …, "node_id": "n2", "replica": 2}
           and so on: `_COMMANDS` has the fields of each kind
 ```
 
-A map has the lowest format that can say it, so nodes of f8b6424 hold the same bytes as others until
-the level rises.
+A map is written in the lowest format that can represent it, so nodes of release 0.1.0 store the
+same bytes as newer nodes until the feature level is raised.
 
-JSON because they are rare and people read them when something is wrong. One value has one encoding:
-sorted keys, no spaces, ASCII. Decoding takes exactly these fields: one that is missing, unknown,
-repeated or of another type is an error that names it, for a node that guessed at a command would
-part from the others.
+The format is JSON because these values are rare, and people read them when something is wrong. The
+encoding is canonical: sorted keys, no spaces, ASCII. A missing, unknown, duplicate or mistyped
+field raises an error that names it, since a node that guessed a command's meaning would diverge.
 """
 
 from __future__ import annotations
@@ -63,27 +62,27 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.json_fields import JsonFields, dump_json, load_json
 
 META_FORMAT: Final = 1
-"""Of commands."""
+"""The format version of commands."""
 _PLAIN_MAP: Final = 2
 _LEVELLED_MAP: Final = 3
-"""Of maps."""
+"""The format version of maps from feature level 1 on."""
 _BOOTSTRAP: Final = "bootstrap_cluster"
 _SETTINGS: Final = ("partitions", "replication_factor", "key_bytes_max", "value_bytes_max")
 _T = TypeVar("_T")
 
 
 def encode_map(cluster_map: ClusterMap) -> bytes:
-    """`cluster_map` as bytes."""
+    """Encodes `cluster_map` in the lowest format that can represent it."""
     return dump_json(_map_fields(cluster_map))
 
 
 def decode_map(data: bytes) -> ClusterMap:
-    """The map in `data`; raises CodecError where it does not follow the format."""
+    """Decodes a cluster map. Raises CodecError if `data` is malformed."""
     return _map(JsonFields("map", load_json(data)))
 
 
 def encode_meta_command(command: MetaCommand) -> bytes:
-    """`command` as bytes."""
+    """Encodes a meta group command as canonical JSON."""
     fields: dict[str, object] = {"format": META_FORMAT}
     if isinstance(command, BootstrapCluster):
         return dump_json(fields | {"kind": _BOOTSTRAP, "map": _map_fields(command.map)})
@@ -96,7 +95,7 @@ def encode_meta_command(command: MetaCommand) -> bytes:
 
 
 def decode_meta_command(data: bytes) -> MetaCommand:
-    """The command in `data`; raises CodecError where it does not follow the format."""
+    """Decodes a meta group command. Raises CodecError if `data` is malformed."""
     fields = JsonFields("command", load_json(data))
     _check_format(fields, (META_FORMAT,))
     kind = fields.text("kind")
@@ -218,7 +217,7 @@ def _members(fields: JsonFields, name: str) -> tuple[MemberId, ...]:
 
 
 def _founders(fields: JsonFields) -> tuple[ReplicaId, ...]:
-    """As they stand there: none would be taken for those that hold it now."""
+    """Reads the founders. Rejects an empty list, which would default to the current replicas."""
     founders = _replicas(fields, "founders")
     if not founders:
         raise CodecError(f"{fields.path}.founders is empty")
@@ -226,7 +225,7 @@ def _founders(fields: JsonFields) -> tuple[ReplicaId, ...]:
 
 
 def _given(fields: JsonFields, name: str) -> int:
-    """A number that stands there from 1 on: 0 would let the map choose it."""
+    """Reads a positive integer. Rejects 0, which the constructors treat as "not given"."""
     number = fields.number(name)
     if number < 1:
         raise CodecError(f"{fields.path}.{name} is {number}; it must be 1 or more")
@@ -234,7 +233,7 @@ def _given(fields: JsonFields, name: str) -> int:
 
 
 def _made(path: str, make: Callable[..., _T], **fields: object) -> _T:
-    """What `make` refuses is an error of the bytes here, at `path`."""
+    """Calls `make(**fields)`, and turns InvalidMap into a CodecError at `path`."""
     try:
         return make(**fields)
     except InvalidMap as problem:
@@ -258,7 +257,7 @@ def _pairs(name: str, values: Mapping[Any, object]) -> list[dict[str, object]]:
 
 
 def _by_number(fields: JsonFields, name: str) -> dict[Any, Any]:
-    """The list `name` of pairs; the first of each is a number that stands there once."""
+    """Reads the list of pairs `name` into a dict. Raises CodecError on a duplicate key."""
     key, value, read = _PAIRS[name]
     found: dict[int, object] = {}
     for item in fields.nested_list(name):
@@ -279,7 +278,7 @@ _PAIRS: Final[Mapping[str, tuple[str, str, _Reader]]] = {
     "lives": ("replica", "life", _NUMBER),
     "addresses": ("replica", "address", _TEXT),
 }
-"""The fields of commands that say something of several: what, and how it is read."""
+"""For each command field that is a mapping: the JSON names of key and value, and the reader."""
 _COMMANDS: Final[Mapping[str, tuple[Callable[..., MetaCommand], Mapping[str, _Reader]]]] = {
     "set_preferred_leaders": (SetPreferredLeaders, {"leaders": _by_number}),
     "record_lives": (RecordLives, {"lives": _by_number}),
@@ -302,5 +301,5 @@ _COMMANDS: Final[Mapping[str, tuple[Callable[..., MetaCommand], Mapping[str, _Re
     "set_meta_voters": (SetMetaVoters, {"voters": _replicas}),
     "pause_balance": (PauseBalance, {"is_paused": _FLAG}),
 }
-"""Each kind of command but the first: its class, and how each of its fields is read."""
+"""The class and the field readers of each kind of command, except bootstrap_cluster."""
 _KINDS: Final = {make: kind for kind, (make, _) in _COMMANDS.items()}

@@ -1,11 +1,12 @@
-"""Bodies and results of reads that any replica may serve: SectionKind in proto/kvstore/v1/kv.proto.
+"""Requests and results of session and stale reads (SectionKind in proto/kvstore/v1/kv.proto).
 
 ```
-session   u64 least applied index | list of keys          result: list of records
-stale     u64 greatest age, ms    | list of keys          result: u64 age, ms | list of records
+session   u64 minimum applied index | list of keys        result: list of records
+stale     u64 maximum age, ms       | list of keys        result: u64 age, ms | list of records
 ```
 
-Scans are the same with a scan in place of the keys, and a page in place of the records (scan.py).
+Any replica may serve these reads. Scans use the same layout, with a scan in place of the keys and a
+page in place of the records (scan.py).
 """
 
 from __future__ import annotations
@@ -22,12 +23,12 @@ U64_MAX: Final = (1 << 64) - 1
 
 
 def encode_level_read(bound: int, keys: Sequence[bytes]) -> bytes:
-    """`bound` is the least applied index, or the greatest age in milliseconds."""
+    """Encodes a read. `bound` is the minimum applied index, or the maximum age in milliseconds."""
     return _U64.pack(bound) + encode_list(keys)
 
 
 def decode_level_read(body: bytes) -> tuple[int, list[bytes]]:
-    """The bound, and one key or more; raises CodecError."""
+    """Decodes a read into its bound and its keys, at least one. Raises CodecError."""
     keys, end = decode_list(body, _U64.size, SECTION_OPERATIONS_MAX)
     if end != len(body) or not keys:
         raise CodecError("a read is a bound and a list of one key or more, and nothing else")
@@ -35,7 +36,7 @@ def decode_level_read(body: bytes) -> tuple[int, list[bytes]]:
 
 
 def split_bound(body: bytes) -> tuple[int, bytes]:
-    """The number before an encoded scan or page, and that; raises CodecError."""
+    """Splits `body` into its leading bound or age and the rest. Raises CodecError."""
     try:
         return _U64.unpack_from(body)[0], body[_U64.size :]
     except error as problem:
@@ -43,5 +44,5 @@ def split_bound(body: bytes) -> tuple[int, bytes]:
 
 
 def with_bound(bound: int, encoded: bytes) -> bytes:
-    """An encoded scan behind its bound, or a stale read's result behind its age."""
+    """Prefixes an encoded scan with its bound, or a stale read's result with its age."""
     return _U64.pack(bound) + encoded

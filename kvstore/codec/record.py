@@ -1,11 +1,11 @@
-"""Records: what is stored under a key, and, byte for byte, what a read answers.
+"""Records: the bytes stored under a key, which reads return unchanged.
 
 ```
 u8 format = 1 | u64 version | u64 create revision | u64 mod revision | u64 expiry ms | value
 ```
 
-Nodes answer reads with the stored bytes; the client takes them apart. `expiry` is on the clock of
-the partition (storage/state/expiry.py); 0: the key does not expire.
+Nodes respond to reads with the stored bytes, and the client decodes them. `expiry` is on the
+partition's clock (storage/state/expiry.py), and is 0 if the key has no TTL.
 """
 
 from __future__ import annotations
@@ -23,26 +23,26 @@ HEADER_BYTES: Final = HEADER.size
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """A value with its history; revisions count the writes of one partition."""
+    """A value with its metadata. Revisions count the writes of one partition."""
 
     value: bytes
     version: int
-    """Writes to the key since it was created; 1 for the first."""
+    """The number of writes to the key since it was created, starting at 1."""
     create_revision: int
     mod_revision: int
     expiry_ms: int = 0
-    """On the clock of the partition; 0: it does not expire."""
+    """The expiry time on the partition's clock, or 0 if the key has no TTL."""
 
 
 def encode_record(
     value: bytes, version: int, create_revision: int, mod_revision: int, expiry_ms: int = 0
 ) -> bytes:
-    """A record as bytes."""
+    """Encodes a value and its metadata as a record."""
     return HEADER.pack(RECORD_FORMAT, version, create_revision, mod_revision, expiry_ms) + value
 
 
 def decode_record(data: bytes) -> Record:
-    """The record in `data`."""
+    """Decodes a record. Raises CodecError."""
     if len(data) < HEADER_BYTES or data[0] != RECORD_FORMAT:
         raise CodecError(f"{len(data)} bytes are not a record of format {RECORD_FORMAT}")
     _format, version, create_revision, mod_revision, expiry_ms = HEADER.unpack_from(data)
@@ -50,7 +50,7 @@ def decode_record(data: bytes) -> Record:
 
 
 def record_origin(data: bytes) -> tuple[int, int]:
-    """Only the version and the create revision of the record in `data`."""
+    """Returns only the version and the create revision of an encoded record."""
     if len(data) < HEADER_BYTES or data[0] != RECORD_FORMAT:
         raise CodecError(f"{len(data)} bytes are not a record of format {RECORD_FORMAT}")
     _format, version, create_revision, _mod_revision, _expiry_ms = HEADER.unpack_from(data)
@@ -58,20 +58,20 @@ def record_origin(data: bytes) -> tuple[int, int]:
 
 
 def record_expiry_ms(data: bytes) -> int:
-    """Only when the record in `data` expires; 0: it does not."""
+    """Returns only the expiry time of an encoded record, or 0 if it has no TTL."""
     if len(data) < HEADER_BYTES or data[0] != RECORD_FORMAT:
         raise CodecError(f"{len(data)} bytes are not a record of format {RECORD_FORMAT}")
     return int(HEADER.unpack_from(data)[4])
 
 
 def is_over(data: bytes, clock_ms: int) -> bool:
-    """Whether the lifetime of the record in `data` has ended at `clock_ms`."""
+    """Returns whether the encoded record has expired at `clock_ms`."""
     return 0 < record_expiry_ms(data) <= clock_ms
 
 
 def with_time_left(data: bytes, clock_ms: int) -> bytes:
-    """The record in `data` with what is left of its lifetime at `clock_ms`, at least 1 ms, in place
-    of its expiry; one that does not expire stays as it is."""
+    """Returns the encoded record with its expiry time replaced by the TTL remaining at `clock_ms`,
+    at least 1 ms. A record without a TTL is returned unchanged."""
     expiry_ms = record_expiry_ms(data)
     if not expiry_ms:
         return data
@@ -83,7 +83,7 @@ def with_time_left(data: bytes, clock_ms: int) -> bytes:
 
 
 def record_value(data: bytes) -> bytes:
-    """Only the value of the record in `data`: the common case of a get."""
+    """Returns only the value of an encoded record, which is all that most gets need."""
     if len(data) < HEADER_BYTES or data[0] != RECORD_FORMAT:
         raise CodecError(f"{len(data)} bytes are not a record of format {RECORD_FORMAT}")
     return data[HEADER_BYTES:]

@@ -1,4 +1,4 @@
-"""Write results: what applying a command gave, operation by operation.
+"""Write results: the outcome of applying a command, with one result per operation.
 
 ```
 u8 format = 2 | u8 outcome
@@ -7,9 +7,9 @@ outcome 0, done:    u8 flags: 1 = extras | u32 n | n × u64 revision
 other outcomes:     u64 index
 ```
 
-A revision is the one that the write was given, or 0 when it changed nothing. An extra is the answer
-of a change (codec/change.py) or of a transaction (codec/transaction.py). The other outcomes say why
-the command was not applied now (docs/exactly-once.md), and how far the partition was applied then.
+Each revision is that of the write, or 0 if it changed nothing. An *extra* is the detailed result of
+a change (codec/change.py) or a transaction (codec/transaction.py). The other outcomes say why the
+command was not applied this time (docs/exactly-once.md), and give the partition's applied index.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ from kvstore.codec.byteslist import CodecError, decode_optional_list, encode_opt
 
 RESULTS_FORMAT: Final = 2
 LARGE_BYTES: Final = 1024
-"""See `is_large`. Apply depends on this number, so it never changes."""
+"""The size from which results with extras count as large. Apply depends on it: never change it."""
 _EXTRAS: Final = 1
 _HEAD: Final = Struct("<BBBI")
 _REFUSED: Final = Struct("<BBQ")
 _FLAGS_AT: Final = 2
 REVISIONS_AT: Final = _HEAD.size - 4
-"""Where the count of revisions stands, and then they."""
+"""The offset of the revision count, which the revisions follow."""
 
 
 @unique
 class CommandOutcome(IntEnum):
-    """How a command ended, as a whole."""
+    """The outcome of a command as a whole."""
 
     DONE = 0
     SESSION_UNKNOWN = 1
@@ -43,16 +43,16 @@ class CommandOutcome(IntEnum):
     FORGOTTEN = 2
     """The result is gone: the client had released it, or it was large and the client was idle."""
     WINDOW_FULL = 3
-    """The sequence is too far above the lowest one."""
+    """The command's sequence number is too far above the session's `lowest`."""
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Results:
-    """The results of a command that was applied, once; parallel to its operations."""
+    """The results of an applied command, parallel to its operations."""
 
     revisions: Sequence[int]
     extras: Sequence[bytes | None] | None = None
-    """None: no operation has one."""
+    """The extra of each operation, or None if no operation has one."""
 
     def __init__(
         self, revisions: Sequence[int], extras: Sequence[bytes | None] | None = None
@@ -63,15 +63,15 @@ class Results:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """The command was not applied, at least not now."""
+    """The result of a command that was not applied this time."""
 
     outcome: CommandOutcome
     index: int
-    """How far the partition was applied."""
+    """The partition's applied index at the time."""
 
 
 def encode_results(revisions: Sequence[int], extras: Sequence[bytes | None] | None = None) -> bytes:
-    """The results of a command that was applied; `extras` are parallel, None where none has one."""
+    """Encodes an applied command's results. `extras` is parallel to `revisions`, or None."""
     count = len(revisions)
     flags = 0 if extras is None else _EXTRAS
     head = _HEAD.pack(RESULTS_FORMAT, CommandOutcome.DONE, flags, count)
@@ -80,23 +80,22 @@ def encode_results(revisions: Sequence[int], extras: Sequence[bytes | None] | No
 
 
 def has_extras(results: bytes) -> bool:
-    """Whether an operation of encoded `results` has an extra."""
+    """Returns whether any operation in the encoded `results` has an extra."""
     return results[_FLAGS_AT] == _EXTRAS
 
 
 def is_large(results: bytes) -> bool:
-    """Whether encoded `results` may hold so many bytes of values that they should not stay."""
+    """Returns whether the encoded `results` may contain too much value data to be kept long."""
     return len(results) >= LARGE_BYTES and has_extras(results)
 
 
 def encode_refusal(outcome: CommandOutcome, index: int) -> bytes:
-    """The result of a command that was not applied."""
+    """Encodes the result of a command that was not applied."""
     return _REFUSED.pack(RESULTS_FORMAT, outcome, index)
 
 
 def decode_results(data: bytes) -> Results | Refusal:
-    """The results or the refusal in `data`; raises CodecError where it does not follow the
-    format."""
+    """Decodes results or a refusal. Raises CodecError if `data` is malformed."""
     try:
         if data[0] != RESULTS_FORMAT:
             raise CodecError(f"results of format {data[0]} are not known here")

@@ -1,4 +1,4 @@
-"""From a key to its place in the hash space: what clients and nodes must agree on forever."""
+"""Hashes keys for routing. Clients and nodes must agree on this hash, so it can never change."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from xxhash import xxh3_64_intdigest
 from kvstore.codec.tags import routing_key
 
 hash64: Final[Callable[[bytes], int]] = xxh3_64_intdigest
-"""The hash of the whole system, xxh3_64 with seed 0: of keys, and of the ring's virtual nodes."""
+"""The hash for keys and for the ring's virtual nodes: xxh3_64 with seed 0."""
 
 
 _OPENING: Final = ord("{")
 
 
 def key_hash(key: bytes) -> int:
-    """The 64-bit hash of the routing key of `key` (tags.py)."""
-    # Once per operation in the client and once per key at the leader: most keys have no tag, and
-    # for them this is one search and one hash. To look for a number takes a seventh of the time
-    # that it takes to look for bytes: those are first tried as a number, in vain.
+    """Returns the 64-bit hash of the routing key of `key` (tags.py)."""
+    # Runs once per operation in the client and once per key on the leader. Most keys have no hash
+    # tag, and cost one search and one hash. Searching for an int is seven times faster than for
+    # bytes, which `in` first tries and fails to convert to an int.
     if _OPENING in key:
         key = routing_key(key)
     return xxh3_64_intdigest(key)

@@ -1,7 +1,7 @@
-"""Scans of one partition: the question and the page that answers it.
+"""The encoding of a scan request for one partition, and of the page that it returns.
 
 ```
-question   u8 format = 1 | u8 flags (1: keys only) | u32 limit (0: none) | u32 bytes max
+request    u8 format = 1 | u8 flags (1: keys only) | u32 limit (0: none) | u32 bytes max
            list [start, end]
            u8 format = 2 | u8 flags (1: keys only, 2: reverse, 4: count) | u32 limit | u32 bytes max
            u8 view action | u64 view | list [start, end]
@@ -9,8 +9,8 @@ page       u8 format = 1 | u8 more | list of keys | list of records (empty when 
            u8 format = 2 | u8 more | u64 revision | u64 count | list of keys | list of records
 ```
 
-An absent `end` means: to the last key. `more` says that the page ended before the range did. What
-format 1 can say is written in it, so that older nodes and clients understand it.
+An absent `end` means no upper bound. `more` says that the page ended before the range did. Format 1
+is used whenever it suffices, so that older nodes and clients can read it.
 """
 
 from __future__ import annotations
@@ -42,59 +42,59 @@ _WIDE_PAGE: Final = Struct("<BBQQ")
 
 @unique
 class ViewAction(IntEnum):
-    """How a scan uses a view; the numbers are on the wire."""
+    """How a scan uses a view, a snapshot kept open for it. The values are sent over the wire."""
 
     NONE = 0
-    """It reads what there is now; linearizable."""
+    """Reads the current state, linearizably, without a view."""
     OPEN = 1
-    """Opens a view of its range, linearizable as of that moment, and reads from it; one that is
-    open under that number already is read from as it is."""
+    """Opens a view of the range, linearizable as of that moment, and reads from it. If a view with
+    that number is already open, reads from it instead."""
     READ = 2
-    """Reads from a view that is open."""
+    """Reads from an open view."""
     KEEP = 3
-    """Reads nothing: the view is still needed."""
+    """Keeps the view alive without reading."""
     CLOSE = 4
-    """Reads nothing: the view is not needed any more."""
+    """Closes the view without reading."""
 
 
 @dataclass(frozen=True, slots=True)
 class Scan:
-    """The keys start ≤ key < end of one partition, in byte order."""
+    """A request for the keys with start ≤ key < end in one partition, in byte order."""
 
     start: bytes
     end: bytes | None
-    """None: to the last key."""
+    """The exclusive upper bound, or None for no bound."""
     limit: int
-    """0: no limit but the page's bytes."""
+    """The maximum number of keys, or 0 if only `bytes_max` limits the page."""
     bytes_max: int
-    """Keys and records of a page together, though never less than one of them."""
+    """The limit on the total size of a page's keys and records. One key is always allowed."""
     keys_only: bool = False
     reverse: bool = False
-    """From the last key of the range down to the first."""
+    """Whether to scan from the last key of the range down to the first."""
     count: bool = False
-    """Only how many keys there are; they are not sent."""
+    """Whether to count the keys instead of returning them."""
     view_action: ViewAction = ViewAction.NONE
     view: int = 0
-    """A number of the caller's choice, at random, for one scan in all its partitions."""
+    """The view's id, which the caller picks randomly and uses in all partitions of one scan."""
 
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """Part of a scan's answer. `records` holds stored records, or nothing when keys only."""
+    """One page of a scan's result. `records` has the stored records, or is empty if keys only."""
 
     keys: Sequence[bytes]
-    """When counting only the last one, from which the next page goes on."""
+    """The page's keys. A counting scan returns only the last one, where the next page resumes."""
     records: Sequence[bytes]
     more: bool
-    """There may be more keys beyond the last one."""
+    """Whether there may be more keys beyond the last one."""
     revision: int = 0
-    """The partition's revision as of which a view is; 0: no view, or no write yet."""
+    """The partition's revision in the view, or 0 without a view or before the first write."""
     count: int = 0
-    """How many keys were counted, when counting."""
+    """The number of keys that a counting scan counted."""
 
 
 def encode_scan(scan: Scan) -> bytes:
-    """`scan` as bytes."""
+    """Encodes a scan request in the lowest format that can represent it."""
     flags = (
         (_KEYS_ONLY if scan.keys_only else 0)
         | (_REVERSE if scan.reverse else 0)
@@ -111,7 +111,7 @@ def encode_scan(scan: Scan) -> bytes:
 
 
 def decode_scan(data: bytes) -> Scan:
-    """The scan in `data`; raises CodecError where it does not follow the format."""
+    """Decodes a scan request. Raises CodecError if `data` is malformed."""
     is_wide = data[:1] == bytes((WIDE_SCAN_FORMAT,))
     header = _WIDE_QUESTION if is_wide else _QUESTION
     if len(data) < header.size or not (is_wide or data[0] == SCAN_FORMAT):
@@ -139,7 +139,7 @@ def decode_scan(data: bytes) -> Scan:
 
 
 def encode_page(page: Page) -> bytes:
-    """`page` as bytes."""
+    """Encodes a page in the lowest format that can represent it."""
     if page.revision or page.count:
         header = _WIDE_PAGE.pack(WIDE_SCAN_FORMAT, page.more, page.revision, page.count)
     else:
@@ -148,7 +148,7 @@ def encode_page(page: Page) -> bytes:
 
 
 def decode_page(data: bytes) -> Page:
-    """The page in `data`."""
+    """Decodes a page. Raises CodecError if `data` is malformed."""
     is_wide = data[:1] == bytes((WIDE_SCAN_FORMAT,))
     header = _WIDE_PAGE if is_wide else _PAGE
     if len(data) < header.size or not (is_wide or data[0] == SCAN_FORMAT) or data[1] > 1:
@@ -166,6 +166,6 @@ def decode_page(data: bytes) -> Page:
 
 
 def after_prefix(prefix: bytes) -> bytes | None:
-    """The first key after all that begin with `prefix`; None when there is none."""
+    """Returns the smallest key above all keys that start with `prefix`, or None if none exists."""
     stripped = prefix.rstrip(b"\xff")
     return stripped[:-1] + bytes((stripped[-1] + 1,)) if stripped else None

@@ -1,7 +1,7 @@
-"""A group's applied state on its way from a leader to a follower, in chunks.
+"""The encoding of a snapshot that a leader streams to a follower.
 
-The state is a stream of bytes, cut anywhere: records of all that is under the replica's prefix, in
-key order, without that prefix.
+The stream has one record for each engine key under the replica's prefix, in key order and with the
+prefix removed. It may be split into chunks at any byte.
 
 ```
 record    u32 key length | u32 value length | key | value                              little-endian
@@ -21,7 +21,7 @@ _LENGTHS: Final = Struct("<II")
 
 
 def encode_records(cut: int, keys: Sequence[bytes], values: Sequence[bytes]) -> bytes:
-    """The records of parallel `keys`, without their first `cut` bytes, and `values`."""
+    """Encodes the parallel `keys` and `values`, dropping the first `cut` bytes of each key."""
     pack = _LENGTHS.pack
     parts: list[bytes] = []
     for key, value in zip(keys, values, strict=True):
@@ -30,15 +30,16 @@ def encode_records(cut: int, keys: Sequence[bytes], values: Sequence[bytes]) -> 
 
 
 def whole_records(buffer: bytearray) -> tuple[list[bytes], list[bytes], int]:
-    """The keys and the values of the whole records that `buffer` begins with, and where they end.
+    """Returns the keys, values and end offset of the complete records at the start of `buffer`.
 
-    Raises CodecError when it begins with a record that is larger than any.
+    Raises CodecError if the first record exceeds RECORD_BYTES_MAX.
     """
     keys: list[bytes] = []
     values: list[bytes] = []
     size = len(buffer)
     if size < _LENGTHS.size or _end_of_first(buffer) > size:
-        return keys, values, 0  # at once: each piece of a large value would copy all before it
+        # Return early, or every chunk of a large value would copy all earlier chunks.
+        return keys, values, 0
     data, start, unpack = bytes(buffer), 0, _LENGTHS.unpack_from
     while size - start >= _LENGTHS.size:
         key_length, value_length = unpack(data, start)

@@ -1,24 +1,25 @@
-"""The steps of a transaction over several partitions: arguments of operations, and their answers.
+"""The steps of a cross-partition transaction (two-phase commit): their arguments and responses.
 
 ```
-prepare   u8 format = 1 | 16 bytes id | u32 patience ms | u16 length | key at the home | transaction
-commit    u8 format = 1 | 16 bytes id | u64 ticket | u32 writes elsewhere | u32 n | n × u64 hold
+prepare   u8 format = 1 | 16 bytes id | u32 timeout ms | u16 length | key in primary | transaction
+commit    u8 format = 1 | 16 bytes id | u64 ticket | u32 writes elsewhere | u32 n | n × u64 intent
           list of n keys, one in each prepared partition | transaction
-resolve   u8 format = 1 | 16 bytes id | u64 hold | u32 writes        both 0: it did not commit
+resolve   u8 format = 1 | 16 bytes id | u64 intent | u32 writes        both 0: it did not commit
 abort     u8 format = 1 | 16 bytes id
-forget    u8 format = 1 | 16 bytes id | u64 index of the fate that is not needed any more
+forget    u8 format = 1 | 16 bytes id | u64 index of the status record that is no longer needed
 ```
 
-docs/transactions.md says what each step is for. A `transaction` is that of codec/transaction.py:
-its comparisons have to hold, and the operations of its first branch are done.
+docs/transactions.md explains each step. `transaction` is encoded as in codec/transaction.py: its
+comparisons must hold, and the operations of its first branch are applied.
 
 ```
-answer    u8 status | u64 number | u32 writes | 16 bytes id | rest by status
-fate      u8 kind | u64 index | u32 writes | u32 n | n × u64 hold | list of n keys
-holder    16 bytes name | u64 ms since it holds the key | u32 home partition
+response     u8 status | u64 number | u32 writes | 16 bytes id | rest, depending on the status
+txn status   u8 kind | u64 index | u32 writes | u32 n | n × u64 intent | list of n keys
+holder       16 bytes name | u64 ms for which it has held the key | u32 primary partition
 ```
 
-A fate is what a partition knows of a transaction: how it ended, or that it holds keys.
+A transaction status is what a partition knows about a transaction: its outcome, or that it has an
+intent there.
 """
 
 from __future__ import annotations
@@ -37,9 +38,9 @@ from kvstore.codec.transaction import Transaction, decode_transaction, encode_tr
 STEP_FORMAT: Final = 1
 ID_BYTES: Final = 16
 WRITES_MAX: Final = (1 << 32) - 1
-"""The largest count of writes that steps, answers and fates can carry."""
+"""The largest count of writes that steps, responses and transaction statuses can carry."""
 INTENT_MS_MAX: Final = 2000
-"""Nodes abort a transaction that is undecided this long after a prepare, whatever it asked for."""
+"""Nodes abort a transaction that is undecided this long after a prepare, whatever its timeout."""
 
 _PREPARE: Final = Struct("<B16sIH")
 _COMMIT: Final = Struct("<B16sQII")
@@ -54,13 +55,13 @@ _NOBODY: Final = bytes(ID_BYTES)
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Prepare:
-    """Holds the keys of one partition until the fate of the transaction is known."""
+    """Locks a transaction's keys in one partition with an intent, until the outcome is known."""
 
     id: bytes
     timeout_ms: int
-    """After that, others may abort it."""
+    """The time after which others may abort the transaction."""
     home: bytes
-    """A key of the partition that decides."""
+    """A key in the primary partition (`home`), which decides the transaction."""
     transaction: Transaction
 
     def __init__(
@@ -78,17 +79,17 @@ class Prepare:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Commit:
-    """Decides at the home partition, and does its part there."""
+    """Decides a transaction in its primary partition, and applies that partition's writes."""
 
     id: bytes
     ticket: int
-    """An index that the home had applied before anything was prepared."""
+    """An index that the primary partition had applied before anything was prepared."""
     writes: int
-    """That the others will make."""
+    """The number of writes in the other partitions."""
     intents: Sequence[int]
-    """By which each of the others holds its keys."""
+    """The intent of each prepared partition."""
     keys: Sequence[bytes]
-    """A key of each."""
+    """A key in each prepared partition, parallel to `intents`."""
     transaction: Transaction
 
     def __init__(
@@ -110,12 +111,12 @@ class Commit:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Resolve:
-    """Does what a hold was for, if the transaction has committed with it; ends the hold anyway."""
+    """Removes an intent, and applies its writes if the transaction committed with that intent."""
 
     id: bytes
     intent: int
     writes: int
-    """Of the whole transaction. If it did not commit, this and `intent` are 0."""
+    """The number of writes of the whole transaction. This and `intent` are 0 if it aborted."""
 
     def __init__(
         self,
@@ -130,35 +131,34 @@ class Resolve:
 
 @unique
 class StepStatus(IntEnum):
-    """How a step ended."""
+    """The outcome of a step."""
 
     DONE = 0
-    """Of a prepare: `number` is the hold, `rest` has the results (codec/results.py). Of a commit:
-    the results."""
+    """`rest` has the results (codec/results.py). For a prepare, `number` is the intent."""
     HELD = 1
     """Another transaction holds a key; `rest` is that key."""
     CHANGED = 2
     """The comparison at `number` does not hold."""
     FAILED = 3
-    """The operation at `number` was refused; `rest` is its answer (codec/change.py)."""
+    """The operation at `number` was refused; `rest` is its result (codec/change.py)."""
     ABORTED = 4
-    """Somebody has aborted the transaction."""
+    """The transaction has been aborted."""
     STALE = 5
-    """The ticket is older than what is remembered of aborts; `number` is a newer one."""
+    """The ticket is older than the partition's record of aborts; `number` is a newer ticket."""
     FULL = 6
-    """The partition has too much held already."""
+    """The partition has no capacity for the step now, as when it has too many intents."""
     COMMITTED = 7
-    """Of an abort: it came too late; `rest` is the fate."""
+    """An abort came after the commit; `rest` is the encoded transaction status."""
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class StepAnswer:
-    """The answer to a step."""
+    """The response to a step. The meaning of `number` and `rest` depends on `status`."""
 
     status: StepStatus
     number: int = 0
     writes: int = 0
-    """Of a prepare: that this partition will make. Of a commit: of the whole transaction."""
+    """The number of writes: in this partition for a prepare, in all partitions for a commit."""
     id: bytes = _NOBODY
     rest: bytes = b""
 
@@ -178,27 +178,27 @@ class StepAnswer:
 
 
 def shown_name(name: bytes) -> bytes:
-    """How a transaction is called where others see it: who knows its id may end it."""
+    """Returns a transaction's public name: a hash of its id, since the id suffices to end it."""
     return blake2b(name, digest_size=ID_BYTES).digest()
 
 
 @unique
 class TxnStatusKind(IntEnum):
-    """What a partition knows of a transaction."""
+    """The state of a transaction, as far as one partition knows."""
 
     COMMITTED = 1
     ABORTED = 2
     HELD = 3
-    """It holds keys here by the hold `index`, and another partition decides."""
+    """The transaction locks keys here with intent `index`, and another partition decides it."""
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class TxnStatus:
-    """See the module."""
+    """What a partition knows about a transaction: its outcome, or that it has an intent here."""
 
     kind: TxnStatusKind
     index: int
-    """Of the entry that decided."""
+    """The index of the entry that decided the transaction, or the intent if `kind` is HELD."""
     writes: int = 0
     intents: Sequence[int] = ()
     keys: Sequence[bytes] = ()
@@ -220,22 +220,22 @@ class TxnStatus:
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """A transaction that holds a key, for those who wonder."""
+    """Describes the transaction that holds a key, for diagnostics."""
 
     name: bytes
-    """See `shown_name`."""
+    """The transaction's public name (`shown_name`), which cannot be used to end it."""
     since_ms: int
     home: int
-    """The partition that decides. Its keys may be none of the reader's business."""
+    """The primary partition (`home`). Not a key, since the reader may lack access to its keys."""
 
 
 def encode_holder(holder: Holder) -> bytes:
-    """`holder` as the result of a read."""
+    """Encodes `holder` as the result of a read."""
     return _HOLDER.pack(holder.name, max(0, holder.since_ms), holder.home)
 
 
 def decode_holder(data: bytes) -> Holder:
-    """The holder in `data`; raises CodecError."""
+    """Decodes the description of a key's holder. Raises CodecError."""
     try:
         return Holder(*_HOLDER.unpack(data))
     except error as problem:
@@ -243,13 +243,13 @@ def decode_holder(data: bytes) -> Holder:
 
 
 def encode_prepare(step: Prepare) -> bytes:
-    """`step` as the argument of an operation; and so the others."""
+    """Encodes the argument of a PREPARE operation."""
     head = _PREPARE.pack(STEP_FORMAT, step.id, step.timeout_ms, len(step.home))
     return b"".join((head, step.home, encode_transaction(step.transaction)))
 
 
 def decode_prepare(data: bytes) -> Prepare:
-    """The step in `data`; raises CodecError. And so the others."""
+    """Decodes the argument of a PREPARE operation. Raises CodecError."""
     name, timeout_ms, length = _unpacked(_PREPARE, data)
     end = _PREPARE.size + length
     transaction = _only_then(data[end:])
@@ -257,7 +257,7 @@ def decode_prepare(data: bytes) -> Prepare:
 
 
 def encode_commit(step: Commit) -> bytes:
-    """See encode_prepare."""
+    """Encodes the argument of a COMMIT operation."""
     count = len(step.intents)
     head = _COMMIT.pack(STEP_FORMAT, step.id, step.ticket, step.writes, count)
     intents = u64s(count).pack(*step.intents)
@@ -265,46 +265,46 @@ def encode_commit(step: Commit) -> bytes:
 
 
 def decode_commit(data: bytes) -> Commit:
-    """See decode_prepare."""
+    """Decodes the argument of a COMMIT operation. Raises CodecError."""
     name, ticket, writes, count = _unpacked(_COMMIT, data)
     intents, keys, end = _places(data, _COMMIT.size, count)
     return Commit(name, ticket, writes, intents, keys, _only_then(data[end:]))
 
 
 def encode_resolve(step: Resolve) -> bytes:
-    """See encode_prepare."""
+    """Encodes the argument of a RESOLVE operation."""
     return _RESOLVE.pack(STEP_FORMAT, step.id, step.intent, step.writes)
 
 
 def decode_resolve(data: bytes) -> Resolve:
-    """See decode_prepare."""
+    """Decodes the argument of a RESOLVE operation. Raises CodecError."""
     return Resolve(*_unpacked(_RESOLVE, data, whole=True))
 
 
 def encode_abort(name: bytes) -> bytes:
-    """See encode_prepare; `name` is the id."""
+    """Encodes the argument of an ABORT operation for the transaction with id `name`."""
     return _ABORT.pack(STEP_FORMAT, name)
 
 
 def decode_abort(data: bytes) -> bytes:
-    """See decode_prepare."""
+    """Returns the transaction id in the argument of an ABORT operation. Raises CodecError."""
     (name,) = _unpacked(_ABORT, data, whole=True)
     return bytes(name)
 
 
 def encode_forget(name: bytes, index: int) -> bytes:
-    """See encode_prepare; `name` is the id."""
+    """Encodes the argument of a FORGET operation for the transaction with id `name`."""
     return _FORGET.pack(STEP_FORMAT, name, index)
 
 
 def decode_forget(data: bytes) -> tuple[bytes, int]:
-    """See decode_prepare."""
+    """Returns the transaction id and index in a FORGET operation's argument. Raises CodecError."""
     name, index = _unpacked(_FORGET, data, whole=True)
     return name, index
 
 
 def keys_of(command: Command) -> list[bytes]:
-    """All keys that `command` names, those inside its transactions too; each once."""
+    """Returns the distinct keys of `command`, including those inside its transactions."""
     keys = dict.fromkeys(command.keys)
     for kind, argument in zip(command.kinds, command.arguments, strict=True):
         transaction = transaction_in(kind, argument)
@@ -314,7 +314,7 @@ def keys_of(command: Command) -> list[bytes]:
 
 
 def transaction_in(kind: int, argument: bytes) -> Transaction | None:
-    """The transaction that an operation does, or its part of one; None: it has none."""
+    """Returns the transaction in a TRANSACTION, PREPARE or COMMIT operation; otherwise None."""
     if kind == OperationKind.TRANSACTION:
         return decode_transaction(argument)
     if kind == OperationKind.PREPARE:
@@ -325,12 +325,12 @@ def transaction_in(kind: int, argument: bytes) -> Transaction | None:
 
 
 def encode_step_answer(answer: StepAnswer) -> bytes:
-    """`answer` as the extra of a result (codec/results.py)."""
+    """Encodes `answer` as the extra of a result (codec/results.py)."""
     return _ANSWER.pack(answer.status, answer.number, answer.writes, answer.id) + answer.rest
 
 
 def decode_step_answer(data: bytes) -> StepAnswer:
-    """The answer in `data`; raises CodecError."""
+    """Decodes the response to a step. Raises CodecError."""
     try:
         status, number, writes, name = _ANSWER.unpack_from(data)
         return StepAnswer(StepStatus(status), number, writes, name, data[_ANSWER.size :])
@@ -339,14 +339,14 @@ def decode_step_answer(data: bytes) -> StepAnswer:
 
 
 def encode_txn_status(txn_status: TxnStatus) -> bytes:
-    """`txn_status` as it is stored and read."""
+    """Encodes a transaction status, for storage and for reads."""
     count = len(txn_status.intents)
     head = _TXN_STATUS.pack(txn_status.kind, txn_status.index, txn_status.writes, count)
     return b"".join((head, u64s(count).pack(*txn_status.intents), encode_list(txn_status.keys)))
 
 
 def decode_txn_status(data: bytes) -> TxnStatus:
-    """The fate in `data`; raises CodecError."""
+    """Decodes a transaction status. Raises CodecError."""
     try:
         kind, index, writes, count = _TXN_STATUS.unpack_from(data)
         intents, keys, end = _places(data, _TXN_STATUS.size, count)
@@ -358,7 +358,7 @@ def decode_txn_status(data: bytes) -> TxnStatus:
 
 
 def _unpacked(form: Struct, data: bytes, *, whole: bool = False) -> tuple[Any, ...]:
-    """The fields of `data` behind its format; `whole`: nothing follows them."""
+    """Checks the format byte and returns the fields after it. `whole` forbids trailing bytes."""
     try:
         number, *fields = form.unpack(data) if whole else form.unpack_from(data)
     except error as problem:
@@ -369,7 +369,7 @@ def _unpacked(form: Struct, data: bytes, *, whole: bool = False) -> tuple[Any, .
 
 
 def _places(data: bytes, at: int, count: int) -> tuple[Sequence[int], list[bytes], int]:
-    """Holds, a key for each, and where they end."""
+    """Decodes `count` intents and a key for each. Also returns the end offset."""
     if at + 8 * count > len(data):
         raise CodecError(f"{count} holds do not fit in {len(data)} bytes")
     keys, end = decode_list(data, at + 8 * count, count)

@@ -1,18 +1,18 @@
-"""The part of a key that decides its partition: what clients and nodes must agree on forever.
+"""Hash tags, which select the part of a key that determines its partition. They can never change.
 
-A key's *routing key* is what is hashed. It is the part between the first `{` and the first `}`
-after it, so that keys with the same tag share a partition: `{user:7}/name` and `{user:7}/mail`.
-Where one of the two is missing, or nothing stands between them (`{}`), it is the whole key. These
-are the rules of Redis Cluster's hash tags.
+A key's *routing key* is the part that is hashed: the bytes between the first `{` and the next `}`.
+So keys with the same hash tag, such as `{user:7}/name` and `{user:7}/mail`, share a partition. If
+either brace is missing or the tag is empty (`{}`), the whole key is hashed. These are the rules of
+Redis Cluster's hash tags.
 
-Short commands load this module, so it is not compiled. `routing.py` is.
+The CLI's fast path loads this module, so unlike `routing.py` it is not compiled.
 """
 
 from __future__ import annotations
 
 
 def routing_key(key: bytes) -> bytes:
-    """The part of `key` that decides its partition."""
+    """Returns the hash tag of `key`, or the whole key if it has none."""
     opening = key.find(b"{")
     if opening < 0:
         return key

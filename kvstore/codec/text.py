@@ -1,11 +1,11 @@
-"""Bytes as text and back: in JSON, and in cells of tables.
+"""Converts bytes to and from text, for JSON and for table cells.
 
-In JSON, bytes that are UTF-8 are a string, and any others {"base64": "…"}.
+In JSON, valid UTF-8 becomes a string, and any other bytes become {"base64": "…"}.
 """
 
 from __future__ import annotations
 
-TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
+TYPE_CHECKING = False  # avoids importing typing, which slows the startup of short commands
 if TYPE_CHECKING:
     from typing import Final
 
@@ -14,14 +14,14 @@ JsonText = str | dict[str, str]
 LAYOUT_CONTROLS: Final = (
     "\u061c\u200e\u200f\u2028\u2029\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069"
 )
-"""Characters beyond the control codes that break a line, or reverse the text after them."""
+"""Characters other than control codes that break a line or reverse the text after them."""
 _CONTROLS: Final = {c: f"\\x{c:02x}" for c in (*range(32), 127, *range(128, 160))} | {
     ord(c): f"\\u{ord(c):04x}" for c in LAYOUT_CONTROLS
 }
 
 
 def to_json(data: bytes) -> JsonText:
-    """`data` as it stands in JSON."""
+    """Returns the JSON value for `data`: a string if it is UTF-8, otherwise a base64 object."""
     try:
         return data.decode()
     except UnicodeDecodeError:
@@ -31,7 +31,7 @@ def to_json(data: bytes) -> JsonText:
 
 
 def from_json(value: object, name: str) -> bytes:
-    """The bytes that `to_json` made `value` of; raises ValueError that names `name`."""
+    """Reverses `to_json`. Raises a ValueError that mentions `name` if `value` is invalid."""
     match value:
         case str():
             try:
@@ -49,5 +49,5 @@ def from_json(value: object, name: str) -> bytes:
 
 
 def to_cell(data: bytes) -> str:
-    """`data` for people: what is not text, would move the cursor or reorder text, is escaped."""
+    """Returns `data` for display, escaping invalid UTF-8, control codes and layout controls."""
     return data.decode(errors="backslashreplace").translate(_CONTROLS)

@@ -1,4 +1,4 @@
-"""Text that callers keep and hand back: cursors of scans and watches, and session tokens.
+"""Opaque strings that callers keep and pass back: scan cursors, watch cursors and session tokens.
 
 ```
 text       base64 (URL alphabet, no padding) of: body | u32 CRC32C of the body      little-endian
@@ -10,18 +10,18 @@ watch      u8 format = 3 | u8 flags = 0 | list [cluster id, start, end, covered]
 session    u8 format = 1 | u8 n | n bytes cluster id | u32 m | m × (u32 partition | u64 index)
 ```
 
-A cursor says where a scan over all partitions stands. An absent `end` means: to the last key; an
-absent last key: the scan has given none yet. A pinned cursor is of a consistent scan, and goes on
-in the views that it reads from.
+A scan cursor records the position of a scan over all partitions. An absent `end` means no upper
+bound, and an absent last key means that no key has been returned yet. A pinned cursor belongs to a
+consistent scan, and resumes in the same views.
 
-The cursor of a watch says how far it has come in each partition. `covered` is there while its
-snapshot is under way: that has come to this key, as of these revisions.
+A watch cursor records the watch's progress in each partition. `covered` is present during the
+watch's initial scan, and is the last key that the scan has returned as of these revisions.
 
-A session token says what a client has seen, for another client to go on from. It is no secret and
-no proof of anything: who is given one has to ask the partitions whether it can be true
-(`client/dispatch/tokens.py`).
+A session token records what a client has seen, so that another client can continue from there. It
+is neither secret nor authenticated: the recipient must check with the partitions that it is
+plausible (`client/dispatch/tokens.py`).
 
-The checksum tells text that was cut, changed or mixed up, whatever it happens to say.
+The checksum detects strings that were truncated, altered or mixed up.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ WATCH_CURSOR_FORMAT: Final = 3
 CURSOR_CHARACTERS_MAX: Final = 64 << 10
 TOKEN_FORMAT: Final = 1
 TOKEN_CHARS_MAX: Final = 1 << 20
-"""More than the partitions of any cluster take."""
+"""Enough for the partitions of any cluster."""
 _REVERSE: Final = 1
 _HEADER: Final = Struct("<BB")
 _U32: Final = Struct("<I")
@@ -53,40 +53,40 @@ _PAIR: Final = Struct("<IQ")
 
 @dataclass(frozen=True, slots=True)
 class Cursor:
-    """A scan of start ≤ key < end that has come to `last`."""
+    """The position of a scan of start ≤ key < end."""
 
     cluster_id: str
-    """Empty while the scan has not begun."""
+    """Empty until the scan has begun."""
     start: bytes
     end: bytes | None
-    """None: to the last key."""
+    """The exclusive upper bound, or None for no bound."""
     reverse: bool
     last: bytes | None
-    """The key that was given last; None: none."""
+    """The last key returned, or None if there is none yet."""
     view: int = 0
-    """The view's number, if it is a consistent scan that is pinned; else 0."""
+    """The view's id for a pinned consistent scan; otherwise 0."""
     revisions: Mapping[int, int] = field(default_factory=dict)
-    """By partition, as of which the view is."""
+    """The view's revision in each partition."""
 
 
 @dataclass(frozen=True, slots=True)
 class WatchCursor:
-    """A watch of start ≤ key < end."""
+    """The position of a watch of start ≤ key < end."""
 
     cluster_id: str
-    """Empty while it has not begun."""
+    """Empty until the watch has begun."""
     start: bytes
     end: bytes | None
-    """None: to the last key."""
+    """The exclusive upper bound, or None for no bound."""
     covered: bytes | None = None
-    """The last key that its snapshot has given, as of `revisions`; empty: none yet; None: it has no
-    snapshot, or has given all of it."""
+    """The last key returned by the initial scan, as of `revisions`. Empty if the scan has returned
+    no key yet; None if there is no initial scan or it has finished."""
     revisions: Mapping[int, int] = field(default_factory=dict)
-    """By partition, up to which it has given every change; empty while it has not begun."""
+    """The revision up to which all changes were delivered, by partition. Empty before the start."""
 
 
 def encode_cursor(cursor: Cursor) -> str:
-    """`cursor` as text."""
+    """Encodes a scan cursor as text."""
     fields = (cursor.cluster_id.encode(), cursor.start, cursor.end, cursor.last)
     number = PINNED_CURSOR_FORMAT if cursor.view else CURSOR_FORMAT
     header = _HEADER.pack(number, _REVERSE if cursor.reverse else 0)
@@ -97,7 +97,7 @@ def encode_cursor(cursor: Cursor) -> str:
 
 
 def decode_cursor(text: str) -> Cursor:
-    """The cursor in `text`; raises CodecError that says what is wrong with it."""
+    """Decodes a scan cursor. Raises a CodecError that says what is wrong with `text`."""
     body = _unseal(text, "cursor", CURSOR_CHARACTERS_MAX)
     number, flags = _HEADER.unpack_from(body)
     if number == WATCH_CURSOR_FORMAT:
@@ -123,7 +123,7 @@ def decode_cursor(text: str) -> Cursor:
 
 
 def encode_watch_cursor(cursor: WatchCursor) -> str:
-    """`cursor` as text."""
+    """Encodes a watch cursor as text."""
     fields = (cursor.cluster_id.encode(), cursor.start, cursor.end, cursor.covered)
     header = _HEADER.pack(WATCH_CURSOR_FORMAT, 0)
     count = _U32.pack(len(cursor.revisions))
@@ -131,7 +131,7 @@ def encode_watch_cursor(cursor: WatchCursor) -> str:
 
 
 def decode_watch_cursor(text: str) -> WatchCursor:
-    """The cursor in `text`; raises CodecError that says what is wrong with it."""
+    """Decodes a watch cursor. Raises a CodecError that says what is wrong with `text`."""
     body = _unseal(text, "cursor", CURSOR_CHARACTERS_MAX)
     number, flags = _HEADER.unpack_from(body)
     if number in (CURSOR_FORMAT, PINNED_CURSOR_FORMAT):
@@ -151,14 +151,14 @@ def decode_watch_cursor(text: str) -> WatchCursor:
 
 
 def encode_session_token(cluster_id: str, indexes: Mapping[int, int]) -> str:
-    """`indexes`, by partition, in the cluster with that id; it may be empty if there are none."""
+    """Encodes the log index of each partition. `cluster_id` may be empty if `indexes` is empty."""
     name = cluster_id.encode()
     header = _HEADER.pack(TOKEN_FORMAT, len(name))
     return _seal(header + name + _U32.pack(len(indexes)) + _pairs(indexes))
 
 
 def decode_session_token(token: str) -> tuple[str, dict[int, int]]:
-    """The cluster id, and the index of each partition; raises CodecError."""
+    """Returns a token's cluster id and its log index for each partition. Raises CodecError."""
     body = _unseal(token, "token", TOKEN_CHARS_MAX)
     token_format, length = _HEADER.unpack_from(body)
     if token_format != TOKEN_FORMAT:
@@ -174,7 +174,7 @@ def decode_session_token(token: str) -> tuple[str, dict[int, int]]:
 
 
 def _pairs(numbers: Mapping[int, int]) -> bytes:
-    """By partition, in rising order."""
+    """Encodes (partition, number) pairs, sorted by partition."""
     return b"".join([_PAIR.pack(*each) for each in sorted(numbers.items())])
 
 
@@ -191,7 +191,7 @@ def _seal(body: bytes) -> str:
 
 
 def _unseal(text: str, kind: str, characters_max: int) -> bytes:
-    """The body, at least a header long; raises CodecError where `text` is no such `kind`."""
+    """Verifies `text` and returns its body, which has at least a header. Raises CodecError."""
     if len(text) > characters_max:
         raise CodecError(f"it has {len(text)} characters; the limit is {characters_max}")
     try:

@@ -1,4 +1,4 @@
-"""Transactions inside one partition: comparisons, and operations for either outcome.
+"""Single-partition transactions: comparisons, and a branch of operations for each outcome.
 
 ```
 u8 format = 1
@@ -6,17 +6,17 @@ u16 n comparisons | each: u8 subject | u8 relation | u16 length | key | u32 leng
 then, and else:     u32 n | n × u8 operation kind | list of n keys | list of n arguments
 ```
 
-All comparisons hold: the operations of `then` are done, else those of `else`, in order; later ones
-see earlier ones. All are done or none. A change that is refused makes the transaction fail: it has
-changed nothing then.
+If all comparisons hold, the `then` operations run; otherwise the `else` operations do. They run in
+order and atomically, and each sees the effects of earlier ones. If a change is refused, the
+transaction fails and changes nothing.
 
 | subject | operand |
 | --- | --- |
 | value | the bytes; an absent key compares as the empty value |
-| version, create revision, mod revision | u64; of an absent key 0 |
+| version, create revision, mod revision | u64; an absent key compares as 0 |
 
 ```
-answer    u8 branch | u16 position | results (codec/results.py), or the answer of the change
+response  u8 branch | u16 position | results (codec/results.py), or the refused change's result
 ```
 """
 
@@ -35,7 +35,7 @@ from kvstore.codec.record import Record
 
 TRANSACTION_FORMAT: Final = 1
 OPERATIONS_MAX: Final = 1024
-"""Comparisons, and operations of each branch."""
+"""The limit on the number of comparisons, and on the number of operations in each branch."""
 
 _HEAD: Final = Struct("<BH")
 _COMPARISON: Final = Struct("<BBH")
@@ -69,7 +69,7 @@ class Relation(IntEnum):
 
 @unique
 class Branch(IntEnum):
-    """How a transaction ended: the branch that was done, or none."""
+    """The outcome of a transaction: the branch that ran, or FAILED."""
 
     ELSE = 0
     THEN = 1
@@ -79,13 +79,13 @@ class Branch(IntEnum):
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Comparison:
-    """Compares part of a record with `operand`; see the module."""
+    """A condition of a transaction: compares a key's value, version or revision with `operand`."""
 
     key: bytes
     subject: Subject
     relation: Relation
     operand: bytes
-    """A value, or 8 bytes of a number."""
+    """A value, or a little-endian u64."""
 
     def __init__(
         self,
@@ -100,7 +100,7 @@ class Comparison:
         self.operand = operand
 
     def holds_for(self, record: Record | None) -> bool:
-        """Whether it holds for `record`; None: there is no such key."""
+        """Returns whether the comparison holds for `record`, which is None if the key is absent."""
         theirs = self.operand
         if self.subject is Subject.VALUE:
             mine = b"" if record is None else record.value
@@ -112,7 +112,7 @@ class Comparison:
                     Subject.CREATE_REVISION: record.create_revision,
                     Subject.MOD_REVISION: record.mod_revision,
                 }[self.subject]
-            # Big-endian numbers of one length are in the order of their bytes.
+            # Big-endian numbers of equal length compare like their bytes.
             mine, theirs = number.to_bytes(8, "big"), theirs[::-1]
         if self.relation is Relation.EQUAL:
             return mine == theirs
@@ -123,7 +123,7 @@ class Comparison:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Operations:
-    """The operations of one branch; parallel lists."""
+    """The operations of one branch, as parallel lists."""
 
     kinds: bytes = b""
     keys: Sequence[bytes] = ()
@@ -142,7 +142,7 @@ class Operations:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Transaction:
-    """See the module."""
+    """Runs `then` atomically if all `comparisons` hold, and `otherwise` if any does not."""
 
     comparisons: Sequence[Comparison]
     then: Operations
@@ -159,7 +159,7 @@ class Transaction:
         self.otherwise = otherwise
 
     def keys(self) -> Iterator[bytes]:
-        """All keys that it names, some perhaps more than once."""
+        """Yields all keys that the transaction mentions, possibly with duplicates."""
         for comparison in self.comparisons:
             yield comparison.key
         yield from self.then.keys
@@ -167,7 +167,7 @@ class Transaction:
 
     @property
     def is_timed(self) -> bool:
-        """Whether one of its changes begins a lifetime."""
+        """Whether any change of the transaction sets a TTL, and so needs the leader's clock."""
         return any(
             kind == OperationKind.CHANGE and needs_clock(argument)
             for branch in (self.then, self.otherwise)
@@ -177,29 +177,29 @@ class Transaction:
 
 @dataclass(frozen=True, slots=True)
 class TransactionAnswer:
-    """The answer to a transaction."""
+    """The result of a transaction."""
 
     branch: Branch
     position: int
-    """With FAILED: of the operation that was refused."""
+    """If FAILED, the index of the refused operation in its branch."""
     body: bytes
-    """Results, or with FAILED the answer of that change."""
+    """The encoded results or, if FAILED, the result of the refused change."""
 
 
 def change_of(kind: int, argument: bytes) -> Change:
-    """The change that an operation with that argument makes. Puts and deletes have short forms."""
+    """Returns the `Change` for a CHANGE operation, or the equivalent of a plain PUT or DELETE."""
     if kind == OperationKind.CHANGE:
         return decode_change(argument)
     return Change(Action.PUT if kind == OperationKind.PUT else Action.DELETE, argument)
 
 
 def number_operand(number: int) -> bytes:
-    """The operand of a comparison with a version or revision."""
+    """Encodes the operand of a comparison with a version or revision."""
     return _U64.pack(number)
 
 
 def encode_transaction(transaction: Transaction) -> bytes:
-    """`transaction` as the argument of an operation."""
+    """Encodes `transaction` as the argument of an operation."""
     parts = [_HEAD.pack(TRANSACTION_FORMAT, len(transaction.comparisons))]
     for each in transaction.comparisons:
         parts += (
@@ -219,7 +219,7 @@ def encode_transaction(transaction: Transaction) -> bytes:
 
 
 def decode_transaction(data: bytes) -> Transaction:
-    """The transaction in `data`, with all changes in it checked; raises CodecError."""
+    """Decodes a transaction and validates all changes in it. Raises CodecError."""
     try:
         return _decode(data)
     except (error, ValueError) as problem:
@@ -287,20 +287,21 @@ def _check_count(count: int) -> None:
 
 
 def encode_transaction_answer(answer: TransactionAnswer) -> bytes:
-    """`answer` as the extra of a result."""
+    """Encodes `answer` as the extra of a result (codec/results.py)."""
     return _ANSWER.pack(answer.branch, answer.position) + answer.body
 
 
 _FAILED: Final = bytes((Branch.FAILED,))
 _TO_REPEAT: Final = {bytes((each,)): each for each in (ChangeStatus.BUSY, ChangeStatus.HELD)}
 MAY_REPEAT: Final = frozenset((_FAILED, *_TO_REPEAT))
-"""The first bytes of answers for which `why_repeat` is worth asking."""
+"""The first bytes of the extras for which `why_repeat` can return a reason."""
 
 
 def why_repeat(kind: int, extra: bytes) -> ChangeStatus | None:
-    """Why an operation of that kind did nothing, if the same one may be done later: BUSY (its
-    command had used up what one may rewrite or give back) or HELD. None: it is not to be repeated.
-    It is not for the steps of codec/steps.py.
+    """Returns why an operation did nothing and should be retried, or None if it should not be.
+
+    The reason is BUSY (its command exceeded the budget of bytes to rewrite or return) or HELD. Does
+    not apply to the steps in codec/steps.py.
     """
     if kind == OperationKind.TRANSACTION:
         if extra[:1] != _FAILED:
@@ -310,7 +311,7 @@ def why_repeat(kind: int, extra: bytes) -> ChangeStatus | None:
 
 
 def decode_transaction_answer(data: bytes) -> TransactionAnswer:
-    """The answer in `data`; raises CodecError."""
+    """Decodes the result of a transaction. Raises CodecError."""
     try:
         branch, position = _ANSWER.unpack_from(data)
         return TransactionAnswer(Branch(branch), position, data[_ANSWER.size :])

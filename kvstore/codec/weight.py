@@ -69,8 +69,8 @@ def count_that_fits(kinds: bytes, arguments: Sequence[bytes]) -> int:
 
 
 def postpone_transactions(command: Command, first: int) -> list[int]:
-    """Replaces each operation with a transaction by a POSTPONE, from the place `first` of `command`
-    on. Returns the places of all operations that stay."""
+    """Replaces each operation that contains a transaction with a POSTPONE, from index `first` of
+    `command` on. Returns the indexes of the operations that were not replaced."""
     kinds = bytearray(command.kinds)
     staying = list(range(first))
     for place in range(first, len(kinds)):
@@ -84,7 +84,7 @@ def postpone_transactions(command: Command, first: int) -> list[int]:
 
 
 def postponed_answer(argument: bytes) -> bytes:
-    """Returns the answer to a POSTPONE: BUSY for a transaction, and FULL for a step."""
+    """Returns the response to a POSTPONE: BUSY for a transaction, and FULL for a step."""
     busy = encode_answer(ChangeAnswer(ChangeStatus.BUSY))
     if argument[0] == OperationKind.TRANSACTION:
         return encode_transaction_answer(TransactionAnswer(Branch.FAILED, 0, busy))
