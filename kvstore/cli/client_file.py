@@ -1,4 +1,4 @@
-"""The user's file with shared options, so that they need not be typed each time."""
+"""Reads the user's config file, which has defaults for the shared options."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from kvstore.system.machine import with_home
 
 
 def read_client_file(names: Collection[str]) -> tuple[Path, dict[str, str]]:
-    """Where the file is, and the options in it, by their names, such as tls-ca; none if there is no
-    file. Raises ConfigurationError for one that cannot be used, or has others than `names`."""
+    """Returns the file's path and its options by name, such as tls-ca; no options if the default
+    file is missing. Raises ConfigurationError if the file is unusable or has a name outside
+    `names`.
+    """
     named = os.environ.get(VARIABLE)
     path = with_home(Path(named)) if named else Path(client_file())
     if not named and not path.is_file():

@@ -1,7 +1,8 @@
-"""The table of commands, and the way from a command's name to its parser.
+"""The table of commands, and the lookup from a command's name to its parser.
 
-A command `NAME` of a module is `add_NAME(parser)`, whose docstring is its help. It adds arguments
-and sets `run`, a function of Options and of what was typed that gives the exit code.
+A module defines the command `NAME` as `add_NAME(parser)`, whose docstring is the help text. That
+function adds the arguments and sets `run`, which takes the Options and the parsed arguments, and
+returns the exit code.
 """
 
 from __future__ import annotations
@@ -126,7 +127,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
         "Put from many client processes, as from many small programs.",
     ),
 }
-"""By name: the module, and a summary. Groups have no module."""
+"""The module and the summary of each command, by name. Groups have no module."""
 
 NODE: Final = "serve"
 """This command takes settings of a node instead of the shared options."""
@@ -180,7 +181,7 @@ _ELSEWHERE: Final = {
 
 
 def find(words: Sequence[str]) -> tuple[str, Sequence[str]]:
-    """The command or group that `words` begin with, and the words after it."""
+    """Returns the command or group that `words` begin with, and the remaining words."""
     name, rest = "", words
     while rest and not rest[0].startswith("-") and is_group(name):
         deeper = f"{name} {rest[0]}".strip()
@@ -191,12 +192,12 @@ def find(words: Sequence[str]) -> tuple[str, Sequence[str]]:
 
 
 def is_group(name: str) -> bool:
-    """Whether `name` only holds commands, as kvstore itself does."""
+    """Returns whether `name` is a group of commands, as kvstore itself is."""
     return not name or not COMMANDS[name][0]
 
 
 def inside(group: str = "") -> dict[str, str]:
-    """The commands of a group, or the first words of all, with their summaries."""
+    """Returns the direct subcommands of a group, or of kvstore itself, with their summaries."""
     start = f"{group} " if group else ""
     return {
         name.removeprefix(start): summary
@@ -206,7 +207,8 @@ def inside(group: str = "") -> dict[str, str]:
 
 
 def parser_of(name: str) -> Parser:
-    """The parser of a command or group, or of kvstore itself (""). Loads only that command."""
+    """Returns the parser of a command, a group, or kvstore itself (""). Imports only that
+    command."""
     if is_group(name):
         return _parser_of_group(name)
     module, summary = COMMANDS[name]
@@ -238,7 +240,7 @@ def _parser_of_group(name: str) -> Parser:
 
 
 def _refuse(group: str, word: str) -> NoReturn:
-    """Raises ConfigurationError, which suggests a command."""
+    """Raises ConfigurationError for an unknown command, with a suggestion."""
     from kvstore.spelling.misspelt import nearest  # noqa: PLC0415 - only now
 
     if not group:

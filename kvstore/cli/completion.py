@@ -58,14 +58,14 @@ _FILES: Final = {
     "zsh": (".zfunc/_kvstore", ".zshrc", "fpath+=~/.zfunc; autoload -Uz compinit; compinit"),
     "fish": (".config/fish/completions/kvstore.fish", "", ""),
 }
-"""For each shell: the file of its script, and the settings file and line that load it."""
+"""For each shell: the path of its script, and the rc file and line that load the script."""
 
 
 def candidates(before: Sequence[str], text: str) -> dict[str, str]:
-    """Completes `text` after the words `before`, and gives the help of each candidate.
+    """Returns the completions of `text` after the words `before`, each with its help.
 
-    Candidates are commands, options, and values of the option before `text`. Keys are no
-    candidates, so Tab sends no requests.
+    Candidates are commands, options, and values of the option before `text`. Keys are not
+    completed, so Tab sends no requests.
     """
     name = ""
     for word in before:
@@ -89,7 +89,7 @@ def answer(instruction: str, environment: Mapping[str, str]) -> int:
     if shell == "bash":
         words = _split(environment.get("COMP_WORDS", ""))
         at = int(environment.get("COMP_CWORD") or len(words))
-        # Bash makes three words of --output=json.
+        # Bash splits --output=json into three words.
         before = [each for each in words[1:at] if each != "="]
         text = "".join(words[at : at + 1]).removeprefix("=")
     else:
@@ -106,7 +106,7 @@ def answer(instruction: str, environment: Mapping[str, str]) -> int:
 
 
 def _split(line: str) -> list[str]:
-    """The words of an unfinished line."""
+    """Splits an unfinished line into words, tolerating an open quote."""
     for ending in ("", "'", '"'):
         try:
             return shlex.split(line + ending)

@@ -1,4 +1,4 @@
-"""How a command ends: its exit code, on which scripts rely, and an error as one sentence."""
+"""Turns the outcome of a command into a stable exit code and a one-line error message."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _MESSAGE_MAX: Final = 2000
 
 @unique
 class ExitCode(IntEnum):
-    """`kvstore --help` says what those below 10 mean. Never renumber."""
+    """The exit codes. `kvstore --help` explains those below 10. Never renumber them."""
 
     DONE = 0
     NO = 1
@@ -44,14 +44,14 @@ class ExitCode(IntEnum):
     UNDECIDED = 7
     OUTPUT_LOST = 8
     BUG = 70
-    """A mistake in kvstore itself (EX_SOFTWARE), with a traceback."""
+    """A bug in kvstore itself (EX_SOFTWARE), reported with a traceback."""
     INTERRUPTED = 130
     BROKEN_PIPE = 141
     """The reader of the output has closed the pipe (128 + SIGPIPE)."""
 
 
 def exit_code_of(problem: KVStoreError) -> ExitCode:
-    """The exit code of a command that ended with `problem`."""
+    """Returns the exit code of a command that failed with `problem`."""
     if problem.outcome is Outcome.UNKNOWN:
         return ExitCode.UNKNOWN
     match problem:
@@ -67,7 +67,7 @@ def exit_code_of(problem: KVStoreError) -> ExitCode:
 
 
 def guarded(work: Callable[[], int]) -> int:
-    """Does `work` and returns its exit code. Never raises."""
+    """Runs `work` and returns its exit code. Reports errors instead of raising them."""
     try:
         try:
             code = work()
@@ -83,7 +83,7 @@ def guarded(work: Callable[[], int]) -> int:
         # our code. Another exec clears the mark.
         exec("")  # noqa: S102 - a constant
         flush_or_discard()
-        if sys.stderr.isatty():  # which shows ^C
+        if sys.stderr.isatty():  # the terminal has echoed ^C
             sys.stderr.write("\n")
         code = ExitCode.INTERRUPTED
     except OutputLost as lost:

@@ -1,4 +1,4 @@
-"""The entry point."""
+"""The entry point of the kvstore command."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ try:
     from kvstore.cli.fast.run import run_at_once
     from kvstore.cli.fast.short_call import NotDone
     from kvstore.cli.printing import prepare_streams
-except KeyboardInterrupt:  # Ctrl-C while modules load ends as in `guarded`
+except KeyboardInterrupt:  # Ctrl-C during imports exits as in `guarded`
     exec("")  # noqa: S102 - see there
     sys.exit(130)
 
@@ -19,12 +19,12 @@ except KeyboardInterrupt:  # Ctrl-C while modules load ends as in `guarded`
 def run_process() -> None:
     """The `kvstore` program: runs the command line of the process, and exits.
 
-    `python -m kvstore` calls `main` instead: a profiler or `runpy` may want to go on afterwards.
+    `python -m kvstore` calls `main` instead, because a profiler or `runpy` may continue afterwards.
     """
     code = main()
     if "kvstore.cli.run" not in sys.modules:
-        # A short command has flushed its output, and has no threads or open files. To tidy up the
-        # interpreter and OpenSSL would take a seventh of its time.
+        # A short command has flushed its output, and has no threads or open files. Shutting down
+        # the interpreter and OpenSSL would take a seventh of its time.
         os._exit(code)
     sys.exit(code)
 
@@ -37,7 +37,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if arguments is None:
         prepare_streams()
     argv = list(sys.argv[1:] if arguments is None else arguments)
-    # Otherwise gRPC's core prints warnings beside our one sentence.
+    # Otherwise gRPC's core prints warnings next to our one-line error.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     if "_KVSTORE_COMPLETE" in os.environ:
         from kvstore.cli.completion import answer  # noqa: PLC0415 - for Tab in a shell
@@ -47,7 +47,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _run(argv: Sequence[str]) -> int:
-    """As `run`, but short commands are done before the client is loaded."""
+    """Tries the fast path for short commands, and falls back to `run`, which loads the client."""
     try:
         return run_at_once(argv)
     except NotDone as problem:

@@ -1,4 +1,4 @@
-"""The options that all commands share: the connection and the output that come of them."""
+"""The options that all commands share, and the client and output format that they configure."""
 
 from __future__ import annotations
 
@@ -81,12 +81,13 @@ _SHARED: Final[dict[str, dict[str, Any]]] = {
     },
 }
 _TOKEN: Final = "KVSTORE_TOKEN"  # noqa: S105 - a name
-"""No option takes the token itself: others see what is on a command line, and shells keep it."""
+"""No option takes the token itself: command lines are visible to others, and kept in shell
+history."""
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The shared options. None: not given."""
+    """The shared options. A field is None if its option was not given."""
 
     endpoints: str | None = None
     timeout_s: float | None = None
@@ -96,20 +97,20 @@ class Options:
     tls_key: str | None = None
     token_file: str | None = None
     connection: Connection | None = None
-    """The connection of the shell that runs the command; None outside of a shell."""
+    """The connection of the `kvstore shell` that runs the command; None outside a shell."""
     token: str | None = field(default=None, repr=False)
-    """Counts where there is no file."""
+    """The token to use if there is no `token_file`."""
     identity: bytes | None = field(default=None, repr=False)
-    """Under which the command may have written already (cli/fast/short_call.py)."""
+    """The client id under which the fast path may have written already (cli/fast/short_call.py)."""
 
     def over(self, below: Options) -> Options:
-        """These options, completed by those of `below`."""
+        """Returns these options, with the missing ones taken from `below`."""
         return Options(
             self.endpoints or below.endpoints,
             below.timeout_s if self.timeout_s is None else self.timeout_s,
             self.output or below.output,
             self.tls_ca or below.tls_ca,
-            # A certificate and its key come from one place.
+            # A certificate and its key always come from the same source.
             *((self if self.tls_cert else below).own_certificate),
             self.token_file or below.token_file,
             self.connection or below.connection,
@@ -118,12 +119,12 @@ class Options:
 
     @property
     def own_certificate(self) -> tuple[str | None, str | None]:
-        """Its file, and that of its key."""
+        """The paths of the client certificate and of its key."""
         return self.tls_cert, self.tls_key
 
     @property
     def tls(self) -> Tls | None:
-        """What encrypts connections; None: they are not encrypted. Raises ConfigurationError."""
+        """The TLS files; None if connections are not encrypted. Raises ConfigurationError."""
         from kvstore.security.tls import Tls  # noqa: PLC0415 - not for --help
 
         if self.tls_ca is None:
@@ -138,11 +139,11 @@ class Options:
 
     @property
     def shown_token(self) -> str | Path | None:
-        """What says who calls: a token, or the file that has it."""
+        """The login token, or the path of the file that has it."""
         return with_home(Path(self.token_file)) if self.token_file else self.token
 
     def client(self) -> AsyncClient:
-        """Makes a client, which is not yet connected; raises ConfigurationError."""
+        """Returns a client that is not yet connected. Raises ConfigurationError."""
         from kvstore.client import AsyncClient  # noqa: PLC0415 - not for --help
 
         timeout_s = DEFAULT_TIMEOUT_S if self.timeout_s is None else self.timeout_s
@@ -158,7 +159,7 @@ class Options:
             raise ConfigurationError(str(problem)) from problem
 
     def run(self, work: Callable[[AsyncClient], Awaitable[T]]) -> T:
-        """Runs `work` with a client: that of the shell, or a new one on a new event loop."""
+        """Runs `work` with the shell's client, or else with a new one on a new event loop."""
         try:
             if self.connection is not None:
                 return self.connection.run(self, work)
@@ -191,27 +192,27 @@ class Options:
             self.write_value(plain)
 
     def write_value(self, value: bytes) -> None:
-        """Prints a raw value, with an end of line on a terminal and in a shell."""
+        """Prints a raw value, adding a newline on a terminal and in `kvstore shell`."""
         write_value(value, ends_line=self.connection is not None)
 
 
 class SameIdentity(SystemRandom):
-    """Draws the identity under which a write has been sent, so that it takes effect once."""
+    """A random source that gives a client the fast path's id, so a retried write applies once."""
 
     def __init__(self, identity: bytes) -> None:
         super().__init__()
         self._identity = identity
 
     def randbytes(self, n: int) -> bytes:
-        """See Random."""
+        """Returns the fixed id if `n` is its length, and random bytes otherwise."""
         return self._identity if n == len(self._identity) else super().randbytes(n)
 
 
 class Connection:
-    """One client on one event loop, for one command or for all of a shell.
+    """One client on one event loop, for one command or a whole shell session.
 
-    The loop runs only during a command; between commands no request is under way. Use it with
-    `with`. Raises ConfigurationError if `options` are wrong.
+    The loop runs only during a command; no request is in flight between commands. Use it as a
+    context manager. Raises ConfigurationError if `options` are invalid.
     """
 
     def __init__(self, options: Options) -> None:
@@ -232,8 +233,9 @@ class Connection:
             self._runner.run(self._client.aclose())
 
     def run(self, options: Options, work: Callable[[AsyncClient], Awaitable[T]]) -> T:
-        """Runs `work` with the shared client, or with another one if `options` name other nodes or
-        another timeout. Ctrl-C raises KeyboardInterrupt."""
+        """Runs `work` with the shared client, or with a temporary one if `options` have different
+        connection settings. Ctrl-C raises KeyboardInterrupt.
+        """
 
         async def with_client() -> T:
             if _connecting(options) == self._settings:
@@ -245,15 +247,14 @@ class Connection:
 
 
 def _connecting(options: Options) -> tuple[object, ...]:
-    """What a client is made with."""
+    """Returns the options that configure a client, for comparison."""
     certificates = options.tls_ca, *options.own_certificate
     return options.endpoints, options.timeout_s, options.token_file, options.token, *certificates
 
 
 @contextmanager
 def uncollected() -> Iterator[None]:
-    """Turns the garbage collector off while modules load, which saves it useless work: nearly all
-    objects that they create stay."""
+    """Disables the garbage collector during imports, whose objects nearly all stay alive."""
     collects = gc.isenabled()
     gc.disable()
     try:
@@ -273,7 +274,7 @@ def need_standard_input(options: Options) -> None:
 
 
 def _advice(endpoints: str) -> str:
-    """Says how to start a cluster if all `endpoints` are local and refuse connections."""
+    """Returns advice on starting a cluster if all `endpoints` are local and refuse connections."""
     import socket  # noqa: PLC0415 - only now
 
     from kvstore.spelling.values import split_list  # noqa: PLC0415
@@ -302,7 +303,7 @@ def add_shared_options(parser: Parser) -> None:
 
 
 def given_options(arguments: Namespace) -> Options:
-    """The shared options that were typed."""
+    """Returns the shared options that were given on the command line."""
     return Options(*(getattr(arguments, _place(name), None) for name in _SHARED))
 
 
@@ -311,8 +312,8 @@ def _place(option: str) -> str:
 
 
 def options_from_environment(parser: Parser) -> Options:
-    """Reads KVSTORE_ENDPOINTS and the like, and reports misspelt ones. What they do not say, the
-    user's file may.
+    """Returns the shared options from the environment, with the user's config file as a fallback.
+    Warns of misspelt variables.
 
     `parser` is any parser with the shared options.
     """
@@ -349,8 +350,8 @@ def write_rows(
 ) -> None:
     """Writes a table, or a line for each row: KIND CELL … column=cell column=cell …
 
-    The first `names` cells of a line tell what it is about, and stand without their columns. None
-    is a dash.
+    The first `names` cells identify the row, and are printed without their column names. None is
+    printed as a dash.
     """
     shown = (["-" if cell is None else str(cell) for cell in row] for row in rows)
     if output is Output.TABLE:
@@ -364,10 +365,10 @@ def write_rows(
 
 
 def as_record(value: Any, **names: str) -> dict[str, Any]:
-    """A dataclass as JSON has it. `names` says which fields have another name there."""
+    """Converts a dataclass to a JSON object. `names` renames fields."""
     return {names.get(each.name, each.name): getattr(value, each.name) for each in fields(value)}
 
 
 def partition_name(group: GroupId) -> int | str:
-    """The name of a group for users: a partition's number, or "meta"."""
+    """Returns the name of a group for users: a partition's number, or "meta"."""
     return "meta" if group == META_GROUP else partition_of(group)

@@ -37,19 +37,19 @@ _ELSEWHERE: Final = {
 }
 """Options of redis-cli, etcdctl and others, and our name for each."""
 _FEW: Final = (None, "?")
-"""Values of `nargs` for arguments of at most one word."""
+"""The values of `nargs` for arguments of at most one word."""
 
 
 class Parser(argparse.ArgumentParser):
-    """Reads the words after a command's name.
+    """Parses the words after a command's name.
 
-    Options may stand anywhere, and take the next word as their value even if it begins with a dash.
-    Negative numbers and all words after `--` are arguments. `nargs` can be None, "?", "+", "*" and
-    "...". Groups of argparse only structure the help.
+    Options may appear anywhere, and take the next word as their value even if it begins with a
+    dash. Negative numbers and all words after `--` are arguments. `nargs` can be None, "?", "+",
+    "*" or "...". Argument groups only structure the help.
     """
 
     def __init__(self, name: str, text: str) -> None:
-        """`text` is the help: paragraphs, blocks with indented lines, and at last the examples."""
+        """`text` is the help: paragraphs, blocks with indented lines, and finally the examples."""
         about, _, examples = inspect.cleandoc(text).partition(_EXAMPLES)
         super().__init__(
             prog=f"kvstore {name}".strip(),
@@ -61,7 +61,7 @@ class Parser(argparse.ArgumentParser):
         )
         self._positionals.title = "arguments"
         self.surplus = ""
-        """The advice for an argument too many, such as "--prefix {}"."""
+        """The advice for an unexpected extra argument, such as "--prefix {}"."""
 
     def switch(self, name: str, text: str) -> None:
         """Adds an option without a value."""
@@ -70,21 +70,21 @@ class Parser(argparse.ArgumentParser):
     def option(
         self, name: str, text: str, convert: Callable[[str], Any] = str, **more: Any
     ) -> argparse.Action:
-        """Adds an option. Its `name` goes with a word for its value: "--ttl TIME"."""
+        """Adds an option with a value. `name` includes the placeholder, as in "--ttl TIME"."""
         flag, metavar = name.split(" ")
         return self.add_argument(flag, metavar=metavar, type=convert, help=text, **more)
 
     def has_option(self, name: str) -> bool:
-        """Whether `name`, such as --timeout, has been added."""
+        """Returns whether the option `name`, such as --timeout, has been added."""
         return name in self._option_string_actions
 
     def option_names(self) -> dict[str, str]:
-        """Each long option, and its help."""
+        """Returns each long option with its help."""
         options = self._option_string_actions.items()
         return {name: each.help or "" for name, each in options if name.startswith("--")}
 
     def values_after(self, name: str, text: str) -> dict[str, str]:
-        """The known values of the option `name` that begin with `text`.
+        """Returns the completions of `text` as a value of the option `name`.
 
         They come from `choices`, or from the option's attribute `complete`, a function of `text`.
         """
@@ -114,13 +114,13 @@ class Parser(argparse.ArgumentParser):
         return found
 
     def format_help(self) -> str:
-        """See argparse. The usage line does not list the options."""
+        """Returns the help text, with a usage line that does not list the options."""
         names = [_shown(each) for each in self._actions if not each.option_strings]
         self.usage = " ".join([self.prog, "[options]", *names]).replace("%", "%%")
         return super().format_help()
 
     def error(self, message: str) -> NoReturn:
-        """Raises ConfigurationError."""
+        """Raises ConfigurationError, where argparse would exit."""
         raise ConfigurationError(f"{message} (see {self.prog} --help)")
 
     def _apart(self, words: Sequence[str]) -> tuple[list[_Option], list[str]]:
@@ -145,7 +145,7 @@ class Parser(argparse.ArgumentParser):
         return options, arguments
 
     def _options_in(self, word: str) -> list[_Option]:
-        """The option in `word`, or several short ones: -fn5 is -f -n 5."""
+        """Parses the option in `word`, or several short ones: -fn5 is -f -n 5."""
         known = self._option_string_actions
         name, has_value, value = word.partition("=")
         if name in known:
@@ -218,13 +218,13 @@ class _Option(NamedTuple):
 
 
 class _Help(argparse.HelpFormatter):
-    """Help of at most 100 columns, with defaults. Blocks with indented lines stay as they are."""
+    """Formats help in at most 100 columns, with defaults. Indented blocks are not rewrapped."""
 
     def __init__(self, prog: str) -> None:
         columns = 0
         with suppress(OSError):  # not a terminal
             columns = os.get_terminal_size(1).columns
-        # Some terminals say that they have no columns.
+        # Some terminals report zero columns.
         width = min(columns or _WIDTH_MAX, _WIDTH_MAX)
         super().__init__(prog, max_help_position=32, width=max(width - 1, _WIDTH_MIN))
 
@@ -246,7 +246,7 @@ class _Help(argparse.HelpFormatter):
 
 
 def _shown(action: argparse.Action) -> str:
-    """The placeholder for a value in messages and help."""
+    """Returns the placeholder for a value in messages and help."""
     metavar = action.metavar if isinstance(action.metavar, str) else action.dest.upper()
     return f"[{metavar}]" if action.nargs in ("?", "*") and not action.option_strings else metavar
 
@@ -257,12 +257,12 @@ DURATION_S_MAX: Final = 100 * 366 * 86400.0
 
 
 def from_argument(text: str) -> bytes:
-    """The bytes of an argument, even if they are not UTF-8."""
+    """Returns the bytes of an argument, even if they are not UTF-8."""
     return os.fsencode(text)
 
 
 def duration(most_s: float = DURATION_S_MAX, *, or_zero: bool = False) -> Callable[[str], float]:
-    """A time in seconds, from 90, 1.5s, 250ms, 15m, 2h or 7d."""
+    """Returns a converter of durations such as 90, 1.5s, 250ms, 15m, 2h or 7d to seconds."""
     unit = next(unit for unit in ("d", "h", "s") if most_s >= UNITS_S[unit])
     least, span = (0.0, "from 0") if or_zero else (5e-324, "above 0")
     span += f" and up to {most_s / UNITS_S[unit]:g}{unit}, such as 90, 250ms, 15m, 2h or 7d"
@@ -270,24 +270,24 @@ def duration(most_s: float = DURATION_S_MAX, *, or_zero: bool = False) -> Callab
 
 
 def whole(least: int | None = 0, most: int | None = None) -> Callable[[str], int]:
-    """A whole number."""
+    """Returns a converter for integers within the given bounds."""
     return within(least, most, int, f"a whole number{_span(least, most)}")
 
 
 def number(least: float | None = 0, most: float | None = None) -> Callable[[str], float]:
-    """A number."""
+    """Returns a converter for numbers within the given bounds."""
     return within(least, most, float, f"a number{_span(least, most)}")
 
 
 def within(
     least: float | None, most: float | None, convert: Callable[[str], N], wanted: str
 ) -> Callable[[str], N]:
-    """A value that `convert` gives, if it is between the two. `wanted` says what that is."""
+    """Wraps `convert` in a check of inclusive bounds. `wanted` describes the valid values."""
 
     def checked(text: str) -> N:
         with suppress(ValueError):
             value = convert(text)
-            # NaN is neither.
+            # NaN fails these comparisons.
             if value >= (-math.inf if least is None else least) and (most is None or value <= most):
                 return value
         raise ValueError(wanted)

@@ -1,6 +1,6 @@
-"""Results on standard output, messages on standard error, and the two streams themselves.
+"""Prints results on standard output and messages on standard error, and sets up both streams.
 
-The output may be a full disk, a closed pipe, a terminal without Unicode, or closed.
+The output may be a file on a full disk, a broken pipe, a terminal without Unicode, or closed.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ _ERRORS: Final = "kvstore.escape"
 _PLAIN: Final = {"…": "...", "≤": "<="}
 _SHOWN_BYTES_MAX: Final = 100
 _CONTROL: Final = rf"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f{LAYOUT_CONTROLS}]"
-"""All control characters except tabs and ends of line."""
+"""All control characters except tabs and newlines."""
 
 
 class OutputLost(Exception):
     """Standard output could not be written completely.
 
-    This is no OSError: some libraries treat any broken pipe as theirs and end the process.
+    This is not an OSError, because some libraries treat any broken pipe as theirs and exit.
     """
 
     def __init__(self, cause: OSError, *, done: bool = False) -> None:
@@ -52,7 +52,7 @@ def write(data: bytes) -> None:
 
 
 def write_value(value: bytes, *, ends_line: bool = False) -> None:
-    """Writes a raw value to standard output, with an end of line on a terminal at least."""
+    """Writes a raw value to standard output. Adds a newline on a terminal, or with `ends_line`."""
     write(value)
     if ends_line or sys.stdout.isatty():
         write(b"\n")
@@ -64,7 +64,7 @@ def write_line(text: str) -> None:
 
 
 def write_json(record: Mapping[str, object]) -> None:
-    """Writes an object and the end of the line to standard output."""
+    """Writes an object as one line of JSON to standard output."""
     write(json_line(record))
 
 
@@ -79,7 +79,7 @@ def write_table(columns: Sequence[str], rows: Iterable[Sequence[object]], title:
         column.overflow = "fold"
     for row in rows:
         table.add_row(*map(_as_cell, row))
-    # Cells hold users' bytes, which are no markup. A file has no width.
+    # Cells hold user data, which must not be read as markup. A file has no width limit.
     width = None if sys.stdout.isatty() else 200
     console = Console(width=width, markup=False, highlight=False, emoji=False)
     if title:
@@ -95,8 +95,9 @@ def _as_cell(value: object) -> str:
 
 @contextmanager
 def reporting_change() -> Iterator[None]:
-    """Wraps the printing of a change that is done. If the output is lost, even because a pipe was
-    closed, the error says that the change is done."""
+    """Wraps the printing of a completed change. If the output is lost, even to a closed pipe, the
+    error says that the change was made.
+    """
     try:
         yield
         sys.stdout.flush()
@@ -105,14 +106,15 @@ def reporting_change() -> Iterator[None]:
 
 
 def say(text: str) -> None:
-    """Prints a message on standard error, in one line: it may quote keys and file names.
-    A login token that was typed in the wrong place is left out."""
+    """Prints a message on standard error, escaped to one line, since it may quote keys and file
+    names. Redacts any login token that was typed in the wrong place.
+    """
     sys.stderr.write(f"kvstore: {to_cell(redacted(text).encode(errors='backslashreplace'))}\n")
     sys.stderr.flush()
 
 
 def shortened(data: bytes) -> str:
-    """A key or value for messages; only the beginning of a long one."""
+    """Formats a key or value for a message, truncating a long one."""
     if len(data) <= _SHOWN_BYTES_MAX:
         return to_cell(data)
     return f"{to_cell(data[:_SHOWN_BYTES_MAX])}… ({len(data)} bytes)"
@@ -125,7 +127,7 @@ def _escape(found: re.Match[str]) -> str:
 
 
 def json_line(record: Mapping[str, object]) -> bytes:
-    """One object on one line."""
+    """Encodes an object as one line of JSON."""
     import json  # noqa: PLC0415 - most commands start faster without
 
     return json.dumps(record, ensure_ascii=False).encode() + b"\n"
@@ -144,7 +146,7 @@ def prepare_streams() -> None:
         try:
             os.fstat(descriptor)
         except OSError:
-            # The lowest number that is free is the one that is missing.
+            # A new descriptor gets the lowest free number, which is the missing one.
             os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
     codecs.register_error(_ERRORS, _escaped)
     if not sys.stdin:
@@ -154,7 +156,7 @@ def prepare_streams() -> None:
 
 
 def discard_output() -> None:
-    """Drops unwritten output, which the interpreter would try to write again at its end."""
+    """Drops unwritten output, which the interpreter would try to write again at exit."""
     null = os.open(os.devnull, os.O_WRONLY)
     os.dup2(null, sys.stdout.fileno())
     os.close(null)
@@ -171,7 +173,7 @@ def flush_or_discard() -> None:
 
 class _Output(io.FileIO):
     def write(self, data: ReadableBuffer, /) -> int:
-        """See FileIO; raises OutputLost."""
+        """Writes to standard output, waiting while a pipe is full. Raises OutputLost."""
         try:
             # Another process may have made a shared pipe non-blocking.
             written: int | None
@@ -183,10 +185,10 @@ class _Output(io.FileIO):
 
 
 class _Errors(io.FileIO):
-    """Drops messages that it cannot write, so that no command fails for them."""
+    """Standard error. Drops messages that it cannot write, so that they never fail a command."""
 
     def write(self, data: ReadableBuffer, /) -> int:
-        """See FileIO."""
+        """Writes `data`, or reports it as written if that fails."""
         with suppress(OSError):
             written: int | None = super().write(data)
             if written is not None:
@@ -195,9 +197,9 @@ class _Errors(io.FileIO):
 
 
 def _text(raw: io.FileIO, before: TextIO | None) -> TextIO:
-    """A text stream over `raw`, in the encoding of the stream that it replaces."""
+    """Returns a text stream over `raw`, in the encoding of the stream that it replaces."""
     if before is not None and os.name == "nt" and raw.isatty():
-        return before  # only Python's own stream writes Unicode to a console of Windows
+        return before  # only Python's own stream writes Unicode to a Windows console
     return io.TextIOWrapper(
         io.BufferedWriter(raw),
         encoding=getattr(before, "encoding", None),

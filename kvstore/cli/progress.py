@@ -1,4 +1,4 @@
-"""How far a long command has come, on standard error."""
+"""Shows the progress of long commands on standard error."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Final
 from kvstore.cli.printing import say
 
 Advance = Callable[[int, int], None]
-"""Told how many bytes of the file (or other units of the whole) and how many records are done."""
+"""Receives the position, in bytes of the file or other units of the total, and the records done."""
 
 _BAR_AFTER_S: Final = 1.0
 _BAR_EVERY_S: Final = 0.1
@@ -23,9 +23,10 @@ _LINE_EVERY_S_MAX: Final = 60.0
 
 @contextmanager
 def progress(total: int | None, *, lines: str, unit: str = "records") -> Iterator[Advance]:
-    """A bar when somebody watches, of unknown length when `total` is None; else a line now and
-    then. `lines` says what is being done, `unit` what is counted. What takes no time shows
-    nothing."""
+    """Shows a progress bar on a terminal, and occasional lines elsewhere. Quick work shows nothing.
+
+    `total` is None if unknown. `lines` names the activity, and `unit` what is counted.
+    """
     if not sys.stderr.isatty() or os.environ.get("TERM") == "dumb":
 
         def line(position: int, count: int) -> None:
@@ -47,7 +48,7 @@ def progress(total: int | None, *, lines: str, unit: str = "records") -> Iterato
 
 @contextmanager
 def waiting() -> Iterator[Callable[[str], None]]:
-    """For a line on a terminal that says what is being waited for, and is gone afterwards."""
+    """Yields a function that shows a status line on a terminal. The line is erased afterwards."""
     shown = ""
 
     def show(text: str) -> None:
@@ -65,7 +66,7 @@ def waiting() -> Iterator[Callable[[str], None]]:
 
 @contextmanager
 def telling() -> Iterator[Callable[[str], None]]:
-    """Like `waiting`, but where nobody watches it says a line now and then."""
+    """Yields a function that shows a status line on a terminal, or occasional lines elsewhere."""
     latest = ""
     tell = _now_and_then(lambda _position, _count: say(latest), _LINE_AFTER_S, _LINE_EVERY_S_MAX)
 
@@ -79,8 +80,9 @@ def telling() -> Iterator[Callable[[str], None]]:
 
 
 def printing_progress(lines: str) -> AbstractContextManager[Advance]:
-    """Like `progress`, for results that are printed. It tells only if they go to a file: nobody
-    sees them come there, and elsewhere the two would be mixed."""
+    """Shows progress for a command that prints results, but only if they go to a file. Elsewhere
+    the results are visible, and would be mixed with the progress.
+    """
     with suppress(OSError):
         if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
             return progress(None, lines=lines)
@@ -98,7 +100,7 @@ def _bar(total: int | None, what: str, unit: str) -> Iterator[Advance]:
         TextColumn("{task.fields[count]:,} " + unit),
         TimeElapsedColumn(),
     )
-    # Drawn when told: a thread that draws would take time from what a benchmark measures.
+    # Redraw only on updates: a refresh thread would take time from what a benchmark measures.
     console = Console(stderr=True)
     with Progress(*columns, console=console, transient=True, auto_refresh=False) as shown:
         task = shown.add_task(what, total=total, count=0)
@@ -108,7 +110,9 @@ def _bar(total: int | None, what: str, unit: str) -> Iterator[Advance]:
 
 
 def _now_and_then(advance: Advance, after_s: float, interval_s_max: float) -> Advance:
-    """First after `after_s`, then each time after as long as it has taken so far, or the most."""
+    """Throttles `advance`: it first runs after `after_s`, then at intervals that double up to
+    `interval_s_max`.
+    """
     begun_s = time.monotonic()
     next_s = begun_s + after_s
 

@@ -1,4 +1,4 @@
-"""The way from words to the command that they name."""
+"""Parses a command line, and runs the command that it names."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from kvstore.cli.printing import OutputLost, write_line
 def run(argv: Sequence[str], below: Options | None = None, *, identity: bytes | None = None) -> int:
     """Runs the command in `argv` and returns its exit code; raises what the command raises.
 
-    `below` has the shared options that `argv` does not give. By default the environment has them.
-    `identity`: see Options.
+    `below` supplies the shared options that `argv` lacks; by default they come from the
+    environment. `identity` is the client id under which the fast path may have written already.
     """
     top = parser_of("")
     before = top.read(argv or ["--help"])
@@ -37,7 +37,7 @@ def run(argv: Sequence[str], below: Options | None = None, *, identity: bytes | 
 
 
 def _run_alone(option: str) -> int:
-    """Carries out an option that stands alone, without a command."""
+    """Runs an option that takes no command, such as --version."""
     if option == "--version":
         from importlib.metadata import version  # noqa: PLC0415 - seldom
 

@@ -1,4 +1,4 @@
-"""shell: a prompt at which the other commands can be given, or a pipe of them, one a line."""
+"""`kvstore shell`: runs other commands from a prompt or a pipe, one per line."""
 
 from __future__ import annotations
 
@@ -34,17 +34,17 @@ BUILT_IN: Final = {
     "quit": "",
 }
 _LINE_BYTES_MAX: Final = 64 << 20
-"""Room for the largest value (16 MiB) with every byte escaped, and for the rest of the line."""
+"""Enough for the largest value (16 MiB) with every byte escaped, and for the rest of the line."""
 
 
 def add_shell(parser: Parser) -> None:
     """Give commands at a prompt, over one connection.
 
     Type commands as usual, without the word kvstore. Quote words as in a POSIX shell. Lines that
-    begin with # are comments. Every result ends with an end of line.
+    begin with # are comments. Every result ends with a newline.
 
     On a terminal, Tab completes commands and options, Ctrl-C ends the running command, and Ctrl-D
-    ends the shell. The history is in $XDG_STATE_HOME/kvstore/history, readable only for its owner.
+    ends the shell. The history is in $XDG_STATE_HOME/kvstore/history, readable only by its owner.
     From a pipe or a file, the shell reads one command per line.
 
     examples:
@@ -92,7 +92,7 @@ def _run_lines(shell: _Shell, is_strict: bool, keep_history: bool) -> int:
 
 
 class _Shell:
-    """Executes lines; `is_ended` after exit."""
+    """Executes the lines of a shell session. `is_ended` is set by exit or quit."""
 
     def __init__(self, options: Options, timing: bool) -> None:
         self._options = options
@@ -143,13 +143,13 @@ def _words(line: str) -> list[str]:
 
 
 def _piped_lines() -> Iterator[str]:
-    """The lines of standard input, which need not be UTF-8."""
+    """Yields the lines of standard input, which need not be UTF-8."""
     commands = sys.stdin.buffer
     while line := commands.readline(_LINE_BYTES_MAX + 1):
         if len(line) > _LINE_BYTES_MAX:
             raise ConfigurationError(f"a line is longer than {_LINE_BYTES_MAX} bytes")
         if line.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-            # An editor of Windows has saved this file, so it has an end.
+            # UTF-16 comes from a file saved on Windows, so it is safe to read to the end.
             whole = io.BytesIO(line + commands.read())
             yield from io.TextIOWrapper(whole, "utf-16", errors="replace")
             return
@@ -157,7 +157,7 @@ def _piped_lines() -> Iterator[str]:
 
 
 def _typed_line() -> str | None:
-    """Reads a typed line. Ctrl-D gives None, Ctrl-C an empty line."""
+    """Reads a line at the prompt. Returns None for Ctrl-D, and an empty line for Ctrl-C."""
     # If results go to a file, the prompt must not.
     prompt = PROMPT if sys.stdout.isatty() else ""
     try:
@@ -197,7 +197,7 @@ def line_editing(keep_history: bool) -> Iterator[None]:
 
 
 def completions(before: list[str], text: str) -> list[str]:
-    """The candidates for the word `text` after the words `before`."""
+    """Returns the completions of the word `text` after the words `before`."""
     is_first = not before
     if before[:1] in (["help"], ["kvstore"]):
         before = before[1:]
@@ -225,7 +225,7 @@ def _history(readline: Any) -> Iterator[None]:
     try:
         yield
     finally:
-        # Values may be secrets. The shell works without a history, too.
+        # The history is private, since values may be secrets. Failing to save it is harmless.
         with suppress(OSError):
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             os.close(os.open(path, os.O_CREAT | os.O_WRONLY, 0o600))

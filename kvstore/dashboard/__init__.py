@@ -1,1 +1,4 @@
-"""What a cluster does, for people who watch it: `kvstore dashboard` and `kvstore top`."""
+"""Polls a cluster for `kvstore dashboard` and `kvstore top`, and serves the dashboard's page.
+
+Begin with `observer.py` for the data, and `server.py` for the page.
+"""

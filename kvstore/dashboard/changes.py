@@ -1,4 +1,4 @@
-"""The changes that the page offers with --allow-changes. Commands make the same ones."""
+"""The actions that the page offers with --allow-changes. The CLI has the same ones."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _TIMEOUT_S: Final = 10.0
 
 
 async def change(client: AsyncClient, name: str, node_id: str) -> str:
-    """Makes a change and returns a sentence on it; raises what the client raises."""
+    """Runs the action `name` and returns a confirmation. Raises the client's errors."""
     if name == "spread":
         found = await client.spread_leaders(timeout_s=_TIMEOUT_S)
         left = len(found.unsettled)

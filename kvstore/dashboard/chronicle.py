@@ -1,4 +1,4 @@
-"""What has happened to a cluster, as sentences. Pure."""
+"""The dashboard's event log, which describes changes in a cluster's status. Pure."""
 
 from __future__ import annotations
 
@@ -18,26 +18,26 @@ _News = tuple[Mood, str]
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """Something that people may want to know later."""
+    """One entry of the event log."""
 
     at_s: float
-    """When it was seen, by the clock of this machine."""
+    """When the event was observed, by this machine's clock."""
     mood: Mood
     text: str
 
 
 class EventLog:
-    """Compares each view of a cluster with the one before."""
+    """Derives events by comparing each view of a cluster with the previous one."""
 
     def __init__(self) -> None:
         self.events: Final[deque[Event]] = deque(maxlen=EVENTS_KEPT)
-        """From the oldest to the newest."""
+        """The recent events, oldest first."""
         self._before: ClusterStatus | None = None
         self._was_silent = False
         self._leaders: dict[GroupId, NodeId] = {}
-        """Who led each partition last."""
+        """The last known leader of each partition."""
         self._led: Event | None = None
-        """The last event about leaders, and how many changes it counts."""
+        """The last event about leaders. `_changes` is how many changes it covers."""
         self._changes = 0
         self._are_moving = False
 
@@ -63,7 +63,7 @@ class EventLog:
         self.events.extend(Event(at_s, mood, text) for mood, text in news)
 
     def _moves(self, shape: Shape | None) -> Iterator[_News]:
-        """Partitions move a few at a time, and there are pauses in between."""
+        """Yields the start and the end of a rebalance, ignoring the pauses between its moves."""
         if shape is None:
             return
         if shape.moves and not self._are_moving:
@@ -74,8 +74,7 @@ class EventLog:
             yield Mood.GOOD, "All moves of partitions have ended"
 
     def _note_leaders(self, at_s: float, status: ClusterStatus) -> None:
-        """A partition has none for a moment before it gets a new one. Many such changes, one after
-        the other, are one event."""
+        """Records leader changes, ignoring leaderless gaps. Consecutive changes form one event."""
         changed = 0
         for each in status.partitions:
             if each.leader is not None:
@@ -116,7 +115,7 @@ def _has_restarted(old: NodeStatus, node: NodeStatus) -> bool:
 
 
 def _service(before: ClusterStatus, now: ClusterStatus) -> Iterator[_News]:
-    """Partitions that cannot be used, for want of a majority."""
+    """Yields an event when more partitions lose their majority, or when all have regained it."""
     earlier, halted = halted_partitions(before), halted_partitions(now)
     if halted > earlier:
         yield Mood.TROUBLE, count(halted, "partition cannot be used", "partitions cannot be used")

@@ -1,12 +1,12 @@
-"""Who may ask the dashboard for what. Pure.
+"""Protects the dashboard from requests by other web sites. Pure.
 
-The page is open to whoever reaches its port. Other web sites reach it, too, through the browser of
-somebody who visits them. Browsers tell where a request comes from, and these rules go by that:
+The page is open to anyone who reaches its port. Other sites can reach it too, through a visitor's
+browser. Browsers report where a request comes from, and these rules rely on that:
 
-- A site that has its own name lead to this port (DNS rebinding) is betrayed by the Host header:
-  only addresses, localhost and the name given as --listen are taken.
-- Requests from other sites are betrayed by Origin and Sec-Fetch-Site.
-- Changes also need a secret, which only the address has that the command prints.
+- The Host header exposes DNS rebinding: only IP addresses, localhost and the host of --listen are
+  accepted.
+- Origin and Sec-Fetch-Site expose cross-site requests.
+- Changes also need a secret, which appears only in the URL that the command prints.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ SECRET_HEADER = "x-kvstore-secret"  # noqa: S105 - a name
 
 
 def stranger(request: Request, name: str) -> Response | None:
-    """Refuses what another site asks for; None: it may go on. `name` is the host that was given as
+    """Returns a refusal for a request from another site, or None. `name` is the host of
     --listen."""
     host = request.headers.get("host", "")
     if not _is_here(_host_of(host), name):
@@ -40,7 +40,7 @@ def stranger(request: Request, name: str) -> Response | None:
 
 
 def unentitled(request: Request, secret: str | None) -> Response | None:
-    """Refuses a change; None: it may be made. Without a `secret` there are none."""
+    """Returns a refusal for an unauthorized change, or None. Without `secret`, all are refused."""
     if secret is None:
         return refusal(
             HTTPStatus.FORBIDDEN,
@@ -55,7 +55,7 @@ def unentitled(request: Request, secret: str | None) -> Response | None:
 
 
 def _host_of(host: str) -> str:
-    """The host without the port."""
+    """Strips the port from a Host header."""
     if host.startswith("["):
         return host[1:].partition("]")[0]
     return host.partition(":")[0]

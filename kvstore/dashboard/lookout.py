@@ -1,4 +1,4 @@
-"""Looks at the cluster for all open pages together: often while one is open, seldom otherwise."""
+"""Polls the cluster on behalf of all open pages."""
 
 from __future__ import annotations
 
@@ -13,33 +13,33 @@ from kvstore.dashboard.verdict import Mood, verdict_on
 
 _EVERY_S: Final = 2.0
 _IDLE_EVERY_S: Final = 15.0
-"""While no page is open. What happens meanwhile still shows on a page that is opened later."""
+"""The interval while no page is open, so that a page opened later still shows what happened."""
 _SECOND_LOOK_S: Final = 0.3
 _OPEN_FOR_S: Final = 10.0
-"""A page counts as open for so long after it has asked."""
+"""A page counts as open for this long after its last request."""
 
 
 class Poller:
-    """See the module."""
+    """Polls a cluster often while a page is open and rarely otherwise, and keeps the event log."""
 
     def __init__(self, observer: Observer) -> None:
         self.observer: Final = observer
         self.event_log: Final = EventLog()
         self.number = 0
-        """Of the last look; 0: there was none."""
+        """The number of polls so far."""
         self.is_idle = False
-        """No page is open."""
+        """Whether no page is open."""
         self._mood = Mood.UNKNOWN
         self._asked_s = time.monotonic()
         self._wanted: Final = asyncio.Event()
 
     def ask(self) -> None:
-        """A page is open: looks at once if the last look is old."""
+        """Notes that a page is open, and polls at once if the poller was idle."""
         self._asked_s = time.monotonic()
         self._wanted.set()
 
     async def run(self) -> None:
-        """Looks until it is cancelled."""
+        """Polls until cancelled."""
         while True:
             began_s = time.monotonic()
             self.event_log.note(await self._view())
@@ -49,8 +49,9 @@ class Poller:
                 await self._until_asked()
 
     async def _view(self) -> View:
-        """Bad news is looked at twice: nodes are asked one beside the other, so that a partition
-        that changes its leader just then seems to have none, and a busy node may be late."""
+        """Polls once, and again to confirm bad news. Nodes are queried concurrently, so a partition
+        that is changing its leader may seem to have none, and a busy node may respond late.
+        """
         view = await self.observer.look()
         mood = _mood_in(view)
         if mood.is_worse_than(self._mood):

@@ -1,4 +1,4 @@
-"""What a cluster did between two answers of its nodes: rates and durations. Pure."""
+"""Computes rates and latencies from two successive polls of the nodes' metrics. Pure."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ _OPERATION: Final = "kvstore_operation_duration_seconds"
 _LOG_WRITE: Final = "kvstore_log_write_duration_seconds"
 _REFUSALS: Final = "kvstore_refusals_total"
 KINDS: Final = ("read", "write", "scan")
-"""The kinds of operations. A look at lifetimes counts as a read."""
+"""The kinds of operation. A TTL lookup counts as a read."""
 
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """How much was done, and how long it took on the node. None: nothing was done."""
+    """The rate and server-side latency of operations. Latencies are None if there were none."""
 
     per_s: float = 0.0
     p50_ms: float | None = None
@@ -28,14 +28,14 @@ class Pace:
 
 @dataclass(frozen=True, slots=True)
 class NodeMoment:
-    """What one node did."""
+    """The activity of one node between two polls."""
 
     paces: Mapping[str, Pace]
-    """By KINDS."""
+    """By kind of operation (KINDS)."""
     refused_per_s: Mapping[str, float]
-    """Groups of operations that ended undone, by the reason; those above 0."""
+    """The rate of failed sections by reason, omitting zeros."""
     cpu: float
-    """Processor time per second: 1 is a whole core."""
+    """CPU time per second: 1 is a whole core."""
     memory_bytes: int
     connections: int
     log_write: Pace
@@ -43,32 +43,32 @@ class NodeMoment:
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """What the cluster did. Nodes count that answered twice in one run of theirs."""
+    """The activity between two polls, of the nodes that responded to both without restarting."""
 
     at_s: float
-    """When it ended, by the clock of this machine."""
+    """The end of the interval, by this machine's clock."""
     paces: Mapping[str, Pace]
-    """By KINDS."""
+    """By kind of operation (KINDS)."""
     nodes: Mapping[NodeId, NodeMoment]
     took_s: float = 0.0
-    """How long it was."""
+    """The length of the interval."""
 
     @property
     def refused_per_s(self) -> float:
-        """Groups of operations that ended undone on any node, for any reason."""
+        """The rate of failed sections, over all nodes and reasons."""
         return sum(sum(node.refused_per_s.values()) for node in self.nodes.values())
 
 
 @dataclass(frozen=True, slots=True)
 class Answers:
-    """The metrics of all nodes that answered, and when."""
+    """The metrics of all nodes that responded to one poll, and the time of that poll."""
 
     monotonic_s: float
     nodes: Mapping[NodeId, NodeMetrics] = field(default_factory=dict)
 
 
 def moment_between(before: Answers, now: Answers, at_s: float) -> Moment:
-    """What happened between two answers. `at_s` is the time of the later one."""
+    """Returns the activity between two polls. `at_s` is the time of the later one."""
     took_s = max(now.monotonic_s - before.monotonic_s, 1e-3)
     together = {kind: Histogram() for kind in KINDS}
     nodes: dict[NodeId, NodeMoment] = {}
@@ -107,13 +107,13 @@ def _node_moment(
 
 
 def _has_restarted(earlier: NodeMetrics, now: NodeMetrics) -> bool:
-    """Counters begin anew with the process, and processor time only grows within one."""
+    """Detects a restart, which resets counters: CPU time only grows within a process."""
     cpu = "process_cpu_seconds_total"
     return now.total(cpu) < earlier.total(cpu)
 
 
 def _operations(metrics: NodeMetrics, kind: str) -> Histogram:
-    """Operations of a kind, at all levels."""
+    """Returns the latency histogram of one kind of operation, over all consistency levels."""
     own = metrics.histogram(_OPERATION, operation=kind)
     if kind != "read":
         return own

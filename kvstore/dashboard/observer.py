@@ -1,4 +1,4 @@
-"""Asks a cluster again and again what it does, and remembers the last minutes."""
+"""Polls a cluster's status, metrics and hot keys, and keeps the last minutes of activity."""
 
 from __future__ import annotations
 
@@ -16,32 +16,32 @@ from kvstore.dashboard.moments import Answers, Moment, moment_between
 from kvstore.errors import KVStoreError, PermissionDenied, Unauthenticated
 
 MOMENTS_KEPT: Final = 450
-"""With a look every two seconds, a quarter of an hour."""
+"""A quarter of an hour, at one poll every two seconds."""
 _TIMEOUT_S: Final = 1.5
-"""A node that is paused holds up each look for so long."""
+"""A paused node delays each poll by this long."""
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """What is known of the cluster after a look."""
+    """What is known of the cluster after a poll."""
 
     at_s: float
-    """When it was looked at, by the clock of this machine."""
+    """The time of the poll, by this machine's clock."""
     status: ClusterStatus | None
-    """None: no node has answered yet. With a `problem`, the last answer."""
+    """None until a node has responded. With a `problem`, the last known status."""
     problem: str | None
-    """Why no node answered now; None: at least one did."""
+    """Why no node responded to this poll; None if at least one did."""
     hot_keys: Sequence[HotKey]
     hot_keys_problem: str | None
     """Why hot keys are not known, such as a missing permission."""
     known_at_s: float | None = None
-    """When nodes last answered."""
+    """When a node last responded."""
     is_refused: bool = False
-    """The `problem` is that this user may not look."""
+    """Whether the `problem` is that this user is not authorized."""
 
 
 class Observer:
-    """See the module. One task looks; all may read."""
+    """Polls a cluster, and keeps its latest view and recent activity. One task polls; any reads."""
 
     def __init__(
         self, client: AsyncClient, *, hot_by: HotBy = "reads", hot_limit: int = 10
@@ -49,14 +49,15 @@ class Observer:
         self.hot_by: HotBy = hot_by
         self.hot_limit = hot_limit
         self.moments: Final[deque[Moment]] = deque(maxlen=MOMENTS_KEPT)
-        """From the oldest to the newest. There is none for a time without answers."""
+        """The recent intervals, oldest first. Periods without responses have none."""
         self.view: View | None = None
-        """What the last look found; None before the first."""
+        """The result of the last poll; None before the first."""
         self._client = client
         self._answers: Answers | None = None
 
     async def look(self) -> View:
-        """Asks all nodes. Never fails for want of an answer: the view says what is missing."""
+        """Polls all nodes. Does not raise if they fail to respond: the view says what is
+        missing."""
         status = self.view.status if self.view else None
         heard, (hot_keys, hot_keys_problem) = await asyncio.gather(
             self._figures(), self._hot_keys()
@@ -72,7 +73,7 @@ class Observer:
             if problem is None or status is None:
                 status = found
         if problem is not None:
-            self._answers = None  # nobody knows what happens until the next answers
+            self._answers = None  # no rates are computed across the gap
             hot_keys, hot_keys_problem = (), None
         now_s = time.time()
         known_at_s = self.view.known_at_s if self.view else None
@@ -83,7 +84,7 @@ class Observer:
         return self.view
 
     async def _figures(self) -> tuple[ClusterStatus, Answers] | KVStoreError:
-        """What the nodes say, or why none does."""
+        """Returns the nodes' status and metrics, or the error that prevented it."""
         try:
             status, metrics = await asyncio.gather(
                 self._client.status(timeout_s=_TIMEOUT_S),

@@ -1,4 +1,4 @@
-"""What the page shows, as JSON: docs/dashboard.md says what it is. Pure."""
+"""Builds the JSON that the page shows (docs/dashboard.md). Pure."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from kvstore.dashboard.security import security_of
 from kvstore.dashboard.verdict import verdict_on
 
 _FRESH_S: Final = 30.0
-"""Older figures of a node say nothing about now."""
+"""A node's figures are not shown as current once they are older than this."""
 _KEY_BYTES_SHOWN: Final = 200
 
 
 def picture_of(view: View, moments: Sequence[Moment], events: Iterable[Event]) -> dict[str, Any]:
-    """All that changes from look to look, except the moments themselves."""
+    """Returns everything that changes from poll to poll, except the data for the charts."""
     status = view.status
     picture: dict[str, Any] = {
         "at_s": view.at_s,
@@ -71,8 +71,9 @@ def picture_of(view: View, moments: Sequence[Moment], events: Iterable[Event]) -
 
 
 def rows_of(moments: Iterable[Moment], after_s: float) -> list[list[float | None]]:
-    """The moments that ended after `after_s`, for the charts: end, duration, refusals per second,
-    and for each kind of operation the rate and two percentiles."""
+    """Returns a chart row for each interval that ended after `after_s`: end, duration, refusals per
+    second, and for each kind of operation the rate, p50 and p99.
+    """
     return [
         [
             round(moment.at_s, 3),
@@ -91,7 +92,7 @@ def rows_of(moments: Iterable[Moment], after_s: float) -> list[list[float | None
 
 
 def hot_keys_in(keys: Iterable[HotKey]) -> list[dict[str, Any]]:
-    """Keys as people read them, and as the page asks for them again."""
+    """Converts hot keys to JSON, each key both as display text and URL-encoded for queries."""
     return [
         {
             "text": to_cell(each.key[:_KEY_BYTES_SHOWN]),
@@ -105,7 +106,7 @@ def hot_keys_in(keys: Iterable[HotKey]) -> list[dict[str, Any]]:
 
 
 def why_silent(problem: str) -> str:
-    """Why a node does not answer, in words that help."""
+    """Translates a node's connection error into its likely cause."""
     if any(each in problem for each in ("refused", "Connect call failed")):
         return "Its process has ended"
     if any(each in problem for each in ("Deadline", "no answer", "no connection")):
@@ -114,7 +115,7 @@ def why_silent(problem: str) -> str:
 
 
 def refusals_in(moments: Iterable[Moment]) -> dict[str, int]:
-    """How many groups of operations were refused, by the reason, the most frequent first."""
+    """Counts the refused sections by reason, most frequent first."""
     found: dict[str, float] = {}
     for moment in moments:
         for node in moment.nodes.values():
@@ -163,12 +164,12 @@ def _state(node: NodeStatus, *, is_draining: bool) -> str:
 
 
 class _Share(NamedTuple):
-    """What each node has of the partitions."""
+    """How many partitions each node leads and holds, and how far it lags."""
 
     leads: Counter[NodeId | None]
     holds: Counter[NodeId]
     lags: dict[NodeId, int]
-    """The most log entries that it lacks in any partition."""
+    """Each node's largest lag in any partition, in log entries."""
 
 
 def _share(status: ClusterStatus) -> _Share:
@@ -181,8 +182,9 @@ def _share(status: ClusterStatus) -> _Share:
 
 
 def _partition(group: GroupStatus, places: Mapping[NodeId, int]) -> list[Any]:
-    """Short, for there may be many: leader, replicas, lag, reads and writes per second. Nodes are
-    numbers, and -1 is no leader."""
+    """Returns a compact row, since there may be many: leader, replicas, lag, and reads and writes
+    per second. Nodes are given by index, and -1 means no leader.
+    """
     return [
         -1 if group.leader is None else places[group.leader],
         [places[name] for name in group.replicas],

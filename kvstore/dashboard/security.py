@@ -1,4 +1,4 @@
-"""Whether a cluster encrypts connections and requires users, and where its nodes differ. Pure."""
+"""Summarizes a cluster's TLS and authentication settings, and where its nodes differ. Pure."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ _MEANINGS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Security:
-    """A cluster is as secure as its weakest node."""
+    """A cluster's security settings, which are those of its weakest node."""
 
     tls: str | None = None
-    """The weakest `--tls` of the nodes that report it; None: no node does."""
+    """The weakest `--tls` of the nodes that report it; None if no node does."""
     auth: str | None = None
     summary: str = ""
-    """Both in a few words."""
+    """Both settings in a few words."""
     warnings: tuple[str, ...] = ()
-    """One for each setting in which nodes differ."""
+    """A warning for each setting in which nodes differ."""
 
 
 def security_of(status: ClusterStatus) -> Security:
-    """The security of the nodes that answered."""
+    """Summarizes the security settings of the nodes that responded."""
     weakest: dict[str, str] = {}
     warnings = []
     for setting, meanings in _MEANINGS.items():

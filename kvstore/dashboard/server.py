@@ -1,4 +1,4 @@
-"""Serves the page of `kvstore dashboard`, and answers what it asks."""
+"""Serves the page of `kvstore dashboard`, and the JSON endpoints behind it."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ _TYPES: Final = {
 
 
 class Dashboard:
-    """Answers browsers. `secret` is what changes need; None: there are none."""
+    """Routes the page's requests. Changes need `secret`; if it is None, the page is read-only."""
 
     def __init__(
         self, client: AsyncClient, poller: Poller, *, name: str, secret: str | None = None
@@ -53,10 +53,10 @@ class Dashboard:
         self._secret = secret
         self._files: Final = _page_files()
         self._hot: Final[dict[str, tuple[int, Response]]] = {}
-        """By the measure: the number of the look, and the hottest keys then."""
+        """The cached hot keys by measure, with the number of the poll that they belong to."""
 
     async def answer(self, request: Request) -> Response:
-        """Answers one request."""
+        """Returns the response to one request."""
         refused = stranger(request, self._name)
         if refused is not None:
             return refused
@@ -78,7 +78,9 @@ class Dashboard:
         return self._files.get(request.path, missing)
 
     def _state(self, query: Mapping[str, bytes]) -> Response:
-        """What has changed since the look `after`, with the moments that ended after `since`."""
+        """Returns the state, unless the latest poll is still number `after`, with the chart rows
+        that ended after `since`.
+        """
         self._poller.ask()
         number, view = self._poller.number, self._poller.observer.view
         if view is None or query.get("after") == b"%d" % number:
@@ -97,7 +99,7 @@ class Dashboard:
         )
 
     async def _hot_keys(self, by: str) -> Response:
-        """The hottest keys by any measure. All pages share one answer for each look."""
+        """Returns the hottest keys by a measure. All pages share one response per poll."""
         observer, number = self._poller.observer, self._poller.number
         if by not in get_args(HotBy):
             return refusal(HTTPStatus.BAD_REQUEST, "by is neither reads, writes nor bytes")
@@ -138,8 +140,9 @@ def _hot_response(keys: Sequence[HotKey], problem: str | None) -> Response:
 async def serving(
     client: AsyncClient, listen: str | None = None, secret: str | None = None
 ) -> AsyncIterator[str]:
-    """Serves the page while the block runs, and gives its address. Without `listen`, it takes the
-    first free port from that of DEFAULT_LISTEN on. Raises ConfigurationError."""
+    """Serves the page while the block runs, and yields its URL. Without `listen`, takes the first
+    free port from that of DEFAULT_LISTEN upwards. Raises ConfigurationError.
+    """
     try:
         host, _, port = checked_address(listen or DEFAULT_LISTEN).rpartition(":")
     except ValueError as problem:
@@ -153,7 +156,7 @@ async def serving(
             yield f"http://{host}:{server.sockets[0].getsockname()[1]}/"
         finally:
             looking.cancel()
-            server.close()  # browsers keep connections that say nothing: nobody waits for these
+            server.close()  # do not wait for the idle connections that browsers keep
 
 
 async def _bound(site: Site, host: str, port: int, tries: int) -> asyncio.Server:
@@ -169,7 +172,7 @@ async def _bound(site: Site, host: str, port: int, tries: int) -> asyncio.Server
 
 
 def _page_files() -> dict[str, Response]:
-    """The files of the page by their paths; all are small."""
+    """Loads the page's static files, which are all small, by URL path."""
     found = {}
     for file in files("kvstore.dashboard").joinpath("page").iterdir():
         content_type = _TYPES.get(file.name.rpartition(".")[2])

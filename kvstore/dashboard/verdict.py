@@ -1,4 +1,4 @@
-"""The state of a cluster in one sentence. Pure."""
+"""Summarizes the state of a cluster in one sentence. Pure."""
 
 from __future__ import annotations
 
@@ -14,44 +14,45 @@ from kvstore.dashboard.security import security_of
 
 _NAMED_MAX: Final = 3
 _BEHIND_FROM_ENTRIES: Final = 2_000
-"""A follower that lacks so many log entries catches up. With fewer it merely follows."""
+"""A follower that lags by this many log entries is reported as catching up."""
 
 
 @unique
 class Mood(StrEnum):
-    """How much somebody should care."""
+    """The severity of a cluster's state, in increasing order."""
 
     GOOD = "good"
     NOTICE = "notice"
-    """Everything works, and something should be seen to."""
+    """Everything works, but something needs attention."""
     WARNING = "warning"
-    """Everything works, and less may fail than before."""
+    """Everything works, but the cluster tolerates fewer failures than before."""
     TROUBLE = "trouble"
     """Some keys cannot be read or written."""
     UNKNOWN = "unknown"
-    """No node answers."""
+    """No node responds."""
 
     def is_worse_than(self, other: Mood) -> bool:
-        """Whether people should care more."""
+        """Returns whether this is more severe than `other`."""
         moods = [*Mood]
         return moods.index(self) > moods.index(other)
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What to tell people first."""
+    """The headline for a cluster's state, with its severity."""
 
     mood: Mood
     sentence: str
     more: tuple[str, ...] = ()
-    """What follows from it, and what to do: sentences."""
+    """Further sentences on the consequences, and on what to do."""
 
 
 def verdict_on(
     status: ClusterStatus | None, problem: str | None = None, *, is_refused: bool = False
 ) -> Verdict:
-    """The state of the cluster. `problem` says why no node answers; None: at least one does. With
-    `is_refused`, they answer that this user may not look."""
+    """Summarizes the cluster's state. `problem` says why no node responds, and is None if any does.
+    `is_refused` means that the nodes denied this user access.
+    """
     if is_refused:
         return Verdict(Mood.UNKNOWN, "The cluster does not let you look", (problem or "",))
     if status is None or problem is not None:
@@ -78,17 +79,17 @@ def _availability(status: ClusterStatus) -> Verdict:
 
 
 def silent_nodes(status: ClusterStatus) -> list[NodeId]:
-    """The nodes that do not answer."""
+    """Returns the nodes that do not respond."""
     return [node.node_id for node in status.nodes if not node.is_reachable]
 
 
 def halted_partitions(status: ClusterStatus) -> int:
-    """How many partitions have too few replicas left to agree on anything."""
+    """Counts the partitions that have lost their majority."""
     return sum(up <= members // 2 for up, members in _replicas(status))
 
 
 def _replicas(status: ClusterStatus) -> list[tuple[int, int]]:
-    """Of each partition: the replicas on nodes that answer, and all."""
+    """Returns each partition's number of reachable replicas, and of all replicas."""
     silent = frozenset(silent_nodes(status))
     return [
         (len(group.replicas) - len(silent.intersection(group.replicas)), len(group.replicas))
@@ -97,7 +98,7 @@ def _replicas(status: ClusterStatus) -> list[tuple[int, int]]:
 
 
 def behind_by(status: ClusterStatus) -> dict[NodeId, int]:
-    """The nodes that catch up, and how many log entries they lack in their worst partition."""
+    """Returns the nodes that are catching up, each with its largest lag in log entries."""
     found: dict[NodeId, int] = {}
     for group in status.partitions:
         for name, entries in (group.lag or {}).items():
@@ -107,7 +108,7 @@ def behind_by(status: ClusterStatus) -> dict[NodeId, int]:
 
 
 def count(number: int, one: str, many: str) -> str:
-    """A number with what is counted."""
+    """Formats a number with the singular or plural of what it counts."""
     return f"{number:,} {one if number == 1 else many}"
 
 
@@ -153,7 +154,7 @@ def _some_silent(status: ClusterStatus) -> Verdict:
 
 
 def _replacement(status: ClusterStatus, dead: NodeId) -> str:
-    """How to replace a node. The cluster removes one only if others can take its replicas."""
+    """Returns how to replace a node, which can be removed only if others can take its replicas."""
     remove = f"kvstore node remove {dead} --dead"
     shapes = status.shape.nodes if status.shape else {}
     takers = {node.node_id for node in status.nodes if not node.short_of_space} - {
@@ -166,7 +167,7 @@ def _replacement(status: ClusterStatus, dead: NodeId) -> str:
 
 
 def _electing(status: ClusterStatus) -> str:
-    """Partitions that have no leader, and are about to have one."""
+    """Describes the partitions that are electing a leader; empty if there are none."""
     without = sum(group.leader is None for group in status.partitions)
     if not without:
         return ""
@@ -174,7 +175,7 @@ def _electing(status: ClusterStatus) -> str:
 
 
 def _short(status: ClusterStatus) -> str:
-    """Partitions that lack replicas."""
+    """Describes the partitions that lack replicas; empty if there are none."""
     short = [(up, members) for up, members in _replicas(status) if up < members]
     if not short:
         return ""
@@ -186,7 +187,7 @@ def _short(status: ClusterStatus) -> str:
 
 def _all_there(status: ClusterStatus) -> Verdict:
     nodes, partitions = len(status.nodes), len(status.partitions)
-    # While a partition moves, it has one more.
+    # Take the most common count, since a moving partition has an extra replica.
     replicas = mode(len(group.replicas) for group in status.partitions)
     shape = (
         f"{count(nodes, 'node serves', 'nodes serve')}"
@@ -207,7 +208,7 @@ def _all_there(status: ClusterStatus) -> Verdict:
 
 
 def _disks(status: ClusterStatus) -> Iterator[str]:
-    """Nodes that cannot do all of their work."""
+    """Yields a sentence for each node whose disk is full or that is unfit to lead."""
     for node in status.nodes:
         if node.short_of_space:
             yield f"The disk of {node.node_id} is full, and it takes no writes"
@@ -216,7 +217,7 @@ def _disks(status: ClusterStatus) -> Iterator[str]:
 
 
 def _notices(status: ClusterStatus) -> Iterator[tuple[str, str]]:
-    """What should be seen to, and hurts nobody yet: in a few words, and in a sentence."""
+    """Yields the issues that need attention but do no harm yet, as a phrase and as a sentence."""
     for node in status.nodes:
         for sentence in node.warnings or ():
             yield f"{node.node_id} has a warning", f"{node.node_id}: {sentence.removesuffix('.')}."
@@ -229,7 +230,7 @@ def _notices(status: ClusterStatus) -> Iterator[tuple[str, str]]:
 
 
 def _under_way(status: ClusterStatus) -> Iterator[str]:
-    """What the cluster does for itself."""
+    """Yields the background work in progress: catch-up, drains and moves."""
     behind = behind_by(status)
     if behind:
         yield f"{_names([*behind])} {'catches' if len(behind) == 1 else 'catch'} up"
@@ -248,7 +249,7 @@ def _down(status: ClusterStatus) -> str:
 
 
 def _names(names: Sequence[str]) -> str:
-    """A few names, and how many more there are."""
+    """Formats a list of names, abbreviating a long one."""
     if len(names) > _NAMED_MAX + 1:
         return f"{', '.join(names[:_NAMED_MAX])} and {len(names) - _NAMED_MAX} more"
     return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))

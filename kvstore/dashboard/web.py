@@ -1,4 +1,4 @@
-"""As much of HTTP as one page needs: small requests, one for each connection."""
+"""A minimal HTTP server for one page: small requests, one per connection."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
 HEAD_BYTES_MAX: Final = 32 << 10
-"""A key of 4,096 bytes takes three times that in a query."""
+"""Enough for a key of 4,096 bytes, which takes three times that in a query string."""
 _BODY_BYTES_MAX: Final = 4 << 10
 _TIMEOUT_S: Final = 20.0
 _VISITORS_MAX: Final = 128
 
 _SAFETY: Final = {
-    # The page loads nothing from elsewhere, is framed by nobody, and makes no HTML out of text.
+    # The page loads nothing from other origins, cannot be framed, and builds no HTML from strings.
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; "
     "img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; "
     "frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'",
@@ -31,26 +31,26 @@ _SAFETY: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What a browser asks for."""
+    """An HTTP request."""
 
     method: str
     path: str
     query: Mapping[str, bytes]
     headers: Mapping[str, str]
-    """By their names in lower case."""
+    """By lower-case name."""
     body: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """What it gets."""
+    """An HTTP response."""
 
     status: HTTPStatus
     body: bytes = b""
     content_type: str = "text/plain; charset=utf-8"
 
     def encoded(self) -> bytes:
-        """The bytes on the wire."""
+        """Encodes the response, with the security headers."""
         headers = {
             "Content-Type": self.content_type,
             "Content-Length": str(len(self.body)),
@@ -63,18 +63,18 @@ class Response:
 
 
 def json_response(record: Mapping[str, Any], status: HTTPStatus = HTTPStatus.OK) -> Response:
-    """An object as JSON."""
+    """Returns a response with `record` as JSON."""
     body = json.dumps(record, separators=(",", ":")).encode()
     return Response(status, body, "application/json")
 
 
 def refusal(status: HTTPStatus, why: str) -> Response:
-    """An error that says why."""
+    """Returns an error response with the reason as JSON."""
     return json_response({"problem": why}, status)
 
 
 def parsed_head(head: bytes) -> Request:
-    """The request that begins with `head`; raises ValueError if it is none."""
+    """Parses a request line and headers. Raises ValueError if they are malformed."""
     first, *lines = head.decode("latin-1").rstrip("\r\n").split("\r\n")
     method, target, version = first.split(" ")
     if not version.startswith("HTTP/1.") or not target.startswith("/"):
@@ -93,14 +93,14 @@ def parsed_head(head: bytes) -> Request:
 
 
 class Site:
-    """Answers browsers with what `answer` says."""
+    """Serves HTTP connections, passing each request to the handler `answer`."""
 
     def __init__(self, answer: Callable[[Request], Awaitable[Response]]) -> None:
         self._answer = answer
         self._visitors = 0
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answers one connection."""
+        """Serves the one request of a connection."""
         self._visitors += 1
         try:
             if self._visitors <= _VISITORS_MAX:
@@ -108,7 +108,7 @@ class Site:
                     writer.write((await self._response(reader)).encoded())
                     await writer.drain()
         except (TimeoutError, ConnectionError, asyncio.IncompleteReadError):
-            pass  # the visitor is gone, or takes too long
+            pass  # the client disconnected or timed out
         finally:
             self._visitors -= 1
             writer.close()

@@ -1,1 +1,1 @@
-"""Metrics: a node measures itself, and tells Prometheus, operators and dashboards."""
+"""A node's metrics, served to Prometheus, operators and dashboards. Begin with `catalogue.py`."""

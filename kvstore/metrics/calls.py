@@ -1,4 +1,4 @@
-"""Calls by which clients learn a node's figures, and the keys that are asked for most."""
+"""The RPCs that return a node's metrics and its hot keys."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ _MEASURES: Final = {
 
 
 class MetricsCalls:
-    """Calls of the admin service; see the module."""
+    """The `HotKeys` and `Metrics` RPCs of the admin service."""
 
     def __init__(self, sources: Sources) -> None:
         self._sources = sources
 
     async def hot_keys(self, request: pb.HotKeysRequest, _context: Context) -> pb.HotKeysResponse:
-        """The hottest keys here."""
+        """Returns this node's hottest keys by reads, writes or bytes."""
         by = _MEASURES.get(request.by)
         if by is None:
             raise InvalidArgument(f"hot keys by {request.by}: it must be reads, writes or bytes")
@@ -40,5 +40,5 @@ class MetricsCalls:
         )
 
     async def metrics(self, _request: pb.MetricsRequest, _context: Context) -> pb.MetricsResponse:
-        """All figures, as Prometheus has them."""
+        """Returns all metrics in the Prometheus text format."""
         return pb.MetricsResponse(text=await report(self._sources))

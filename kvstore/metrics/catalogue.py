@@ -1,8 +1,7 @@
-"""All metrics of a node. To add one, add a row, and run `make docs`: docs/metrics.md is made of it.
+"""All metrics of a node. To add one, add a row and run `make docs` to regenerate docs/metrics.md.
 
-Names follow https://prometheus.io/docs/practices/naming/: base units, which are their last word,
-and `_total` after counters. Each row says how its figures are read when somebody asks. Nothing here
-runs otherwise.
+Names follow https://prometheus.io/docs/practices/naming/: they end in a base unit, and counters in
+`_total`. Each row has a function that reads its values, and that runs only on a scrape.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ _KINDS: Final[dict[int, Labels]] = {
     pb.SECTION_KIND_SCAN_STALE: ("scan", "stale"),
     pb.SECTION_KIND_LIFETIMES: ("ttl", "linearizable"),
 }
-"""Operation and level of each kind of section."""
+"""The `operation` and `level` labels for each kind of section."""
 
 
 def _refusals(sources: Sources) -> dict[Labels, Figure]:
@@ -55,7 +54,7 @@ def _by_partition(sources: Sources) -> dict[Labels, Figure]:
 
 
 def _partitions(sources: Sources) -> list[Replica]:
-    """The replicas of partitions on this node."""
+    """Returns this node's replicas, without that of the meta group."""
     replicas = sources.view.host.replicas
     return [replica for group, replica in replicas.items() if group != META_GROUP]
 
@@ -66,7 +65,7 @@ def _silent_nodes(sources: Sources) -> int:
 
 
 def _short_of_replicas(sources: Sources) -> int:
-    """Partitions led here with a voter on a silent node."""
+    """Counts the partitions led by this node that have a voter on a silent node."""
     host = sources.view.host
     silent = set(filter(host.admission.is_silent, host.contacts.peers))
     if not silent:
@@ -76,7 +75,7 @@ def _short_of_replicas(sources: Sources) -> int:
 
 
 def _lags(sources: Sources) -> dict[Labels, Figure]:
-    """By follower: the most entries that it lacks in any group that is led here."""
+    """Returns each follower's largest lag, in entries, over the groups that this node leads."""
     view = sources.view
     cluster_map = view.host.meta.map
     lags: dict[Labels, Figure] = {}
@@ -494,4 +493,4 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         ),
     ),
 }
-"""By topic, in the order of the page."""
+"""The metrics by topic, in the order of docs/metrics.md."""

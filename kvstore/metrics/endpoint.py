@@ -1,7 +1,7 @@
 """The HTTP port for monitoring (`--metrics-listen`): `/metrics`, `/healthz` and `/readyz`.
 
-It is open from the start of the process, also while the node recovers or waits for its cluster. It
-answers one request for each connection.
+The port is open from the start of the process, even while the node recovers or waits for its
+cluster. Each connection serves one request.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ _log: Final = structlog.get_logger("kvstore.node")
 
 
 class Endpoint:
-    """See the module. To be used with `async with`."""
+    """The HTTP server for metrics and health checks. Use it with `async with`."""
 
     def __init__(self, listen: str) -> None:
-        """Binds `listen`, "host:port"; raises ConfigurationError when it cannot be had."""
+        """Binds `listen` ("host:port"). Raises ConfigurationError on failure."""
         self._socket = bind(listen, "--metrics-listen")
         self._server: asyncio.Server
         self._visitors = 0
         self.node: Sources | None = None
-        """The node that it reports on; None while none runs."""
+        """The node to report on; None while no node is running."""
 
     async def __aenter__(self) -> Self:
         self._server = await asyncio.start_server(
@@ -56,7 +56,7 @@ class Endpoint:
                     writer.write(await self._response(head))
                     await writer.drain()
         except (TimeoutError, ConnectionError, asyncio.IncompleteReadError):
-            pass  # the visitor is gone, or takes too long
+            pass  # the client disconnected or timed out
         except asyncio.LimitOverrunError:
             writer.write(_response(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE))
         finally:

@@ -1,4 +1,4 @@
-"""A family of metrics: its name, what it means, and how its figures are read."""
+"""The definition of a metric family."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from kvstore.system.exposition import Figure, Kind, Labels, lines_of
 
 @dataclass(frozen=True, slots=True)
 class Family:
-    """See the module."""
+    """A Prometheus metric family: its name, type, help text, and the function that reads it."""
 
     name: str
     kind: Kind
     help: str
-    """A sentence."""
+    """One sentence that describes the metric."""
     read: Callable[[Sources], Figure | Mapping[Labels, Figure]]
     labels: tuple[str, ...] = ()
     worry: str = ""
-    """When an operator should worry; empty: the metric explains others."""
+    """When an operator should worry; empty if the metric only gives context for others."""
 
     def lines(self, sources: Sources) -> Iterator[str]:
-        """All that Prometheus is told of it, line by line."""
+        """Reads the current values, and returns their lines in the Prometheus text format."""
         found = self.read(sources)
         figures: Mapping[Labels, Figure] = found if isinstance(found, Mapping) else {(): found}
         return lines_of(self.name, self.kind, self.help, self.labels, figures)

@@ -1,4 +1,4 @@
-"""The process itself, under the names that all programs use for it."""
+"""Reads the standard `process_*` metrics."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ _PAGE_BYTES: Final = resource.getpagesize()
 
 
 def cpu_s() -> float:
-    """The processor time that it has taken, in all threads."""
+    """Returns the CPU time of the process, over all threads."""
     return time.process_time()
 
 
 def memory_bytes() -> int:
-    """Its memory that is in RAM; 0 where the system does not say."""
+    """Returns the resident memory of the process; 0 if the system does not report it."""
     with suppress(OSError), open(_STATUS, "rb") as file:
         return int(file.read().split()[1]) * _PAGE_BYTES
     return 0
 
 
 def open_files() -> int:
-    """Its open files and connections; 0 where the system does not say."""
+    """Returns the number of open file descriptors; 0 if the system does not report it."""
     with suppress(OSError):
-        return len(os.listdir(_FILES)) - 1  # without the one that lists them
+        return len(os.listdir(_FILES)) - 1  # minus the descriptor used for the listing
     return 0
 
 
 def files_max() -> int:
-    """The most that it may have open."""
+    """Returns the limit on open file descriptors."""
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]

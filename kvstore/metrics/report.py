@@ -1,4 +1,4 @@
-"""The whole report of a node, written bit by bit: rounds go on between its parts."""
+"""Renders all metrics of a node in short slices, so that rounds can run in between."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from kvstore.metrics.catalogue import FAMILIES
 from kvstore.metrics.sources import Sources
 
 _TURN_S: Final = 0.001
-"""After so long all else has its turn on the event loop."""
+"""Rendering yields to the event loop after this time."""
 
 
 async def report(sources: Sources) -> str:
-    """All metrics of a node in Prometheus's text format."""
+    """Returns all metrics of a node in the Prometheus text format."""
     now_s = sources.view.host.monotonic_s
     lines: list[str] = []
     ends_s = now_s() + _TURN_S

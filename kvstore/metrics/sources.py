@@ -1,4 +1,4 @@
-"""Where the figures of a node are read from when somebody asks for them."""
+"""The parts of a node from which a scrape reads its metrics."""
 
 from __future__ import annotations
 
@@ -14,15 +14,16 @@ from kvstore.storage.engine.engine import Engine
 
 
 class Elections:
-    """Counts the elections in the groups of a node. Each begins a new term, so it is enough to
-    compare terms whenever somebody asks."""
+    """Counts the elections in a node's groups. Each election starts a term, so comparing terms at
+    each scrape is enough.
+    """
 
     def __init__(self) -> None:
         self._count = 0
         self._terms: dict[GroupId, Term] = {}
 
     def count(self, replicas: Mapping[GroupId, Replica]) -> int:
-        """How many there were since this was first asked."""
+        """Returns the number of elections since the first call."""
         for group, replica in replicas.items():
             term = replica.core.term
             self._count += term - self._terms.get(group, term)
@@ -32,7 +33,7 @@ class Elections:
 
 @dataclass(frozen=True, slots=True)
 class Sources:
-    """The parts of one running node."""
+    """The parts of a running node that metrics are read from."""
 
     view: NodeView
     log: CommitLog
@@ -40,7 +41,7 @@ class Sources:
     engine: Engine
     applies: TimedApply
     reserve_bytes: int
-    """With less room on its disk the node refuses writes."""
+    """The node refuses writes when its disk has less free space than this."""
     connections: Callable[[], int]
     certificate_expiries: Callable[[], Mapping[str, float]] = dict
     elections: Elections = field(default_factory=Elections)

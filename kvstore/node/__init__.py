@@ -1,1 +1,4 @@
-"""One node: who it is, what it may do with its data, and how its parts are put together."""
+"""A node: its settings, its data directory, and the wiring and life cycle of its parts.
+
+Begin with `process.py`, which runs a node as a process, then read `node.py`.
+"""

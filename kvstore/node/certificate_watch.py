@@ -1,4 +1,4 @@
-"""Looks after a node's certificates while it runs: new ones, broken ones, those that expire."""
+"""Watches a running node's certificate files for renewals, defects and expiry."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LOOK_S: Final = 10.0
 _LOOKS_BAD: Final = 2
 _DAY_S: Final = 86_400
 _NOTICE_DAYS: Final = (30, 1, 0)
-"""So many days before a certificate expires, the log says so again."""
+"""The node logs a notice this many days before a certificate expires."""
 
 _log = structlog.get_logger("kvstore.node")
 
@@ -34,7 +34,7 @@ class CertificateWatch:
         self._files = files
         self._node_id = node_id
         self._name: str | None = None
-        """The node that the certificate in use names."""
+        """The node name in the certificate in use."""
         self._expiries: list[Expiry] = []
         self._told: dict[Expiry, int] = {}
         """The last notice of each certificate, as an index of _NOTICE_DAYS."""
@@ -60,20 +60,20 @@ class CertificateWatch:
         self._tell_expiries()
 
     async def run(self) -> None:
-        """Looks every few seconds."""
+        """Checks the files every `LOOK_S` seconds."""
         while True:
             await asyncio.sleep(LOOK_S)
             self.look()
 
     def look(self) -> None:
-        """Logs what has changed since the last look."""
+        """Reloads the files if they have changed, and logs renewals, defects and expiries."""
         credentials = self.credentials
         credentials.refresh()
         if credentials.loads != self._seen:
             _log.info("new certificates are in use")
             self._seen = credentials.loads
         self._looks_bad = self._looks_bad + 1 if credentials.problem else 0
-        # Three files are not replaced at one moment: what is wrong for one look only is not said.
+        # The three files are not replaced atomically, so a problem seen only once is not logged.
         if self._looks_bad == _LOOKS_BAD:
             _log.error(
                 "new certificates cannot be used: the last good ones stay in use",
@@ -91,12 +91,13 @@ class CertificateWatch:
                 say("a certificate expires", file=expiry.file, reason=_sentence(expiry))
 
     def expiries(self) -> dict[str, float]:
-        """When the node's certificate expires ("node"), and the first one above it ("ca")."""
+        """Returns when the node's certificate ("node") and the earliest of its CAs ("ca")
+        expire."""
         latest_first = sorted(self._expiries, key=lambda each: -each.at_s)
         return {"ca" if each.ca else "node": each.at_s for each in latest_first}
 
     def warnings(self) -> list[str]:
-        """What operators should see to, in sentences."""
+        """Returns a sentence for each certificate problem that an operator should fix."""
         soon_s = time.time() + _NOTICE_DAYS[0] * _DAY_S
         found = [_sentence(each) for each in self._expiries if each.at_s <= soon_s]
         if self.credentials.problem:

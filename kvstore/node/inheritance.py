@@ -35,11 +35,11 @@ _log: Final = structlog.get_logger("kvstore.node")
 
 
 class StricterPeer(KVStoreError):
-    """A node that answered late requires more than this one, which has to start again."""
+    """A peer that responded late has stricter requirements, so this node must restart."""
 
 
 class Inheritance:
-    """Finds the requirements of one start of a node."""
+    """Determines the TLS and authentication requirements for one start of a node."""
 
     def __init__(self, settings: NodeSettings, seams: Seams) -> None:
         self._settings = settings
@@ -56,7 +56,7 @@ class Inheritance:
 
     @property
     def requirements(self) -> Requirements:
-        """What the node has to require, as far as is known. Raises ConfigurationError."""
+        """The node's requirements, as far as they are known. Raises ConfigurationError."""
         return inherited(self._given, self._identity.requirements, self._answers)
 
     @property
@@ -65,13 +65,14 @@ class Inheritance:
         return self._seams.has_real_peers and not is_given and self.requirements.auth == "off"
 
     async def ask_known_nodes(self) -> None:
-        """Asks the nodes that settings and data directory name. Raises ConfigurationError."""
+        """Asks the nodes named in the settings and data directory. Raises ConfigurationError."""
         members = (self._identity.members or {}).values()
         await self._ask((*self._settings.other_addresses, *self._identity.peers, *members))
 
     async def ask_new_peers(self, addresses: Iterable[str]) -> None:
-        """Asks the nodes of a cluster that has just taken this one in, until one has answered.
-        Raises ConfigurationError."""
+        """Asks the nodes of a cluster that this node has just joined, until one responds. Raises
+        ConfigurationError.
+        """
         addresses = list(addresses)
         await self._ask(addresses)
         while self._depends_on_peers and not self._answers:
@@ -79,8 +80,11 @@ class Inheritance:
             await self._ask(addresses)
 
     def check_unrecorded(self, host: Host) -> None:
-        """Release 0.2.0 did not record what a node required. If no peer can say it either, only the
-        users in the data hint at it. Raises ConfigurationError rather than guess."""
+        """Raises ConfigurationError rather than guess whether authentication was on.
+
+        Release 0.2.0 did not record a node's requirements. If no peer responds either, the users in
+        the data are the only hint. A node without certificates only logs a warning.
+        """
         is_unknown = not self._identity.requirements.auth and not self._answers
         if not (is_unknown and self._depends_on_peers and not self._given.auth):
             return
@@ -100,7 +104,7 @@ class Inheritance:
         me: ReplicaId,
         fail: Callable[[BaseException], None],
     ) -> None:
-        """Asks the present `peers` until all have answered; calls `fail` if one requires more."""
+        """Polls the current `peers` until all have responded; calls `fail` if one is stricter."""
         silent = peers().keys() - {me}
         try:
             while self._depends_on_peers:
@@ -115,7 +119,8 @@ class Inheritance:
             fail(StricterPeer(str(problem)))
 
     async def _ask(self, addresses: Iterable[str]) -> None:
-        """Notes the answers. Raises ConfigurationError if the settings cannot meet them."""
+        """Collects the peers' requirements. Raises ConfigurationError if the settings fall
+        short."""
         known = {self._settings.advertised_address, *self._answers}
         if self._depends_on_peers:
             unasked = sorted(set(addresses) - known)
@@ -124,7 +129,7 @@ class Inheritance:
         inherited(self._given, self._identity.requirements, self._answers)
 
     async def _requirements_at(self, address: str) -> Requirements | None:
-        """None: no node of this cluster answers there."""
+        """Returns the requirements of the node at `address`; None if no cluster member responds."""
         try:
             channel = self._seams.open_channel(address)
             status = await call_once(channel, STATUS, pb.StatusRequest(), _TIMEOUT_S)
@@ -140,7 +145,9 @@ class Inheritance:
 
 
 def _has_users(host: Host) -> bool:
-    """After a crash, the users may be in the meta group's log only."""
+    """Checks for users in the applied state and in the meta group's log: after a crash, they may be
+    in the log only.
+    """
     log = host.replicas[META_GROUP].log
     first, end = Index(host.meta.applied_index + 1), Index(log.last_index() + 1)
     unapplied = log.entries(first, end, 1 << 40) if first < end else ()

@@ -1,5 +1,4 @@
-"""A node that joins a cluster that runs (`--join`): it asks for a place once, and is what it became
-from then on."""
+"""Joins a running cluster (`--join`). The node asks once, and keeps the replica id that it gets."""
 
 from __future__ import annotations
 
@@ -19,9 +18,10 @@ _log: Final = structlog.get_logger("kvstore.node")
 
 
 async def join_cluster(settings: NodeSettings, directory: DataDirectory, seams: Seams) -> None:
-    """Has the cluster take the node in, unless it belongs to it already.
+    """Asks the cluster to admit this node, unless the node is already a member.
 
-    Raises ConfigurationError when the cluster does not, or the directory is of another one.
+    Raises ConfigurationError if the cluster refuses, or if the directory belongs to another
+    cluster.
     """
     if directory.cluster_id is not None:
         await _check_cluster(settings, directory, seams.open_channel)
@@ -40,7 +40,7 @@ async def join_cluster(settings: NodeSettings, directory: DataDirectory, seams: 
 async def _check_cluster(
     settings: NodeSettings, directory: DataDirectory, open_channel: OpenChannel
 ) -> None:
-    """Raises where a node that answers belongs to another cluster than the directory."""
+    """Raises ConfigurationError if a node in the settings belongs to a different cluster."""
     addresses = settings.other_addresses
     answers = await ask_nodes(open_channel, addresses, GET_MAP, pb.GetMapRequest())
     for address, answer in zip(addresses, answers, strict=True):

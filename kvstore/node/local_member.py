@@ -1,7 +1,7 @@
-"""Who a node is in its cluster: which replica, of which life, among whom.
+"""Determines a node's membership in its cluster: its replica id, incarnation and peers.
 
-As a rule its data directory says so, and at a first start its settings. Where its data are lost or
-damaged, the cluster is asked for a new place first.
+These normally come from the data directory, or from the settings at the first start. A node whose
+data are lost or damaged first asks the cluster for a new replica id.
 """
 
 from __future__ import annotations
@@ -30,23 +30,23 @@ _log: Final = structlog.get_logger("kvstore.node")
 
 @dataclass(frozen=True, slots=True)
 class LocalMember:
-    """See the module."""
+    """This node's replica id, and what it knows of the other nodes before it has a cluster map."""
 
     me: ReplicaId
     founders: frozenset[ReplicaId]
-    """The replicas with which the cluster began."""
+    """The replicas that founded the cluster."""
     addresses: Mapping[ReplicaId, str]
-    """Of all nodes, this one among them, as far as is known without a map."""
+    """The addresses of all nodes, including this one, as far as they are known without a map."""
     has_data: bool
-    """There must be a commit log: this replica has taken part before."""
+    """Whether this replica has run before, so that a commit log must exist."""
 
     def begins_with(
         self, founders: Collection[ReplicaId], me: MemberId | None = None
     ) -> frozenset[MemberId]:
-        """The voters of a group that began with `founders`, for a member whose log does not say
-        more: one that came later learns from its leader who they are (dissertation 4.2.1).
+        """Returns the initial voters of a group founded by `founders`, as seen by the member `me`.
 
-        `me`: the member; None for the meta group.
+        A member that joined later gets an empty set, and learns the voters from its leader (Raft
+        dissertation 4.2.1). `me` is None for the meta group.
         """
         voters = frozenset(member_of(founder, 0) for founder in founders)
         return voters if (me or self.me) in voters else frozenset()
@@ -55,8 +55,10 @@ class LocalMember:
 async def find_local_member(
     settings: NodeSettings, directory: DataDirectory, seams: Seams
 ) -> LocalMember:
-    """Who the node is. Waits for the cluster where it has to be asked; raises ConfigurationError
-    when its answer is no, or the directory is not that of this node."""
+    """Returns this node's membership, waiting for the cluster if the node must join or rejoin.
+
+    Raises ConfigurationError if the cluster refuses, or if the directory belongs to another node.
+    """
     has_data = directory.damage is None and directory.cluster_id is not None
     if directory.damage is not None:
         await _replace_damaged(settings, directory, seams)
@@ -93,8 +95,11 @@ async def find_local_member(
 def record_cluster(
     settings: NodeSettings, directory: DataDirectory, cluster_map: ClusterMap
 ) -> None:
-    """Keeps outside the engine what a start needs even if the map is damaged: the cluster's level,
-    and whom to ask for a new place. The nodes in the settings may all have moved or left."""
+    """Records the cluster's feature level and the peers' addresses outside the engine.
+
+    A start needs both even if the map is damaged, and the nodes in the settings may all have moved
+    or left.
+    """
     peers: set[str] = set()
     if cluster_map.level >= ELASTIC:
         peers = {node.address for node in cluster_map.nodes if node.node_id != settings.node_id}
@@ -102,7 +107,7 @@ def record_cluster(
 
 
 def life_over(reason: str, directory: DataDirectory, folder: Path) -> LifeOver:
-    """What to say when others know this node by other data than those in `folder`."""
+    """Returns the error for a node that its peers know by another incarnation than `folder` has."""
     if directory.cluster_id is None:
         advice = f"this node's data in {folder} were lost. Start it with --rejoin"
         advice += " to take its place anew"

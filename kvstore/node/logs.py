@@ -1,4 +1,4 @@
-"""What a node writes on standard error: one line an event."""
+"""Configures a node's log: one line per event, on standard error."""
 
 from __future__ import annotations
 
@@ -12,25 +12,27 @@ from kvstore.security.redaction import redacted
 
 
 class Forgiving:
-    """A stream that loses what it cannot write. It may well be a file on the disk that is full, and
-    a node that can say nothing has to go on all the same."""
+    """A stream that drops what it cannot write.
+
+    The log may be a file on the very disk that is full, and the node must keep running.
+    """
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
 
     def write(self, text: str) -> None:
-        """See TextIO."""
+        """Writes `text`, ignoring I/O errors."""
         with contextlib.suppress(OSError):
             self._stream.write(text)
 
     def flush(self) -> None:
-        """See TextIO."""
+        """Flushes the stream, ignoring I/O errors."""
         with contextlib.suppress(OSError):
             self._stream.flush()
 
 
 def _safe_line(_logger: object, _level: str, line: Any) -> str:
-    """Callers choose parts of a line. It must stay one line, in its order, without a token."""
+    """Redacts tokens and escapes control characters, since callers choose parts of a line."""
     text = redacted(line)
     if text.isprintable():
         return text

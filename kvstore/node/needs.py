@@ -1,4 +1,4 @@
-"""What nodes need and clients do not: some systems lack it, and that is said in one sentence."""
+"""Checks for the dependencies that nodes need and clients do not, which some platforms lack."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from kvstore.errors import ConfigurationError
 
 
 def check_node_needs() -> None:
-    """Raises ConfigurationError where nodes cannot run, nor their data be read."""
+    """Raises ConfigurationError if this platform cannot run a node or read a node's data."""
     if _is_missing("fcntl"):
         raise ConfigurationError(
             "nodes do not run on Windows: it lacks the file locks of POSIX (fcntl). Run them on"

@@ -1,6 +1,6 @@
-"""The composition root: where a node's parts are put together, started and stopped.
+"""The composition root: builds, starts and stops the parts of a node.
 
-Nothing here is of this machine: what is, comes in by the seams.
+This module reaches the clock, disk and network only through `Seams`.
 """
 
 from __future__ import annotations
@@ -53,14 +53,14 @@ _DRAIN_S_MAX: Final = 2.0
 _CALLS_GRACE_S: Final = 0.5
 _READY_CHECK_TICKS: Final = 4
 _RECORD_TICKS: Final = 32
-"""Between two tries to write down the cluster's feature level, where the disk was full."""
+"""The interval between retries of writes to the identity file that failed on a full disk."""
 _TIMES_WINDOW_MS: Final = 60_000
 
 _log = structlog.get_logger("kvstore.node")
 
 
 class Node:
-    """One running node. `start` makes it; `stop` ends it, unless `failed` has ended it before."""
+    """A running node. Create it with `start`; end it with `stop`, or `abandon` after `failed`."""
 
     def __init__(self, settings: NodeSettings, seams: Seams) -> None:
         self._settings = settings
@@ -70,7 +70,7 @@ class Node:
         self._loop = asyncio.get_running_loop()
         self._random = seams.random
         self.failed: asyncio.Future[BaseException] = self._loop.create_future()
-        """Completes when the node can go on no further."""
+        """Completes with the cause when the node cannot continue."""
         self._cleanup = contextlib.ExitStack()
         self._async_cleanup = contextlib.AsyncExitStack()
         self._ticker: asyncio.TimerHandle | None = None
@@ -82,22 +82,23 @@ class Node:
         self._health_update: asyncio.Task[None] | None = None
         self._local_member: LocalMember
         self.host: Host
-        """What runs the replicas."""
+        """Runs the node's replicas."""
         self.sources: Sources
-        """Where its figures are read."""
+        """The sources of the node's metrics."""
 
     @classmethod
     async def start(cls, settings: NodeSettings, seams: Seams) -> Node:
-        """A node that takes part. Raises ConfigurationError or CorruptionError, having undone
-        what it had begun; the port is bound before any write, so that a second start touches
-        nothing.
+        """Starts a node and returns it once it serves.
 
-        After a CorruptionError the data are marked: the next start asks the cluster for a new life,
-        for as long as it takes, and begins it.
+        Raises ConfigurationError or CorruptionError, after closing whatever it had opened. The port
+        is bound before any write, so starting the same node twice touches nothing.
+
+        A CorruptionError marks the data as damaged. The next start asks the cluster for a new
+        incarnation, for as long as that takes.
         """
         node = cls(settings, seams)
         inheritance = Inheritance(settings, seams)
-        # Before the port is bound: nodes that start together would wait for each other's answers.
+        # Ask before binding the port, or nodes that start together would wait for each other.
         await inheritance.ask_known_nodes()
         try:
             node._open_directory()
@@ -122,34 +123,37 @@ class Node:
 
     @property
     def me(self) -> ReplicaId:
-        """Which replica it is, in all groups."""
+        """The node's replica id, which is the same in all groups."""
         return self._local_member.me
 
     @property
     def commit_log(self) -> CommitLog:
-        """Where they are persisted."""
+        """The commit log, which all groups share."""
         return self._storage.log
 
     def _open_directory(self) -> None:
-        """Port and data directory: whose data there are, if any."""
+        """Binds the port and opens the data directory."""
         self._server = self._seams.bind(self._settings.listen)
-        # In this process another node may begin where this one ends.
+        # Release the port on close: the node may restart within this process.
         self._async_cleanup.push_async_callback(self._server.stop, None)
         self._storage = Storage(self._settings, self._seams, self._cleanup)
         self._directory = self._storage.directory
 
     async def _keep_promises(self) -> None:
-        """Waits until no leader counts on what the process before has promised: this one may
-        promise less, or nothing."""
+        """Waits for the leases that the previous process granted to expire, if this process grants
+        shorter ones or none.
+        """
         lease = self._raft.lease
         own_us = 0 if lease is None else lease.protection_us(self._raft.election_ticks_min)
         before_us = self._directory.protection_us
         if own_us < before_us:
-            await asyncio.sleep(2 * before_us / 1e6)  # by any clock
+            await asyncio.sleep(2 * before_us / 1e6)  # doubled to allow for clock drift
         self._directory.record_protection(own_us)
 
     def _take_part(self) -> None:
-        """Peers, host, and all who look after it: from here on the node has a say."""
+        """Builds the peer links, the host and its background jobs; the node then takes part in
+        Raft.
+        """
         self._log_worker = self._seams.start_log_worker()
         self._cleanup.callback(self._log_worker.close)
         self._flush_worker = self._seams.start_flush_worker()
@@ -198,7 +202,7 @@ class Node:
             self._on_map()
 
     def _inherit(self, inheritance: Inheritance) -> None:
-        """Settles what the node requires of callers. Raises ConfigurationError."""
+        """Determines and records what the node requires of callers. Raises ConfigurationError."""
         try:
             inheritance.check_unrecorded(self.host)
         except ConfigurationError:
@@ -216,7 +220,7 @@ class Node:
             self._cleanup.callback(self._loop.create_task(self._older_peers.run()).cancel)
 
     async def _serve(self) -> None:
-        """Services, and time: from here on the node answers."""
+        """Starts the services and the ticks; the node then serves requests."""
         named = self._settings.model_dump(include={"zone", "weight"}, exclude_unset=True)
         self._view = NodeView(
             host=self.host,
@@ -257,8 +261,10 @@ class Node:
         self._tick()
 
     async def find_address(self) -> None:
-        """Finds out whether the others look for this node where it is, and else tells them. Only a
-        node that answers can find out. Raises ConfigurationError where it must not go on."""
+        """Checks that the peers' address for this node leads here, or else announces the new one.
+
+        The node must already be serving. Raises ConfigurationError if it must not continue.
+        """
         address, known = self._settings.advertised_address, self._peers.own_address
         me, cluster_map, open_channel = self.me, self.host.meta.map, self._seams.open_channel
         uptime_s = self._view.uptime_s
@@ -328,14 +334,14 @@ class Node:
         lives = {replica: said.life for replica, said in self._peers.met.items()}
         return first_map(self._settings, self._random, lives)
 
-    # What the host tells
+    # Callbacks from the host
 
     def _on_life_over(self, reason: str) -> None:
-        """Others know this replica by other data: it must not be taken for the one it was."""
+        """Fails the node, because its peers know this replica by another incarnation."""
         self.host.fail(life_over(reason, self._directory, self._settings.data_dir))
 
     def _on_map(self) -> None:
-        """Takes up the replicas that the map gives this node."""
+        """Follows a new cluster map, and opens the replicas that it assigns to this node."""
         cluster_map = self.host.meta.map
         if cluster_map is None:
             return
@@ -357,7 +363,7 @@ class Node:
         )
 
     def _compare_settings(self, cluster_map: ClusterMap) -> None:
-        """Says once, with the first map, which settings do not count."""
+        """Logs once, for the first map, which settings the cluster overrides."""
         if not self._has_compared:
             self._has_compared = True
             for reason in passed_over(self._settings, cluster_map):
@@ -377,7 +383,7 @@ class Node:
     # Time
 
     def _tick(self) -> None:
-        """One tick, and no catching up: a node that was paused must not hurry its timers."""
+        """Runs one tick. Missed ticks are skipped, so that a pause does not speed up timers."""
         tick_s = self._settings.tick_ms / 1000
         now_s = self._loop.time()
         self._loop_lag.note(now_s - self._next_tick_s)
@@ -411,10 +417,10 @@ class Node:
     async def _next_tick(self) -> None:
         await asyncio.sleep(self._settings.tick_ms / 1000)
 
-    # The end
+    # Shutdown
 
     async def stop(self) -> None:
-        """Hands leadership over, answers what is under way, flushes and closes."""
+        """Transfers leadership, finishes the requests in flight, flushes and closes."""
         self._stopping = True
         try:
             await self._server.set_serving(serving=False)
@@ -430,7 +436,7 @@ class Node:
             await self._close()
 
     async def abandon(self) -> None:
-        """Closes after a failure: nothing more is written than already was."""
+        """Closes the node after a failure, without writing anything more."""
         try:
             await self._server.stop(None)
         finally:
@@ -443,7 +449,7 @@ class Node:
         try:
             await self._async_cleanup.aclose()
         finally:
-            # Its threads would keep the process.
+            # Always stop the worker threads, or they would keep the process alive.
             self._cleanup.close()
 
 

@@ -1,4 +1,4 @@
-"""Finds out whether nodes of release 0.2.0 require users: their status does not say."""
+"""Probes whether nodes of release 0.2.0 require authentication, which their status omits."""
 
 from __future__ import annotations
 
@@ -17,11 +17,12 @@ from kvstore.security.requirements import NODES_DIFFER
 _TIMEOUT_S: Final = 1.0
 _LOOK_S: Final = 1.0
 _USERS_UNKNOWN: Final = "may not know the cluster's newest users"
-"""Part of what a node says in place of a refusal while it has lost the others."""
+"""Part of the error that a node cut off from its peers returns instead of UNAUTHENTICATED."""
 
 
 async def requires_users(seams: Seams, address: str) -> bool | None:
-    """Whether the node at `address` refuses a call in nobody's name; None: it does not answer."""
+    """Returns whether the node at `address` refuses anonymous calls; None if it does not
+    respond."""
     if seams.open_channel_for is None:
         return None
     try:
@@ -33,16 +34,16 @@ async def requires_users(seams: Seams, address: str) -> bool | None:
 
 
 class OlderPeers:
-    """Lets a node that requires users warn of peers of 0.2.0 that do not: these inherit nothing."""
+    """Warns of peers of release 0.2.0 that run without authentication: they do not inherit it."""
 
     def __init__(self, seams: Seams, peers: Peers) -> None:
         self._seams = seams
         self._peers = peers
         self._found: dict[ReplicaId, tuple[int, bool]] = {}
-        """The process of each peer that has answered, and whether it requires users."""
+        """For each peer that has responded: its process id, and whether it requires users."""
 
     async def run(self) -> None:
-        """Asks each process of an older peer once."""
+        """Probes each older peer, once per process."""
         while True:
             await asyncio.sleep(_LOOK_S)
             for replica, (process, address) in self._older().items():
@@ -52,7 +53,7 @@ class OlderPeers:
                         self._found[replica] = process, answer
 
     def warnings(self) -> list[str]:
-        """One for each older peer that serves anybody."""
+        """Returns a warning for each older peer that serves anonymous callers."""
         return [
             f"{NODES_DIFFER} --auth: the node at {address} runs an older release, and serves its"
             " keys to anybody. Restart it with --auth on"
@@ -61,7 +62,7 @@ class OlderPeers:
         ]
 
     def _older(self) -> dict[ReplicaId, tuple[int, str]]:
-        """The process and the address of each older peer."""
+        """Returns the process id and the address of each older peer."""
         met = self._peers.met
         return {
             replica: (met[replica].process, address)

@@ -1,4 +1,4 @@
-"""A node's own addresses: where others reach one that joins, and where a node reaches itself."""
+"""Finds a node's own addresses: the one to advertise when it joins, and the one to call itself."""
 
 from __future__ import annotations
 
@@ -20,17 +20,19 @@ _log: Final = structlog.get_logger("kvstore.node")
 
 
 def local_address(settings: NodeSettings) -> str:
-    """Where the node reaches itself. Behind address translation its advertised address may lead to
-    it from other machines only."""
+    """Returns the address at which the node calls itself. Behind NAT, the advertised address may
+    work only from other machines.
+    """
     host, port = parse_address(settings.listen)
     return f"127.0.0.1:{port}" if host in ANY_HOST else settings.listen
 
 
 async def find_own_address(settings: NodeSettings) -> NodeSettings:
-    """`settings` with the address from which this machine connects to the cluster, if the node
-    joins, listens on all interfaces and advertises nothing.
+    """Returns `settings` with `advertise` set to this machine's address on the route to the
+    cluster.
 
-    Waits until a name in `join` resolves and has a route: in a container both can come late.
+    Applies only to a node that joins, listens on all interfaces and advertises nothing. Waits until
+    a name in `join` resolves and has a route: in a container both can come late.
     """
     host, port = parse_address(settings.listen)
     if not settings.join or settings.advertise or host not in ANY_HOST:
@@ -49,13 +51,13 @@ async def find_own_address(settings: NodeSettings) -> NodeSettings:
 
 
 async def _source_address(settings: NodeSettings) -> str:
-    """This machine's address on the route to the cluster; empty if there is no route."""
+    """Returns this machine's address on the route to the cluster; empty if there is no route."""
     for address in settings.join:
         host, port = parse_address(address)
         with suppress(OSError, ValueError):
             for ip in await addresses_of(host):
                 family = socket.AF_INET6 if ":" in ip else socket.AF_INET
                 with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-                    probe.connect((ip, port))  # of UDP: it chooses the interface, and sends nothing
+                    probe.connect((ip, port))  # UDP: picks the interface, sends nothing
                     return str(probe.getsockname()[0])
     return ""

@@ -1,6 +1,4 @@
-"""The other nodes: what this one says to them of itself, whom it takes them for, and where they are
-reached. What it learns of them is followed wherever it matters.
-"""
+"""Tracks the other nodes: their addresses, their incarnations and the links to them."""
 
 from __future__ import annotations
 
@@ -25,7 +23,10 @@ _log = structlog.get_logger("kvstore.node")
 
 
 class Peers:
-    """See the module. Has links from the start, and none is open before `follow`."""
+    """Keeps the address book, handshakes, failure detector and links to peers consistent.
+
+    No link opens before the first call of `follow`.
+    """
 
     def __init__(
         self,
@@ -40,7 +41,7 @@ class Peers:
         random: Random,
         on_life_over: Callable[[str], None],
     ) -> None:
-        """`on_life_over` is told, and why, when others know this replica by other data."""
+        """`on_life_over` gets the reason if peers know this replica by another incarnation."""
         self._me = local_member.me
         self._contacts = contacts
         self._book = AddressBook(local_member.me, local_member.addresses, initial_nodes)
@@ -59,12 +60,12 @@ class Peers:
 
     @property
     def links(self) -> PeerLinks:
-        """The way to them."""
+        """The transport to the peers."""
         return self._links
 
     @property
     def met(self) -> Mapping[ReplicaId, Introduction]:
-        """The introductions of this node and of those that it has met."""
+        """The handshakes of this node and of the peers that it has met."""
         return self._introductions.met
 
     def service(
@@ -72,7 +73,8 @@ class Peers:
         on_meet: Callable[[ReplicaId], None],
         receive: Callable[[ReplicaId, list[GroupMessage]], None],
     ) -> PeerService:
-        """What their streams come in by; `on_meet` is told of a new one that was taken."""
+        """Returns the service for incoming peer streams. It calls `on_meet` for each one
+        accepted."""
 
         def meet(peer: ReplicaId, said: Introduction) -> None:
             self._introductions.meet(peer, said)
@@ -82,77 +84,81 @@ class Peers:
         return PeerService(self._introductions, meet, receive)
 
     def replica_at(self, address: str) -> ReplicaId | None:
-        """Who is reached there; None: none of them."""
+        """Returns the peer at `address`, or None if there is none."""
         at = [to for to, ways in self._book.ways().items() if ways[0] == address]
         return at[-1] if at else None
 
     @property
     def own_address(self) -> str:
-        """Where the others look for this node."""
+        """The address that the peers have for this node."""
         return self._book.own
 
     def addresses(self) -> dict[ReplicaId, str]:
-        """Where all nodes are reached, this one among them, as far as is known."""
+        """Returns the known addresses of all nodes, including this one."""
         return self._book.current()
 
     def tried(self) -> list[str]:
-        """All addresses at which other nodes are looked for."""
+        """Returns every address at which this node tries to reach a peer."""
         ways = self._book.ways().values()
         return list(dict.fromkeys(address for each in ways for address in each))
 
     def learn(self, addresses: Mapping[ReplicaId, str]) -> None:
-        """Another node looks for them there."""
+        """Adds the peer addresses that another node has reported."""
         for replica, address in addresses.items():
             self._book.learn(replica, address)
         self.follow()
 
     def settle_at(self, address: str) -> None:
-        """This node is reached there, as long as it runs."""
+        """Sets the address that this node announces for as long as it runs."""
         self._book.hear(self._me, address)
         self._introductions.renew()
         self.follow()
 
     def follow(self) -> None:
-        """Watches and links to exactly those that are known of by now."""
+        """Monitors and links to exactly the peers that are now known."""
         ways = self._book.ways()
         self._contacts.watch(ways)
         self._links.follow(ways)
 
     def follow_map(self, cluster_map: ClusterMap) -> str | None:
-        """Goes by a new map; says why it does not take this node's data for those of its replica,
-        or None: it does."""
+        """Follows a new map. Returns why it rejects this node's incarnation, or None if it does
+        not.
+        """
         self._book.follow(cluster_map)
         self._introductions.follow(cluster_map)
         self.follow()
         return self._introductions.objection_to_this_node()
 
     async def close(self) -> None:
-        """Ends all links."""
+        """Closes all links."""
         await self._links.close()
 
 
 class KeptLives:
-    """Who is known by which data, in the map, has to outlive a crash at once: until a majority
-    speaks to this node again, nothing else tells a peer that was wiped from one that was not."""
+    """Makes the incarnations (`life`) in the cluster map durable as soon as they change.
+
+    After a crash, and until the node reaches a majority again, nothing else tells a wiped peer from
+    an intact one.
+    """
 
     def __init__(
         self, flush: Callable[[], None], flush_worker: Worker, fail: Callable[[BaseException], None]
     ) -> None:
-        """`flush` is the engine's, and `fail` the host's."""
+        """`flush` flushes the engine, and `fail` fails the host."""
         self._flush = flush
         self._flush_worker = flush_worker
         self._fail = fail
         self._lives: dict[ReplicaId, int] = {}
 
     def follow_map(self, cluster_map: ClusterMap) -> None:
-        """Flushes the engine, which holds the map, if it knows other lives than the last one."""
+        """Flushes the engine, which stores the map, if an incarnation has changed."""
         lives = {node.replica: node.life for node in cluster_map.nodes}
         if lives != self._lives:
             self._lives = lives
             self._flush_worker.submit(self._flush, self._on_flushed)
 
     def _on_flushed(self, outcome: BaseException | None) -> None:
-        # A full disk may have room later, and the commit log has it all.
+        # A full disk is not fatal: space may return, and the commit log has the same data.
         if isinstance(outcome, BaseException) and not isinstance(outcome, ResourceExhausted):
             self._fail(outcome)
         elif outcome is None:

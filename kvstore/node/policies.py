@@ -1,4 +1,4 @@
-"""Translates the settings of a node for its parts, and for the cluster that it begins."""
+"""Derives the configuration of a node's parts, and the first cluster map, from its settings."""
 
 from __future__ import annotations
 
@@ -19,16 +19,17 @@ from kvstore.node.settings.settings import NodeSettings
 from kvstore.replica.scrub.scrubber import ScrubPolicy
 
 _SCRUB_FULL_BYTES_PER_S: Final = 8 << 20
-"""For what an operator asks for."""
+"""The read rate of a scrub that an operator has requested."""
 _SCRUB_HURRY_S: Final = 1800
-"""A partition that is still being read is read twice as fast from then on, and again."""
+"""The read rate doubles at this interval while a partition's scrub is unfinished."""
 _SCRUB_READING_S_MAX: Final = 14_400
-"""A partition that takes longer keeps too many old files of the engine: with more than some 80 GiB,
-at the paces as they are by default."""
+"""A longer scrub would pin too many old engine files. At the default rates, this limit is reached
+by a partition of about 80 GiB.
+"""
 
 
 def raft_config(settings: NodeSettings) -> RaftConfig:
-    """For all groups of the node."""
+    """Returns the Raft configuration for all groups of the node."""
     lease = None
     if settings.lease_reads:
         lease = LeaseConfig(settings.tick_ms * 1000, settings.lease_reads)
@@ -43,7 +44,7 @@ def raft_config(settings: NodeSettings) -> RaftConfig:
 
 
 def scrub_policy(settings: NodeSettings) -> ScrubPolicy:
-    """How fast replicas are compared, and how often."""
+    """Returns how fast and how often replicas are compared."""
     ticks_per_s = 1000 / settings.tick_ms
     return ScrubPolicy(
         interval_ticks=max(1, round(settings.scrub_interval_s * ticks_per_s)),
@@ -55,7 +56,7 @@ def scrub_policy(settings: NodeSettings) -> ScrubPolicy:
 
 
 def first_map(settings: NodeSettings, random: Random, lives: Mapping[ReplicaId, int]) -> ClusterMap:
-    """The map with which a new cluster begins. `lives` has those that are known."""
+    """Returns the first map of a new cluster. `lives` has the incarnations known so far."""
     limits = settings.limits
     first = initial_map(
         uuid.UUID(int=random.getrandbits(128), version=4).hex,

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 EXIT_STOPPED: Final = 0
 EXIT_FAILED: Final = 70
-"""The node stopped itself: a disk failed, data are damaged or an invariant broke."""
+"""The node exited on its own: a disk failed, data are damaged or an invariant broke."""
 
 _LOOPBACK: Final = re.compile(r"127\.|localhost:|\[::1\]:")
 _CLOCK: Final = SystemClock()
@@ -60,8 +60,11 @@ def real_seams(
     certificate_expiries: Callable[[], Mapping[str, float]] = dict,
     reserve_bytes: int = 0,
 ) -> Seams:
-    """This machine, for a node on `loop`; `peer_routes` are where it connects instead, by
-    address. Without `tls` its connections are not encrypted."""
+    """Returns the real clock, disk and network for a node on `loop`.
+
+    `peer_routes` maps a node's address to the address to dial instead. Without `tls`,
+    connections are not encrypted.
+    """
     servers: list[NodeServer] = []
 
     def bind(listen: str) -> NodeServer:
@@ -97,8 +100,10 @@ async def serve(
     watch: CertificateWatch | None = None,
     spans: ExportedSpans | None = None,
 ) -> int:
-    """Runs a node until SIGTERM or SIGINT, or until it has to stop itself; the exit code. Without
-    `watch` its connections are not encrypted, and without `spans` it has no part in traces."""
+    """Runs a node until SIGTERM, SIGINT or a fatal error, and returns the exit code.
+
+    Without `watch`, connections are not encrypted. Without `spans`, tracing is off.
+    """
     loop = asyncio.get_running_loop()
     asked = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -145,14 +150,15 @@ async def _live(
     asked: asyncio.Task[Literal[True]],
     endpoint: Endpoint | None,
 ) -> int | None:
-    """One life of the node, until it is `asked` to end; its exit code. None: another life may
-    begin: its data turned out to be damaged and are marked so, its engine is to be opened anew,
-    or it has to require more of its callers.
+    """Runs the node once, until it fails or is `asked` to stop, and returns the exit code.
+
+    Returns None if the node should restart: its data were marked as damaged, its engine must be
+    reopened, or it has to require more of its callers.
     """
     starting = asyncio.ensure_future(_start(settings, seams))
     await asyncio.wait((asked, starting), return_when=asyncio.FIRST_COMPLETED)
     if not starting.done():
-        # It may wait for the cluster to give it a place.
+        # The start may be waiting for the cluster to admit the node.
         starting.cancel()
         await asyncio.wait((starting,))
         return EXIT_STOPPED
@@ -162,7 +168,7 @@ async def _live(
         _log.critical("the node's data are damaged", reason=str(problem))
         return None
     _log.info("serving", node=settings.node_id, listen=settings.listen)
-    # What start-up made stays: the collector need not look at it again.
+    # Objects created at startup live on, so the garbage collector can skip them.
     gc.collect()
     gc.freeze()
     if endpoint is not None:
@@ -190,11 +196,11 @@ def run(
     clock: Clock = _CLOCK,
     new_loop: Callable[[], asyncio.AbstractEventLoop] = new_event_loop,
 ) -> int:
-    """Runs a node in an event loop of its own; the process's exit code.
+    """Runs a node in its own event loop, and returns the exit code.
 
-    Raises ConfigurationError; says other operating errors on the log.
+    Raises ConfigurationError; logs other operational errors.
     """
-    os.umask(0o077)  # RocksDB makes its files for everybody to read, at any time
+    os.umask(0o077)  # RocksDB keeps creating files, world-readable by default
     configure_logging(settings.log_level, as_json=settings.log_json)
     for reason in unknown_variables(os.environ, NodeSettings.model_fields):
         _log.warning("a variable is not known", reason=reason)
@@ -212,7 +218,7 @@ def run(
 
 
 def _spans(settings: NodeSettings, clock: Clock) -> ExportedSpans | None:
-    """Where the node tells its part in traces. Raises ConfigurationError."""
+    """Returns the span exporter, or None if tracing is off. Raises ConfigurationError."""
     if settings.traces == "off":
         return None
     from kvstore.node.spans import open_spans  # noqa: PLC0415 - an extra
@@ -221,7 +227,7 @@ def _spans(settings: NodeSettings, clock: Clock) -> ExportedSpans | None:
 
 
 def _watch(settings: NodeSettings) -> CertificateWatch | None:
-    """What encrypts the node's connections. Raises ConfigurationError."""
+    """Returns the watch on the node's certificates; None without TLS. Raises ConfigurationError."""
     files = settings.tls_files
     if files is not None:
         from kvstore.node.certificate_watch import CertificateWatch  # noqa: PLC0415 - loads much

@@ -1,11 +1,11 @@
-"""The partitions of this node: their replicas are opened and closed as the cluster map says.
+"""Opens and closes this node's partition replicas as the cluster map changes.
 
-A node holds a partition while it is one of its members, or is leaving it. When neither is so any
-more, its replica is closed and deleted (`control/replica_gc.py`). A later stay of the node in the
-same group begins with nothing, and only when nothing is left of the one before.
+A node holds a partition while it is a member of the group, or is leaving it. After that, the
+replica is closed and deleted (`control/replica_gc.py`). If the node returns to the group, its new
+member epoch (`stay`) starts empty, and only after all data of the previous one are gone.
 
-After a start the map may be older than what the disk says of a group. Then the disk is right, until
-the meta group has caught up.
+After a restart, the map may be older than a group's state on disk. The disk then takes precedence
+until the meta group has caught up.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from kvstore.storage.engine.engine import Engine
 
 
 class ReplicaManager:
-    """See the module."""
+    """Keeps the host's replicas in line with the partitions that the map assigns to this node."""
 
     def __init__(
         self, host: Host, local_member: LocalMember, maker: ReplicaMaker, engine: Engine
@@ -43,19 +43,21 @@ class ReplicaManager:
         self._engine = engine
         self._replica_gc = ReplicaGC(host, engine, self._on_gone)
         self._clean: set[GroupId] = set()
-        """The groups of which nothing is left, of those that a start found to be left."""
+        """The groups that this node has left and whose data are known to be deleted."""
         self._followed = 0
-        """The epoch of the map by which replicas were closed last."""
+        """The epoch of the latest map for which all removed replicas have been closed."""
 
     @property
     def first_unclaimed_segment(self) -> int | None:
-        """The first segment with entries that are needed, though no replica has them."""
+        """The oldest log segment with entries that are still needed but belong to no open
+        replica."""
         firsts = (self._recovered.first_segment, self._replica_gc.first_segment)
         return min((first for first in firsts if first is not None), default=None)
 
     def follow(self, cluster_map: ClusterMap) -> int:
-        """Opens what the map gives this node. Returns how many committed or open entries the new
-        replicas have yet to apply."""
+        """Opens the replicas that the map assigns to this node. Returns how many log entries,
+        committed or not, the new replicas have yet to apply.
+        """
         to_replay = 0
         for group, member in list(self._to_open(cluster_map)):
             if group in self._host.replicas or self._replica_gc.is_under_way(group):
@@ -67,14 +69,14 @@ class ReplicaManager:
             )
             to_replay += replica.core.last_index - replica.core.applied
             if stay_of(member) and begun != Stay(member):
-                # Before all that this replica will write: the log goes in order.
+                # The log is ordered, so this precedes everything that the replica will write.
                 records = stay_records(group, Stay(member))
                 self._host.pipeline.add_records(records, lambda: None)
             self._host.add_replica(replica)
         return to_replay
 
     def tick(self) -> None:
-        """To be called between two rounds: closes what the map has taken from this node."""
+        """Closes the replicas that the map has removed from this node. Call between rounds."""
         cluster_map = self._host.meta.map
         if cluster_map is None or cluster_map.epoch == self._followed:
             return
@@ -85,18 +87,19 @@ class ReplicaManager:
             if replica.me in cluster_map.partitions[partition_of(group)].holders:
                 continue
             if replica.is_installing:
-                is_done = False  # a state of which some is here and some is not
+                is_done = False  # wait until the snapshot is fully installed
             else:
                 self._replica_gc.begin(replica)
         if is_done:
             self._followed = cluster_map.epoch
 
     def _to_open(self, cluster_map: ClusterMap) -> Iterator[tuple[GroupId, MemberId]]:
-        """The replicas that must be open by now: those that the map gives this node, and those that
-        it has taken and that are still here, so that they are closed like any other."""
+        """Yields the replicas that must be open: those assigned to this node, and removed ones that
+        are still on disk, so that `tick` closes them in the usual way.
+        """
         me = self._local_member.me
         if cluster_map.replica(me) is None:
-            return  # a map from before this node came
+            return  # the map predates this node
         wanted: dict[GroupId, MemberId | None] = dict.fromkeys(self._recovered.groups)
         for partition in cluster_map.partitions_of(me):
             holders = cluster_map.partitions[partition].holders
@@ -107,14 +110,14 @@ class ReplicaManager:
                 if member is not None:
                     yield group, member
             elif not last.has_left:
-                # It is this member, or it is over, unless the map is older.
+                # The member on disk is current or removed, unless the map predates it.
                 if stay_of(last.member) <= cluster_map.epoch:
                     yield group, last.member
             elif self._is_clean(group) and member is not None and member > last.member:
                 yield group, member
 
     def _is_clean(self, group: GroupId) -> bool:
-        """Whether nothing is left of a stay that has ended. If something is, it is deleted now."""
+        """Returns whether a past member epoch's data are gone. If not, resumes deleting them."""
         if group not in self._clean and not self._replica_gc.is_under_way(group):
             if has_state(self._engine, group):
                 self._replica_gc.go_on(group)

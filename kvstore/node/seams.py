@@ -1,6 +1,6 @@
-"""What a node is given of the world outside it: one of each seam.
+"""The interfaces (seams) through which a node reaches the outside world.
 
-A process gives it the real ones (`process.py`), simulation its own. The node is the same.
+`process.py` supplies the real implementations and the simulation its own, for the same node code.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ from kvstore.system.environment import Clock, FileSystem, GroupMessage, Worker
 
 
 class Server(Protocol):
-    """The node's port, held from the start; serves once it is given services."""
+    """The node's port. It is bound on creation, and serves after `start`."""
 
     @property
     def connections(self) -> int:
-        """How many are open."""
+        """The number of open connections."""
         ...
 
     async def start(self, handlers: Sequence[Mapping[str, Handler]]) -> None:
-        """Serves `handlers`, each by the path of its method."""
+        """Starts serving `handlers`, which are keyed by method path."""
         ...
 
     async def set_serving(self, *, serving: bool) -> None:
-        """What health checks are told."""
+        """Sets the status that health checks report."""
         ...
 
     async def stop(self, grace_s: float | None) -> None:
-        """Takes no more calls, and ends those still under way after `grace_s` (None: at once)."""
+        """Refuses new calls, and cancels those in flight after `grace_s` (None: at once)."""
         ...
 
 
@@ -46,21 +46,22 @@ class PeerLinks(Protocol):
     """A Transport that is closed with the node."""
 
     def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
-        """See Transport."""
+        """Implements `Transport.send`: sends `messages` to the peer `to`, best effort."""
         ...
 
     def follow(self, ways: Mapping[ReplicaId, Sequence[str]]) -> None:
-        """Links to exactly these peers from now on, each at the first of its addresses that leads
-        to it. Those whose first address stays are not disturbed."""
+        """Links to exactly these peers from now on, each at the first of its addresses that works.
+        A link whose first address is unchanged is left alone.
+        """
         ...
 
     async def close(self) -> None:
-        """Ends all links."""
+        """Closes all links."""
         ...
 
 
 class OpenPeerLinks(Protocol):
-    """Makes the links to the other nodes."""
+    """A factory for the links to the other nodes."""
 
     def __call__(
         self,
@@ -69,45 +70,49 @@ class OpenPeerLinks(Protocol):
         on_refused: Callable[[str], None],
         random: Random,
     ) -> PeerLinks:
-        """`introduce` says what this node says of itself; `on_refused` is told that a peer will
-        never take anything from this node, and why. None are open before `follow`."""
+        """Returns the links, none of which opens before `follow`.
+
+        `introduce` returns this node's handshake for a peer. `on_refused` gets the reason when a
+        peer rejects this node permanently.
+        """
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Seams:
-    """One of each. All are used on the event loop that runs when the node is started."""
+    """A node's access to clock, disk, threads and network, all used on the node's event loop."""
 
     clock: Clock
     files: FileSystem
     random: Random
-    """Seeded so that clients cannot guess it: checksums of the commit log are salted with it."""
+    """Must be unpredictable to clients, because it salts the checksums of the commit log."""
     process_id: int
     bind: Callable[[str], Server]
-    """Takes the port of an address; raises ConfigurationError when it cannot be had."""
+    """Binds an address; raises ConfigurationError on failure."""
     open_engine: Callable[[str], Engine]
-    """Opens the engine in a folder."""
+    """Opens the engine in a directory."""
     start_log_worker: Callable[[], Worker]
-    """Who writes the commit log."""
+    """Starts the worker that writes the commit log."""
     start_flush_worker: Callable[[], Worker]
-    """Who flushes the engine."""
+    """Starts the worker that flushes the engine."""
     open_peer_links: OpenPeerLinks
     open_channel: OpenChannel
-    """For the node's own client."""
+    """Opens channels for the node's own clients."""
     call_soon: Callable[[Callable[[], None]], object]
-    """Runs the rounds of the host; see HostHooks."""
+    """Schedules the host's rounds on the event loop."""
     warnings: Callable[[], Sequence[str]] = tuple
-    """What operators should see to on this machine, in sentences, for the status."""
+    """Returns the warnings about this machine that the node's status shows."""
     sessions_max: int = SESSIONS_MAX
-    """Sessions of clients that a partition keeps; the same in all of one world."""
+    """The most client sessions that a partition keeps. Must be equal on all nodes of a cluster."""
     level: int = LEVEL
-    """The highest feature level that the node knows (kvstore/cluster/levels.py)."""
+    """The highest feature level that the node supports (kvstore/cluster/levels.py)."""
     open_channel_for: Callable[[str], OpenChannel] | None = None
-    """Opens channels for calls that a user has made, by its name; empty: nobody has said who calls.
-    None: it makes no difference."""
+    """Given a user name (empty: anonymous), opens channels that forward that user's calls. If None,
+    `open_channel` serves all users.
+    """
     spans: Spans | None = None
-    """Takes the node's part in traces; None: it has none."""
+    """Receives the node's trace spans; None turns tracing off."""
     has_real_peers: bool = False
-    """Other nodes have settings of their own, so the node asks them what they require."""
+    """Whether peers have their own settings, so that the node must ask what they require."""
     certificate_expiries: Callable[[], Mapping[str, float]] = dict
-    """When the certificates in use expire, in seconds since 1970: "node" and "ca"."""
+    """Returns the expiry of the certificates in use, as Unix times, under "node" and "ca"."""

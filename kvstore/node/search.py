@@ -1,8 +1,10 @@
-"""Looks for the other nodes while a majority is out of reach: asks all that it knows where the rest
-is. Their addresses may have changed while this node was away.
+"""Rediscovers the addresses of peers, which may have changed while this node was down.
 
-The leader of the meta group also asks where silent nodes are. A node that was away may not know
-this leader yet. It then tells its new address only to others, and they do not record it.
+While a majority is unreachable, the node asks every address that it knows where the other nodes
+are.
+
+The leader of the meta group also asks for the addresses of silent nodes. A returning node may not
+know this leader yet. It then announces its new address only to other nodes, which do not record it.
 """
 
 from __future__ import annotations
@@ -22,20 +24,20 @@ from kvstore.node.peers import Peers
 from kvstore.replica.host import Host
 
 _REMIND_ROUNDS: Final = 20
-"""It logs so often that nobody answers."""
+"""The warning that no node responds is repeated after this many failed searches."""
 _SILENT_ROUNDS: Final = 4
-"""The leader asks for silent nodes once in so many rounds: most of them are just down."""
+"""The leader asks for silent nodes once in this many election timeouts: most are simply down."""
 
 _log: Final = structlog.get_logger("kvstore.node")
 
 
 class AddressSearch:
-    """See the module. Works by ticks."""
+    """Periodically asks other nodes for the current addresses of unreachable peers."""
 
     def __init__(
         self, host: Host, peers: Peers, named: Sequence[str], open_channel: OpenChannel
     ) -> None:
-        """`named`: the addresses of other nodes that the settings name."""
+        """`named` has the addresses of other nodes from the settings."""
         self._host = host
         self._peers = peers
         self._named = named
@@ -44,7 +46,7 @@ class AddressSearch:
         self._failures = 0
 
     def tick(self) -> None:
-        """To be called after the host's own tick."""
+        """Starts a search if one is due. Call after the host's tick."""
         cluster_map, config = self._host.meta.map, self._host.config
         if self._host.ticks % config.election_ticks_max or cluster_map is None:
             return
@@ -62,12 +64,12 @@ class AddressSearch:
         self._task = asyncio.get_running_loop().create_task(asking)
 
     def close(self) -> None:
-        """Asks no more."""
+        """Cancels the search in progress."""
         if self._task is not None:
             self._task.cancel()
 
     def _silent_if_leading(self, cluster_map: ClusterMap) -> dict[ReplicaId, str]:
-        """The nodes that the leader should ask for now, with their addresses in the map."""
+        """Returns the silent nodes that the leader should ask for now, with their map addresses."""
         host = self._host
         is_time = host.ticks % (_SILENT_ROUNDS * host.config.election_ticks_max) == 0
         if not is_time or not host.replicas[META_GROUP].is_leader:
@@ -85,11 +87,11 @@ class AddressSearch:
         ]
         for each in await self._maps(cluster_id, others):
             said = {ReplicaId(node.replica_id): node.address for node in each.nodes}
-            # Most answers only repeat the map, and must not replace the one that knows better.
+            # Most responses only repeat the map, and must not overwrite a newer address.
             self._peers.learn({key: at for key, at in said.items() if silent.get(key, at) != at})
 
     async def _maps(self, cluster_id: str, addresses: list[str]) -> list[map_pb2.ClusterMap]:
-        """The maps of the nodes at `addresses`, with the addresses that they use now."""
+        """Returns the maps of the nodes at `addresses`, with the addresses that they now use."""
         request = admin_pb2.GetMapRequest(with_current_addresses=True)
         answers = await ask_nodes(self._open_channel, addresses, GET_MAP, request)
         return [each.map for each in answers if each and each.map.cluster_id == cluster_id]

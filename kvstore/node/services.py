@@ -1,4 +1,4 @@
-"""The services behind a node's port, and what they work with: its own clients, the planner."""
+"""Builds the gRPC services of a node, and the internal clients and planner that they use."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from kvstore.service.rpc.handlers import Methods
 
 
 class Services:
-    """See the module."""
+    """The gRPC services of a node, wired to its host and guarded by the auth interceptor."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ class Services:
         peers: Peers,
         cleanup: AsyncExitStack,
     ) -> None:
-        """`cleanup` closes what is made here."""
+        """Registers everything that needs closing with `cleanup`."""
         self._settings = settings
         self._seams = seams
         self._open_channel = self._with_local_way(seams.open_channel)
@@ -55,7 +55,7 @@ class Services:
         cleanup.push_async_callback(user_clients.close)
         is_on = settings.auth == "on"
         own = user_clients.router
-        if is_on:  # what others have left open, the node ends in its own name
+        if is_on:  # the node resolves abandoned transactions under its own identity
             own = self._client_by(self._open_channel)
             cleanup.push_async_callback(own.aclose)
         self.open_transactions: Final = IntentResolver(host, own, settings.tick_ms)
@@ -75,15 +75,16 @@ class Services:
         self.methods: Final = [
             self._signed(self.auth_interceptor.guarded(each)) for each in methods
         ]
-        """All that the port takes."""
+        """The handlers of all services, for the server."""
 
     def _signed(self, methods: Methods) -> Methods:
-        """`methods` with this node's id, so that calls for other nodes are refused."""
+        """Returns `methods` with this node's id, so that calls meant for other nodes are
+        refused."""
         node_id = self._settings.node_id
         return {path: replace(each, node_id=node_id) for path, each in methods.items()}
 
     def _open_admin(self) -> Methods:
-        """The calls of operators and other nodes, and the planner behind them."""
+        """Builds the admin service and the planner behind it, and returns its handlers."""
         settings, view, open_channel = self._settings, self._view, self._open_channel
         admin = AdminService(
             view,
@@ -106,23 +107,23 @@ class Services:
         return admin.handler(joining, reshaping, self.move_ends, access, metrics)
 
     def _levels(self) -> dict[ReplicaId, int]:
-        """The feature levels that nodes have announced."""
+        """Returns the feature levels that nodes have announced."""
         return {replica: said.level for replica, said in self._peers.met.items()}
 
     # The node's own clients
 
     def _open_for(self, user: str) -> OpenChannel:
-        """See Seams.open_channel_for."""
+        """Returns a function that opens channels to forward the calls of `user`."""
         open_for = self._seams.open_channel_for
         return self._open_channel if open_for is None else self._with_local_way(open_for(user))
 
     def _with_local_way(self, open_channel: OpenChannel) -> OpenChannel:
-        """Opens channels as `open_channel` does, but to this node without the network."""
+        """Wraps `open_channel` so that calls to this node use its local address."""
         advertised, local = self._settings.advertised_address, local_address(self._settings)
         return lambda address: open_channel(local if address == advertised else address)
 
     def _client_for(self, user: str) -> AsyncClient:
-        """A client for calls of `user`; empty: nobody has said who calls."""
+        """Returns a client that forwards the calls of `user` (empty: an anonymous caller)."""
         return self._client_by(self._open_for(user))
 
     def _client_by(self, open_channel: OpenChannel) -> AsyncClient:
@@ -135,7 +136,8 @@ class Services:
         )
 
     def _is_silent(self, address: str) -> bool:
-        """Whether the peer at `address` fell silent. A write that is passed on to it would end
-        with an unknown outcome; kept here, it can be refused for certain."""
+        """Returns whether the peer at `address` has gone silent. A write forwarded to that peer
+        would have an unknown outcome, whereas a write kept here can be refused with certainty.
+        """
         peer = self._peers.replica_at(address)
         return peer is not None and self._view.host.admission.is_silent(peer)

@@ -1,8 +1,8 @@
-"""A cluster that is there, beside what the settings of a node say.
+"""Checks a node's settings against the cluster that already exists.
 
-The cluster's map keeps what its first start was given. Settings that say something else are passed
-over, and that is said. A node that would serve nobody does not start: one whose data are in use
-elsewhere, and a new one that the map does not have.
+The cluster map keeps the settings of the cluster's first start. Conflicting settings are ignored,
+with a warning. A node refuses to start if a copy of its data is in use elsewhere, or if it is new
+and the map does not list it.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from kvstore.node.settings.settings import NodeSettings, too_many_replicas
 from kvstore.system.environment import FileSystem
 
 _PAUSES_S: Final = (0.0, 0.5, 1.0)
-"""Between questions to a node that may be this one, and slow while it starts."""
+"""The pauses before status requests to an address that may be this node, which is slow at
+startup."""
 
 
 def passed_over(settings: NodeSettings, cluster_map: ClusterMap) -> Iterator[str]:
-    """What `settings` ask for and the cluster has otherwise, a sentence each; defaults ask for
-    nothing."""
+    """Yields a sentence for each explicit setting that differs from the cluster's value."""
     settled = cluster_map.settings
     for name, value in (
         ("partitions", settled.partitions),
@@ -47,7 +47,7 @@ def passed_over(settings: NodeSettings, cluster_map: ClusterMap) -> Iterator[str
     for name, address in settings.initial_nodes.items():
         node = cluster_map.node(NodeId(name))
         if node is None:
-            if not cluster_map.level:  # else it may have been removed
+            if not cluster_map.level:  # at higher levels it may have been removed
                 yield f"initial-nodes names {name}, and the cluster has no such node"
         elif node.address != address and not cluster_map.level and count > 1:
             yield (
@@ -68,13 +68,12 @@ async def has_moved(
     uptime_s: Callable[[], float],
     open_channel: OpenChannel,
 ) -> bool:
-    """Whether this node, replica `me`, is no longer reached at `known`, where the others look for
-    it, but at the address of its settings.
+    """Returns whether this node has moved from `known`, the address that its peers have for it.
 
-    The known one may well lead here: by another name, a proxy or a forwarded port. Where a copy of
-    these data is at work there, its `uptime_s` is another one than this node's, and this one raises
-    ConfigurationError. So it does where the cluster's level knows no change of addresses, unless it
-    is the only node.
+    `known` may still lead here, through an alias, a proxy or a forwarded port. Raises
+    ConfigurationError if it leads to another process with a copy of the data, recognized by a
+    different uptime. Also raises if the node has moved but the cluster's feature level does not
+    allow address changes, unless this is the only node.
     """
     if cluster_map is not None and len(cluster_map.nodes) == 1:
         return True
@@ -103,7 +102,9 @@ async def has_moved(
 async def _has_risen(
     settings: NodeSettings, cluster_map: ClusterMap | None, open_channel: OpenChannel
 ) -> bool:
-    """Whether others know that addresses may change: this node may have been away meanwhile."""
+    """Returns whether a peer has a feature level that allows address changes. The level may have
+    risen while this node was down.
+    """
     if cluster_map is None:
         return False
     others, request = settings.other_addresses, admin_pb2.GetMapRequest()
@@ -119,8 +120,9 @@ async def check_alone(
     uptime_s: Callable[[], float],
     open_channel: OpenChannel,
 ) -> None:
-    """Raises ConfigurationError where the address of this node leads to another process with a copy
-    of its data, as on a machine that was cloned with its settings."""
+    """Raises ConfigurationError if this node's address leads to another process with a copy of its
+    data, as on a machine that was cloned with its settings.
+    """
     earliest_s, address = uptime_s(), settings.advertised_address
     found = await ask_node(open_channel(address), STATUS, admin_pb2.StatusRequest())
     if found is not None and _is_of(found, me, cluster_map):
@@ -128,7 +130,7 @@ async def check_alone(
 
 
 def _is_of(found: admin_pb2.StatusResponse, me: ReplicaId, cluster_map: ClusterMap | None) -> bool:
-    """Whether a node that answers says that it is replica `me` of this cluster."""
+    """Returns whether the status `found` comes from replica `me` of this cluster."""
     is_known = cluster_map is not None and found.cluster_id == cluster_map.cluster_id
     return is_known and found.replica_id == me
 
@@ -140,8 +142,9 @@ def _check_process(
     earliest_s: float,
     latest_s: float,
 ) -> None:
-    """Raises ConfigurationError where the node that was asked is not this process, which had an
-    uptime in between when it answered."""
+    """Raises ConfigurationError unless the status `found` comes from this process, whose uptime was
+    between `earliest_s` and `latest_s` during the call.
+    """
     if not earliest_s <= found.uptime_s <= latest_s:
         raise ConfigurationError(
             f"another process uses a copy of the data in {settings.data_dir}: node"
@@ -151,8 +154,9 @@ def _check_process(
 
 
 def has_cluster(settings: NodeSettings, files: FileSystem) -> bool:
-    """Whether the node's directory says which cluster it belongs to. What is wrong with the
-    directory is said when it is opened."""
+    """Returns whether the data directory names a cluster. An unreadable directory counts as True;
+    its error is reported when it is opened.
+    """
     with suppress(KVStoreError, OSError):
         identity = read_identity(files, str(settings.data_dir))
         return identity is not None and identity.cluster_id is not None
@@ -160,11 +164,11 @@ def has_cluster(settings: NodeSettings, files: FileSystem) -> bool:
 
 
 async def check_newcomer(settings: NodeSettings, open_channel: OpenChannel) -> None:
-    """Raises ConfigurationError where another one of the initial nodes belongs to a cluster that
-    does not know this node, which has no data. Those that are not there yet are not waited for.
+    """Raises ConfigurationError if another initial node is in a cluster without this empty node.
 
-    Two such nodes would be a majority of the three that their settings name, and begin a second
-    cluster beside the first. Clients that know all three would write to the one or to the other.
+    Two such new nodes would be a majority of the three in their settings, and found a second
+    cluster. Clients that know all three would then write to either. Nodes that are not up yet are
+    skipped.
     """
     others = [name for name in settings.initial_nodes if name != settings.node_id]
     addresses = [settings.initial_nodes[name] for name in others]

@@ -1,7 +1,7 @@
-"""Makes spans of OpenTelemetry of what the host follows, and exports them (docs/traces.md).
+"""Exports the host's trace spans through OpenTelemetry (docs/traces.md).
 
-OpenTelemetry is an extra. It reads its own variables, OTEL_*, and exports in a thread of its own: a
-collector that cannot be reached costs the node nothing but the spans.
+OpenTelemetry is an optional dependency. It reads its own OTEL_* variables and exports on its own
+thread, so an unreachable collector costs the node nothing but the spans.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from kvstore.errors import ConfigurationError
 from kvstore.replica.traces import OpenSpan
 
 _CLOSE_S_MAX: Final = 2.0
-"""A node that stops waits so long for the last spans to be exported."""
+"""How long a stopping node waits for its last spans to be exported."""
 _SAY_AGAIN_S: Final = 60.0
 _DRIFT_NS_MAX: Final = 1_000_000
 _TRACE_BYTES: Final = 16
@@ -32,7 +32,7 @@ _log = structlog.get_logger("kvstore.node")
 
 
 class ExportedSpans:
-    """See replica/traces.py, Spans."""
+    """Implements `Spans` (replica/traces.py) with an OpenTelemetry tracer."""
 
     def __init__(self, provider: Any, node_id: str, monotonic_s: Callable[[], float]) -> None:
         """`provider` is a TracerProvider of OpenTelemetry's SDK."""
@@ -47,7 +47,7 @@ class ExportedSpans:
         self._offset_ns = 0
 
     def begin(self, under: bytes, name: str, began_s: float, group: GroupId) -> OpenSpan | None:
-        """See Spans."""
+        """Starts a span under the context `under`. Returns None if the span is not recorded."""
         kind = self._api.SpanKind.SERVER if name != "commit" else self._api.SpanKind.INTERNAL
         span = self._start(under, name, began_s, kind)
         if not span.is_recording():
@@ -56,12 +56,12 @@ class ExportedSpans:
         return _Open(span, self._ns)
 
     def add(self, under: bytes, name: str, began_s: float, ended_s: float) -> None:
-        """See Spans."""
+        """Records a finished span under the context `under`."""
         span = self._start(under, name, began_s, self._api.SpanKind.INTERNAL)
         span.end(self._ns(ended_s))
 
     def add_write(self, under: bytes, began_s: float, ended_s: float) -> None:
-        """See Spans."""
+        """Records a finished span for a write to this node's commit log."""
         self.add(under, self._write_name, began_s, ended_s)
 
     def _start(self, under: bytes, name: str, began_s: float, kind: Any) -> Any:
@@ -81,21 +81,23 @@ class ExportedSpans:
         )
 
     def _ns(self, monotonic_s: float) -> int:
-        """Since 1970. Equal times stay equal, unless somebody has set the clock meanwhile."""
+        """Converts a monotonic time to Unix nanoseconds, with a fixed offset until the clock is
+        set.
+        """
         offset_ns = time.time_ns() - int(self._monotonic_s() * 1e9)
         if abs(offset_ns - self._offset_ns) > _DRIFT_NS_MAX:
             self._offset_ns = offset_ns
         return int(monotonic_s * 1e9) + self._offset_ns
 
     def close(self) -> None:
-        """Exports what is left, as far as that is done soon."""
+        """Exports the remaining spans, waiting at most `_CLOSE_S_MAX` seconds."""
         closing = threading.Thread(target=self._provider.shutdown, daemon=True)
         closing.start()
         closing.join(_CLOSE_S_MAX)
 
 
 class _Open:
-    """See OpenSpan."""
+    """Implements `OpenSpan` with an OpenTelemetry span."""
 
     def __init__(self, span: Any, ns: Callable[[float], int]) -> None:
         self._span = span
@@ -104,7 +106,7 @@ class _Open:
         self.context: bytes = said.trace_id.to_bytes(_TRACE_BYTES) + said.span_id.to_bytes(8)
 
     def end(self, ended_s: float, problem: str = "") -> None:
-        """See OpenSpan."""
+        """Ends the span, as an error if `problem` is given."""
         if problem:
             from opentelemetry.trace import StatusCode  # noqa: PLC0415 - an extra
 
@@ -114,14 +116,14 @@ class _Open:
 
 
 class _Seldom(logging.Handler):
-    """Passes on what OpenTelemetry logs, at most once a minute: each batch may fail."""
+    """Forwards OpenTelemetry's log at most once a minute, since every batch may fail."""
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
         self._next_s = 0.0
 
     def emit(self, record: logging.LogRecord) -> None:
-        """See logging.Handler."""
+        """Logs `record` as a warning, unless one was logged within the last minute."""
         now_s = time.monotonic()
         if now_s >= self._next_s:
             self._next_s = now_s + _SAY_AGAIN_S
@@ -129,7 +131,7 @@ class _Seldom(logging.Handler):
 
 
 def _otlp_variable(environ: Mapping[str, str], setting: str) -> tuple[str, str]:
-    """The name and value of a variable of the exporter. The variable for traces comes first."""
+    """Returns the name and value of an exporter variable, preferring the one for traces."""
     name = f"OTEL_EXPORTER_OTLP_TRACES_{setting}"
     if not environ.get(name):
         name = f"OTEL_EXPORTER_OTLP_{setting}"
@@ -141,8 +143,9 @@ def _ignore(name: str, value: str, reason: str) -> None:
 
 
 def wants_export(environ: Mapping[str, str]) -> bool:
-    """Whether OpenTelemetry's variables allow an export. Warns if they ask for an exporter or a
-    protocol that nodes do not have."""
+    """Returns whether the OTEL_* variables allow an export. Warns if they ask for an unsupported
+    exporter or protocol.
+    """
     name = "OTEL_TRACES_EXPORTER"
     exporters = {each.strip() for each in (environ.get(name) or "otlp").lower().split(",")}
     if "none" in exporters or environ.get("OTEL_SDK_DISABLED", "").strip().lower() == "true":
@@ -158,7 +161,7 @@ def wants_export(environ: Mapping[str, str]) -> bool:
 
 
 def export_timeout_s(environ: Mapping[str, str]) -> float:
-    """The timeout of an export. The specification has milliseconds; Python's SDK reads seconds."""
+    """Returns the export timeout. The specification uses milliseconds; Python's SDK, seconds."""
     name, value = _otlp_variable(environ, "TIMEOUT")
     if re.fullmatch(r"[1-9][0-9]{0,9}", value):
         return int(value) / 1000
@@ -168,8 +171,9 @@ def export_timeout_s(environ: Mapping[str, str]) -> float:
 
 
 def open_spans(node_id: str, monotonic_s: Callable[[], float]) -> ExportedSpans | None:
-    """Spans that are exported by OTLP over HTTP; None if OpenTelemetry's variables turn the export
-    off. Raises ConfigurationError."""
+    """Returns an exporter for OTLP over HTTP, or None if the OTEL_* variables turn exports off.
+    Raises ConfigurationError.
+    """
     if not wants_export(os.environ):
         return None
     try:

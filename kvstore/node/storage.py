@@ -32,11 +32,14 @@ _log = structlog.get_logger("kvstore.node")
 
 
 class Storage:
-    """See the module. It is opened in two steps: whose data there are decides what the node may do
-    with them."""
+    """Opens a node's data directory, commit log and engine.
+
+    Opening takes two steps, because the directory's identity decides what the node may do with the
+    data: the constructor opens the directory, and `open` the rest.
+    """
 
     def __init__(self, settings: NodeSettings, seams: Seams, cleanup: ExitStack) -> None:
-        """Opens the data directory. `cleanup` closes all that is opened here."""
+        """Opens the data directory. Registers everything that it opens with `cleanup`."""
         self._settings = settings
         self._seams = seams
         self._cleanup = cleanup
@@ -53,8 +56,9 @@ class Storage:
         self._ballast.give_up()
 
     def open(self, raft: RaftConfig, *, must_exist: bool) -> None:
-        """Opens log and engine. Raises CorruptionError if data are damaged, or missing although
-        they `must_exist`."""
+        """Opens the commit log and the engine. Raises CorruptionError if data are damaged, or
+        missing although they `must_exist`.
+        """
         seams, settings = self._seams, self._settings
         recovered = RecoveredLogs()
         options = CommitLogOptions(
@@ -102,8 +106,8 @@ class Storage:
             )
 
     def free_bytes(self) -> int:
-        """The free space of the disk. The ballast comes back when there is room for it. Called by
-        the log worker."""
+        """Returns the free disk space, and restores the ballast if it fits. Runs on the log
+        worker."""
         files, path = self._seams.files, self.directory.path
         free = files.free_bytes(path)
         if not self._ballast.is_whole and free > self._settings.disk_reserve_bytes:
@@ -112,12 +116,11 @@ class Storage:
         return free
 
     async def flush(self) -> None:
-        """Flushes the engine, so that the next start has little to replay. If the disk is full, it
-        replays more."""
+        """Flushes the engine, so that the next start has little to replay. Ignores a full disk."""
         try:
             with contextlib.suppress(ResourceExhausted):
                 await asyncio.to_thread(self.engine.flush)
         except CorruptionError as problem:
-            # The next start has it rebuilt.
+            # The next start rebuilds the data from the peers.
             _log.critical("the node's data are damaged", reason=str(problem))
             self.directory.mark_damaged(str(problem))

@@ -1,1 +1,5 @@
-"""Who may reach a cluster, and what each may do there."""
+"""TLS, authentication and authorization.
+
+Begin with `access.py` for users and roles, and `tls_contexts.py` for which certificates are
+trusted.
+"""

@@ -1,12 +1,10 @@
-"""Users and roles, and what they may do. Decides only; the meta group keeps the state.
+"""Users, roles and their permissions. This module is pure; the meta group stores the state.
 
-```
-a user has roles, and tokens that prove who it is
-a role has prefixes of keys to read, prefixes of keys to write, and may be an admin's
-```
+A user has roles, and tokens that authenticate it. A role has key prefixes to read, key prefixes to
+write, and an admin flag.
 
-Whoever has several roles may do what any of them allows. To read and to write are separate; an
-admin manages the cluster and its users, and sees no keys by that alone.
+A user may do whatever any of its roles allows. Read and write permissions are separate. An admin
+manages the cluster and its users, but the flag alone gives no access to keys.
 """
 
 from __future__ import annotations
@@ -24,12 +22,13 @@ from kvstore.security.spans import Spans
 USERS_MAX: Final = 1000
 ROLES_MAX: Final = 1000
 PREFIXES_MAX: Final = 64
-"""Of a role, to read and to write each."""
+"""The most read prefixes, and the most write prefixes, of one role."""
 ROLES_OF_USER_MAX: Final = 16
 TOKENS_OF_USER_MAX: Final = 8
 PREFIX_BYTES_MAX: Final = 4096
 ALL_PREFIXES_BYTES_MAX: Final = 4 << 20
-"""Of all roles together: nodes store them as one record, and send them in one message."""
+"""The limit for all roles together: nodes store them as one record, and send them in one
+message."""
 TOKEN_START: Final = "kvstore"  # noqa: S105 - by this, tools that look for lost secrets find them
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
@@ -45,14 +44,14 @@ N = TypeVar("N", "Role", "User")
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """What its users may do."""
+    """A named set of permissions."""
 
     name: str
     read: tuple[bytes, ...] = ()
-    """They may read keys that begin so; an empty one: all keys."""
+    """The prefixes of the keys that the role may read. An empty prefix covers all keys."""
     write: tuple[bytes, ...] = ()
     is_admin: bool = False
-    """They manage the cluster and its users."""
+    """Whether the role may manage the cluster and its users."""
 
     def __post_init__(self) -> None:
         check_name("role", self.name)
@@ -68,22 +67,22 @@ class Role:
 
 @dataclass(frozen=True, slots=True)
 class TokenHash:
-    """What is kept of a token: enough to recognize it, and not to make it."""
+    """The stored form of a token: enough to verify it, but not to reconstruct it."""
 
     id: str
-    """The part that is no secret: 16 hexadecimal digits."""
+    """The public part of the token: 16 hexadecimal digits."""
     hash: bytes = field(repr=False)
-    """SHA-256 of the whole. The secret is 256 bits of chance, so that nothing slower is needed."""
+    """SHA-256 of the whole token. The secret has 256 random bits, so no slow hash is needed."""
 
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """Somebody whom a token or a certificate names."""
+    """An identity that a token or a certificate authenticates."""
 
     name: str
     roles: tuple[str, ...] = ()
     tokens: tuple[TokenHash, ...] = ()
-    """The oldest first."""
+    """The user's tokens, oldest first."""
 
     def __post_init__(self) -> None:
         check_name("user", self.name)
@@ -98,30 +97,30 @@ class User:
 
 @dataclass(frozen=True, slots=True)
 class Rights:
-    """What a user may do by all of its roles."""
+    """The combined permissions of all roles of a user."""
 
     reads: Spans
     writes: Spans
     is_admin: bool = False
     may_end: bool = False
-    """It ends transactions that others have left open."""
+    """Whether the caller may resolve transactions that others have abandoned."""
 
     @property
     def are_for_all_keys(self) -> bool:
-        """Whether no key has to be looked at."""
+        """Whether every key may be read and written, so that no key needs a check."""
         return self.reads.are_all and self.writes.are_all
 
 
 NO_RIGHTS: Final = Rights(Spans(()), Spans(()))
 NODE_RIGHTS: Final = Rights(Spans(()), Spans(()), may_end=True)
-"""A node reads and writes no keys by its certificate."""
+"""A node's certificate gives no access to keys."""
 
 
 @dataclass(frozen=True, slots=True)
 class AccessChange:
-    """Puts roles and users in the place of those of the same names; None: there is none any more.
+    """Replaces roles and users by name; None deletes one.
 
-    It counts only where nothing has changed since `epoch`. So nobody undoes what he has not seen.
+    The change applies only if the state is still at `epoch`, so it cannot undo a concurrent change.
     """
 
     epoch: int
@@ -130,14 +129,14 @@ class AccessChange:
 
 
 class Access:
-    """All users and roles as of one epoch. Never changes: `changed` gives the next one."""
+    """All users and roles as of one epoch. Immutable: `changed` returns the next state."""
 
     __slots__ = ("_of_tokens", "_rights", "epoch", "roles", "users")
 
     def __init__(
         self, epoch: int = 0, roles: Iterable[Role] = (), users: Iterable[User] = ()
     ) -> None:
-        """Epoch 0: nothing was ever said about users."""
+        """Epoch 0 is the initial state, before any change."""
         self.epoch: Final = epoch
         self.roles: Final[Mapping[str, Role]] = _by_name("roles", roles, ROLES_MAX)
         self.users: Final[Mapping[str, User]] = _by_name("users", users, USERS_MAX)
@@ -160,7 +159,7 @@ class Access:
         return f"<Access {self.epoch}: {len(self.users)} users, {len(self.roles)} roles>"
 
     def rights_of(self, user: str) -> Rights:
-        """What `user` may do; nothing where there is none such."""
+        """Returns the permissions of `user`. An unknown user has none."""
         known = self._rights.get(user)
         if known is None:
             if user not in self.users:
@@ -174,7 +173,7 @@ class Access:
         return known
 
     def user_of(self, token: str) -> str | None:
-        """Whose token this is; None: nobody's. How long that takes tells nothing of any secret."""
+        """Returns the owner of `token`, or None. The secret is compared in constant time."""
         shown = hash_of(token)
         if shown is None:
             return None
@@ -182,7 +181,7 @@ class Access:
         return user if hmac.compare_digest(known, shown.hash) else None
 
     def changed(self, change: AccessChange) -> Access:
-        """What `change` makes of it: the same one where something else was changed before."""
+        """Returns the state after `change`, or this state if the change is outdated or invalid."""
         if change.epoch != self.epoch:
             return self
         try:
@@ -192,11 +191,11 @@ class Access:
                 _replaced(self.users, change.users),
             )
         except InvalidArgument:
-            return self  # too many; whoever proposed it has not asked `check`
+            return self  # over a limit; the proposer skipped `_checked`
 
 
 def hash_of(token: str) -> TokenHash | None:
-    """What is kept of `token`; None where no token looks like that."""
+    """Returns the id and hash that are stored for `token`, or None if it is malformed."""
     found = _TOKEN.fullmatch(token)
     if found is None:
         return None
@@ -204,12 +203,13 @@ def hash_of(token: str) -> TokenHash | None:
 
 
 def is_token_id(text: str) -> bool:
-    """Whether `text` can be the part of a token that is no secret."""
+    """Returns whether `text` has the form of a token id, the public part of a token."""
     return _TOKEN_ID.fullmatch(text) is not None
 
 
 def token_id_in(text: str) -> str:
-    """The id in `text`, which is a token or its id. Raises InvalidArgument, without quoting it."""
+    """Returns the id in `text`, a token or its id. Raises InvalidArgument, without quoting
+    `text`."""
     token = hash_of(text.strip())
     token_id = text.strip().lower() if token is None else token.id
     if not is_token_id(token_id):
@@ -218,7 +218,7 @@ def token_id_in(text: str) -> str:
 
 
 def check_name(kind: str, name: str) -> None:
-    """Raises InvalidArgument where no user or role can have that name."""
+    """Raises InvalidArgument if `name` is not a valid user or role name."""
     if _NAME.fullmatch(name) is None:
         raise InvalidArgument(
             f"{kind} is {name[:100]!r}; a name has 1 to 64 letters, digits, '.', '_', '@' or '-',"
@@ -227,7 +227,7 @@ def check_name(kind: str, name: str) -> None:
 
 
 def _by_name(kind: str, values: Iterable[N], most: int) -> dict[str, N]:
-    """In order of their names, so that equal states have equal bytes."""
+    """Indexes `values` in order of name, so that equal states encode to equal bytes."""
     found = {value.name: value for value in sorted(values, key=lambda each: each.name)}
     if len(found) > most:
         raise InvalidArgument(f"{len(found)} {kind}; the limit is {most}")
@@ -239,18 +239,19 @@ def _replaced(before: Mapping[str, N], changes: Mapping[str, N | None]) -> list[
     return [value for value in after.values() if value is not None]
 
 
-# --- changes; all raise InvalidArgument where they make no sense
+# Changes. Each function returns None if nothing would change, and raises InvalidArgument if the
+# request is invalid.
 
 
 def add_user(access: Access, name: str) -> AccessChange | None:
-    """A user without roles and tokens. None, here and below: it is so already."""
+    """Returns the change that adds a user without roles or tokens."""
     if name in access.users:
         return None
     return _checked(access, AccessChange(access.epoch, users={name: User(name)}))
 
 
 def remove_user(access: Access, name: str) -> AccessChange | None:
-    """Takes a user away, with its tokens."""
+    """Returns the change that removes a user and its tokens."""
     if name not in access.users:
         return None
     return AccessChange(access.epoch, users={name: None})
@@ -259,7 +260,7 @@ def remove_user(access: Access, name: str) -> AccessChange | None:
 def add_token(
     access: Access, name: str, token: TokenHash, *, revoke_others: bool = False
 ) -> AccessChange | None:
-    """Another token for a user: the others go on to count, unless they are revoked."""
+    """Returns the change that adds a token. The user's others stay valid unless `revoke_others`."""
     user = _user(access, name)
     others = () if revoke_others else tuple(each for each in user.tokens if each.id != token.id)
     tokens = (*others, token)
@@ -269,7 +270,7 @@ def add_token(
 
 
 def revoke_tokens(access: Access, name: str, token_id: str = "") -> AccessChange | None:
-    """Takes a token from a user; without an id, all."""
+    """Returns the change that revokes one token of a user, or all if `token_id` is empty."""
     user = _user(access, name)
     if token_id and not is_token_id(token_id):
         raise InvalidArgument(_MALFORMED_ID)
@@ -280,7 +281,7 @@ def revoke_tokens(access: Access, name: str, token_id: str = "") -> AccessChange
 
 
 def grant(access: Access, name: str, role: str) -> AccessChange | None:
-    """Gives a user a role."""
+    """Returns the change that grants a role to a user."""
     user = _user(access, name)
     _role(access, role)
     if role in user.roles:
@@ -289,7 +290,7 @@ def grant(access: Access, name: str, role: str) -> AccessChange | None:
 
 
 def revoke(access: Access, name: str, role: str) -> AccessChange | None:
-    """Takes a role from a user."""
+    """Returns the change that revokes a role from a user."""
     user = _user(access, name)
     if role not in user.roles:
         return None
@@ -298,7 +299,7 @@ def revoke(access: Access, name: str, role: str) -> AccessChange | None:
 
 
 def set_role(access: Access, role: Role) -> AccessChange | None:
-    """Makes a role, or has it allow something else."""
+    """Returns the change that creates or replaces a role."""
     if access.roles.get(role.name) == role:
         return None
     before = _prefix_bytes(access.roles.values())
@@ -312,7 +313,7 @@ def set_role(access: Access, role: Role) -> AccessChange | None:
 
 
 def remove_role(access: Access, name: str) -> AccessChange | None:
-    """Takes a role away, also from the users that have it."""
+    """Returns the change that removes a role and revokes it from all users."""
     if name not in access.roles:
         return None
     users = {
@@ -328,7 +329,7 @@ def _prefix_bytes(roles: Iterable[Role]) -> int:
 
 
 def _checked(access: Access, change: AccessChange) -> AccessChange:
-    """Raises InvalidArgument where there would be too many."""
+    """Returns `change`. Raises InvalidArgument if it would exceed the limit of users or roles."""
     Access(0, _replaced(access.roles, change.roles), _replaced(access.users, change.users))
     return change
 

@@ -28,7 +28,7 @@ _HASH_BYTES: Final = 32
 
 
 def encode_access(access: Access) -> bytes:
-    """`access` as bytes."""
+    """Encodes all users and roles."""
     return dump_json(
         {
             "format": ACCESS_FORMAT,
@@ -40,7 +40,7 @@ def encode_access(access: Access) -> bytes:
 
 
 def decode_access(data: bytes) -> Access:
-    """The users and roles in `data`; raises CodecError where it does not follow the format."""
+    """Decodes all users and roles. Raises CodecError if `data` is malformed."""
     fields = JsonFields("access", load_json(data))
     _check_format(fields)
     epoch, roles, users = fields.number("epoch"), _roles(fields), _users(fields)
@@ -52,12 +52,12 @@ def decode_access(data: bytes) -> Access:
 
 
 def is_access_change(command: bytes) -> bool:
-    """Whether a command of the meta group is about users and roles."""
+    """Returns whether a command of the meta group changes users or roles."""
     return command.startswith(_CHANGE)
 
 
 def encode_access_change(change: AccessChange) -> bytes:
-    """`change` as a command of the meta group."""
+    """Encodes `change` as a command of the meta group."""
     roles, users = sorted(change.roles.items()), sorted(change.users.items())
     fields = {
         "epoch": change.epoch,
@@ -70,7 +70,7 @@ def encode_access_change(change: AccessChange) -> bytes:
 
 
 def decode_access_change(data: bytes) -> AccessChange:
-    """The change in `data`; raises CodecError where it does not follow the format."""
+    """Decodes a command that changes users or roles. Raises CodecError if it is malformed."""
     command = JsonFields("command", load_json(data))
     _check_format(command)
     fields = command.nested("access")

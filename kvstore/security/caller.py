@@ -1,4 +1,4 @@
-"""Who calls: what a connection has proven, and what a call on it adds."""
+"""The identity of a caller, as established by its connection and its call."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """Who has opened a connection, or made a call on it."""
+    """The identity behind a connection, or behind a call on that connection."""
 
     peer: str
-    """The address at the other end, for logs and limits; empty where there is none to be told."""
+    """The remote address, for logs and limits; empty if unknown."""
     user: str | None = None
-    """The name that a token or a certificate has proven."""
+    """The user that a token or a certificate has authenticated."""
     node: str | None = None
-    """The name of the node whose certificate was shown."""
+    """The node that a certificate has authenticated."""
     is_encrypted: bool = False

@@ -1,8 +1,8 @@
-"""Makes a CA and certificates of nodes and users, and reads them.
+"""Creates and reads a CA and the certificates of nodes and users.
 
 ```
-DIR/ca.pem        what nodes and clients know each other by
-DIR/ca.key        signs: keep it away from nodes and clients
+DIR/ca.pem        the CA certificate, which nodes and clients trust
+DIR/ca.key        the CA's signing key: keep it away from nodes and clients
 DIR/NAME.pem      the certificate of a node or a user
 DIR/NAME.key      its key
 ```
@@ -44,7 +44,7 @@ _HOST: Final = re.compile(r"(\*\.)?[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
 
 
 class Authority:
-    """A CA whose key is at hand."""
+    """A CA with its private key."""
 
     def __init__(self, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> None:
         self.certificate = certificate
@@ -52,7 +52,7 @@ class Authority:
 
     @classmethod
     def make(cls) -> Authority:
-        """A new one."""
+        """Creates a CA with a new key."""
         key = ec.generate_private_key(ec.SECP256R1())
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "kvstore CA")])
         builder = _begun(name, name, key, _CA_DAYS).add_extension(
@@ -62,7 +62,7 @@ class Authority:
 
     @classmethod
     def open(cls, folder: Path) -> Authority | None:
-        """The one in `folder`, None: there is none. Raises ConfigurationError."""
+        """Loads the CA in `folder`; returns None if there is none. Raises ConfigurationError."""
         pem, key_file = folder / f"{CA}.pem", folder / f"{CA}.key"
         if not pem.exists() and not key_file.exists():
             return None
@@ -83,12 +83,13 @@ class Authority:
         return cls(certificate, key)
 
     def write(self, folder: Path) -> None:
-        """Stores it in `folder`."""
+        """Writes the CA's certificate and key to `folder`."""
         _write_pair(folder, CA, self.certificate, self._key)
 
     def issue(self, folder: Path, uri: str, hosts: Sequence[str], days: int) -> None:
-        """Writes a certificate and a new key for the name at the end of `uri`, over those that are
-        there. Only a node has `hosts`: clients connect to no user."""
+        """Writes a certificate and a new key for the name at the end of `uri`, replacing existing
+        files. Only nodes have `hosts`, since clients never connect to a user.
+        """
         name = uri.rpartition("/")[2]
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
@@ -127,9 +128,10 @@ def create(
     hosts: Sequence[str] = (),
     days: int = DAYS_DEFAULT,
 ) -> bool:
-    """Writes certificates of `nodes`, for all `hosts`, and of `users`; whether it made a CA first.
+    """Writes certificates for `users` and `nodes`, the latter valid for all `hosts`.
 
-    Raises ConfigurationError for wrong names, and OSError.
+    Returns whether a CA had to be created. Raises ConfigurationError for invalid names, and
+    OSError.
     """
     for name in (*nodes, *users):
         if not _NAME.fullmatch(name) or name == CA:
@@ -155,8 +157,7 @@ def create(
 
 
 def node_in(path: str | os.PathLike[str]) -> str | None:
-    """The node that the first certificate in a file names; None: none. Raises
-    ConfigurationError."""
+    """Returns the node name in a file's first certificate, or None. Raises ConfigurationError."""
     try:
         extensions = certificates_in(path)[0].extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -167,7 +168,7 @@ def node_in(path: str | os.PathLike[str]) -> str | None:
 
 
 def certificates_in(path: str | os.PathLike[str]) -> list[x509.Certificate]:
-    """The certificates in a PEM file, at least one. Raises ConfigurationError."""
+    """Returns the certificates in a PEM file, at least one. Raises ConfigurationError."""
     try:
         found: list[x509.Certificate] = x509.load_pem_x509_certificates(Path(path).read_bytes())
     except OSError as problem:
@@ -227,7 +228,7 @@ def _write_pair(
 
 
 def _write(path: Path, text: bytes, mode: int) -> None:
-    """Replaces the file at once, and never lets others read a key meanwhile."""
+    """Replaces the file atomically. The temporary file is never readable by other users."""
     descriptor, scratch = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
     try:
         with os.fdopen(descriptor, "wb") as file:

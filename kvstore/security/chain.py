@@ -30,7 +30,7 @@ class Expiry:
 
 
 def handshake_defect(calling: ssl.SSLContext, serving: ssl.SSLContext) -> str:
-    """Why a node with these contexts cannot connect to itself; empty if it can.
+    """Returns why a node with these contexts cannot connect to itself; empty if it can.
 
     The handshake runs in memory, so OpenSSL applies exactly the checks that peers will apply.
     """
@@ -47,8 +47,9 @@ def handshake_defect(calling: ssl.SSLContext, serving: ssl.SSLContext) -> str:
 
 
 def chain_expiries(cert: Path, ca: Path) -> list[Expiry]:
-    """The expiry of the first certificate in `cert`, and of each CA above it in either file. Other
-    CAs in these files do not count. Raises ConfigurationError."""
+    """Returns the expiry of the first certificate in `cert`, and of each CA of its chain in either
+    file. Ignores other CAs. Raises ConfigurationError.
+    """
     current, *intermediates = certificates_in(cert)
     unused = dict.fromkeys(intermediates, cert) | dict.fromkeys(certificates_in(ca), ca)
     found = [Expiry(os.fspath(cert), _expires_at_s(current))]
@@ -56,7 +57,7 @@ def chain_expiries(cert: Path, ca: Path) -> list[Expiry]:
         issuers = [each for each in unused if _has_signed(each, current)]
         if not issuers:
             break
-        current = max(issuers, key=_expires_at_s)  # a renewed CA may stand beside its old self
+        current = max(issuers, key=_expires_at_s)  # a renewed CA may be listed beside the old one
         subject = current.subject.rfc4514_string()
         found.append(Expiry(os.fspath(unused.pop(current)), _expires_at_s(current), subject))
     return found

@@ -1,6 +1,6 @@
-"""What a caller shows with each call: a token, or for which user a node passes the call on.
+"""The credentials sent with each call: a token, or the user for whom a node forwards the call.
 
-Tokens travel as `authorization: Bearer …`, as any gRPC client can send them.
+Tokens travel as `authorization: Bearer …`, which any gRPC client can send.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ Headers = tuple[tuple[str, str], ...]
 TOKEN_HEADER: Final = "authorization"  # noqa: S105 - a name
 BEARER: Final = "Bearer "
 USER_HEADER: Final = "kvstore-user"
-"""Believed of nodes only. Empty: the call is passed on for somebody who has not said who it is."""
+"""Trusted only from nodes. An empty value forwards the call of an anonymous caller."""
 LOOK_S: Final = 0.5
-"""A file is looked at so often, if calls are made."""
+"""The shortest interval between routine checks of a token file for changes."""
 
 
 class Login:
-    """See the module. `headers` are to be sent with the next call."""
+    """Supplies the authentication headers for calls, and reloads a token file when it changes."""
 
     __slots__ = ("_file", "_headers", "_look_s", "_seen")
 
@@ -37,28 +37,28 @@ class Login:
         self._seen: tuple[int, int] | None = None
 
     def __repr__(self) -> str:
-        """Tells no secret."""
+        """Describes the login without revealing the token."""
         return f"<Login of {'nobody' if not self._headers else self._headers[0][0]}>"
 
     @property
     def headers(self) -> Headers:
-        """Those of the token that the file has now, where there is a file."""
+        """The headers for the next call, with the file's current token if there is a file."""
         if self._file is not None and time.monotonic() >= self._look_s:
             self._look()
         return self._headers
 
     @property
     def may_change(self) -> bool:
-        """Whether another token may take the place of this one."""
+        """Whether the token comes from a file, and so may be replaced."""
         return self._file is not None
 
     def renewed(self, refused: Headers) -> bool:
-        """Whether the file has another token now than in `refused`."""
+        """Rechecks the file, and returns whether its token differs from the one in `refused`."""
         self._look()
         return self._headers != refused
 
     def _look(self) -> None:
-        """Reads the file if it has changed. One that cannot be read leaves the token as it was."""
+        """Reloads the file if it has changed. Keeps the current token if the file is unreadable."""
         self._look_s = time.monotonic() + LOOK_S
         file = self._file
         if file is None:
@@ -76,10 +76,10 @@ NO_LOGIN: Final = Login()
 
 
 def with_token(token: str | Path) -> Login:
-    """Shows `token`, or what stands in a file, also after that has changed.
+    """Returns a login that sends `token`, or the current content of a token file.
 
-    Raises InvalidArgument where that is no token, and ConfigurationError where no file can be read.
-    No error repeats what was given: it may be a secret.
+    Raises InvalidArgument if the token is malformed, and ConfigurationError if the file cannot be
+    read. Errors never quote a token.
     """
     if isinstance(token, str):
         return Login(_token_headers(token))
@@ -100,23 +100,23 @@ def with_token(token: str | Path) -> Login:
 
 
 def passed_on_for(user: str) -> Login:
-    """Those of a node that passes on what `user` has asked; empty: it is not known who that is."""
+    """Returns the login with which a node forwards the calls of `user` (empty: anonymous)."""
     return Login(((USER_HEADER, user),))
 
 
 def token_in(authorization: str) -> str:
-    """The token in the value of the header. The scheme is case-insensitive (RFC 9110, 11.1)."""
+    """Returns the token in a header value. The scheme is case-insensitive (RFC 9110, 11.1)."""
     has_scheme = authorization[: len(BEARER)].lower() == BEARER.lower()
     return authorization[len(BEARER) :] if has_scheme else authorization
 
 
 def new_token() -> str:
-    """A token with 256 bits of chance."""
+    """Returns a new token with a secret of 256 random bits."""
     return f"{TOKEN_START}_{secrets.token_hex(8)}_{secrets.token_urlsafe(32)}"
 
 
 def _text_in(file: Path) -> str:
-    """The text in a file, as shells write it: that of Windows writes UTF-16."""
+    """Reads a text file in UTF-8, or in the UTF-16 that Windows PowerShell writes."""
     data = file.read_bytes()
     is_wide = data.startswith((BOM_UTF16_LE, BOM_UTF16_BE))
     return data.decode("utf-16" if is_wide else "utf-8-sig")

@@ -1,4 +1,4 @@
-"""Keeps tokens out of messages and logs, where somebody has given one in the wrong place."""
+"""Keeps tokens out of messages and logs, in case a user has passed one in the wrong place."""
 
 from __future__ import annotations
 
@@ -6,5 +6,5 @@ import re
 
 
 def redacted(text: str) -> str:
-    """`text` without the secret part of any token in it, even one that is cut short."""
+    """Returns `text` without the secret part of any token, even a truncated one."""
     return re.sub(r"(kvstore_[0-9a-f]{16}_)[A-Za-z0-9_-]+", r"\1...", text)

@@ -1,4 +1,4 @@
-"""Why two ends of a connection cannot agree, in sentences that say what to do."""
+"""Error messages for failed TLS connections, with advice on what to do."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ NO_TLS: Final = (
     "the node does not speak TLS: start it with --tls-cert, --tls-key and --tls-ca, or connect"
     " without --tls-ca (in Python, without tls)"
 )
-"""Told by a caller."""
+"""Reported by a client whose node does not use TLS."""
 TLS_ONLY: Final = (
     "this node takes encrypted connections only: give --tls-ca FILE (or KVSTORE_TLS_CA; in Python,"
     " tls=Tls(ca=FILE))"
 )
-"""Told to a caller."""
+"""Sent by a node to a client that does not use TLS."""
 NO_NODE: Final = (
     "the certificate there is not a node's: it lacks a name of the form kvstore://node/NAME, which"
     " kvstore certs create --nodes writes"
@@ -28,7 +28,7 @@ NO_CLIENT_AUTH: Final = (
 )
 _RENEW: Final = "renew it (kvstore certs create) and put it in the place of the old file"
 _EXPIRED, _NOT_YET_VALID, _OTHER_PURPOSE = 10, 9, 26
-"""Of OpenSSL, X509_V_ERR_..."""
+"""OpenSSL's X509_V_ERR_* codes."""
 
 _OF_CALLERS: Final = {
     "UNKNOWN_CA": "the node does not accept the certificate given here: another CA has signed it; "
@@ -41,11 +41,11 @@ _OF_CALLERS: Final = {
     "PROTOCOL_VERSION": "the two ends have no version of TLS in common: nodes speak TLS 1.3, and "
     "TLS 1.2 only with --tls-version-min 1.2",
 }
-"""What alerts of a node mean, by the end of their names in OpenSSL."""
+"""Messages for the TLS alerts that a node sends, by the suffix of their OpenSSL names."""
 
 
 def sentence_of(problem: ssl.SSLError, *, is_server: bool) -> str:
-    """What a failure of TLS means for the end that has seen it."""
+    """Returns the message for a TLS failure, from the view of the side that saw it."""
     peer = "the caller" if is_server else "the node"
     if isinstance(problem, ssl.SSLCertVerificationError):
         return _unverified(problem, peer, is_server=is_server)
@@ -58,7 +58,9 @@ def sentence_of(problem: ssl.SSLError, *, is_server: bool) -> str:
 
 
 def defect_of_own(problem: ssl.SSLError, *, is_server: bool) -> str:
-    """Why a node's certificate failed in a handshake with itself, at the end that has seen it."""
+    """Returns why a node's certificate failed in a handshake with itself. `is_server` is the side
+    that saw the failure.
+    """
     if not isinstance(problem, ssl.SSLCertVerificationError):
         return f"TLS fails with it: {(problem.reason or 'unknown').replace('_', ' ').lower()}"
     if problem.verify_code == _EXPIRED:

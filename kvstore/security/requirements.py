@@ -1,6 +1,6 @@
-"""What a node requires of its callers, and what it inherits where its settings do not say.
+"""What a node requires of its callers, and what it inherits if its settings are silent.
 
-Decides only. `kvstore/node/inheritance.py` finds out what the other nodes require.
+This module is pure. `kvstore/node/inheritance.py` asks the other nodes what they require.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from typing import Final
 from kvstore.errors import ConfigurationError
 
 NODES_DIFFER: Final = "nodes differ in"
-"""Begins each warning that nodes have different requirements, also where a node reports it."""
+"""The prefix of every warning that nodes have different requirements, including a node's own."""
 
 
 @dataclass(frozen=True, slots=True)
 class Requirements:
-    """The values of `--tls` and `--auth`. An empty one is not given, or not known."""
+    """The values of `--tls` and `--auth`. An empty value is not given, or not known."""
 
     tls: str = ""
     auth: str = ""
@@ -26,14 +26,14 @@ class Requirements:
 def inherited(
     given: Requirements, recorded: Requirements, peers: Mapping[str, Requirements]
 ) -> Requirements:
-    """What a node has to require. `given` is from its settings, `recorded` from its last start, and
-    `peers` from the nodes that answered, by address. A given value always counts.
+    """Returns what a node must require. `given` comes from its settings and always wins, `recorded`
+    from its last start, and `peers` from the nodes that responded, by address.
 
-    Raises ConfigurationError where the settings cannot provide what the node inherits.
+    Raises ConfigurationError if the settings cannot provide what the node inherits.
     """
     sources = {"at its last start this node required": recorded}
-    # A refusal of plain connections names no cluster, and a stale address may lead to another one.
-    # A peer without TLS shows that it does: such nodes could not talk to each other.
+    # A refusal of plain connections names no cluster, so it may come from a stale address in
+    # another cluster. A peer without TLS proves that it does: the two could not talk to each other.
     is_plain_cluster = any(each.tls == "off" for each in peers.values())
     if not is_plain_cluster:
         sources |= {f"the node at {address} requires": each for address, each in peers.items()}

@@ -1,7 +1,7 @@
-"""How long those wait who show wrong tokens. Nobody else does: a right token is never held up.
+"""Delays the refusal of invalid tokens, with exponential backoff per address.
 
-So nobody can shut others out, also not those behind the same address. Whoever guesses learns
-nothing sooner by that: a token has 256 bits of chance.
+A valid token is never delayed, so an attacker cannot lock out others, even those behind the same
+address. That does not help guessing, because a token has 256 random bits.
 """
 
 from __future__ import annotations
@@ -10,22 +10,22 @@ from collections import OrderedDict
 from typing import Final
 
 DELAY_S_MIN: Final = 0.25
-"""Nodes learn of new tokens one after another: in that time, this one may have."""
+"""Long enough for this node to learn of a token that was just created."""
 DELAY_S_MAX: Final = 5.0
 FORGIVEN_S: Final = 60.0
-"""After so long without a wrong token, the next one counts as the first."""
+"""The count resets after this long without an invalid token."""
 ADDRESSES_MAX: Final = 1024
 
 
 class Slowdown:
-    """Counts wrong tokens by where they came from."""
+    """Counts consecutive invalid tokens per address."""
 
     def __init__(self) -> None:
-        # The number of wrong tokens in a row, and when the last one came; the latest at the end.
+        # Per address, the count and the time of the last invalid token; most recent address last.
         self._wrong: OrderedDict[str, tuple[int, float]] = OrderedDict()
 
     def note_wrong(self, address: str, now_s: float) -> int:
-        """A wrong token came from `address`; the how many-th in a row."""
+        """Records an invalid token from `address`, and returns how many it has sent in a row."""
         count, last_s = self._wrong.pop(address, (0, now_s))
         if now_s - last_s > FORGIVEN_S:
             count = 0
@@ -36,5 +36,5 @@ class Slowdown:
 
 
 def delay_s(count: int) -> float:
-    """How long the refusal of the `count`-th wrong token in a row takes: always twice as long."""
+    """Returns the delay for the `count`-th invalid token in a row, which doubles up to a limit."""
     return min(DELAY_S_MAX, DELAY_S_MIN * 2.0 ** min(count - 1, 16))

@@ -1,4 +1,4 @@
-"""The keys that somebody may read, or write: all that begin with certain bytes."""
+"""The set of keys that a user may read or write, defined by prefixes."""
 
 from __future__ import annotations
 
@@ -9,14 +9,15 @@ from typing import Final
 from kvstore.codec.scan import after_prefix
 
 _LEAST_KEY: Final = b"\0"
-"""No key is empty. Clients read up to here to hear only how far a partition is."""
+"""The smallest key, as none is empty. Clients read up to here just to learn a partition's
+progress."""
 
 
 class Spans:
-    """Keys that begin with one of some prefixes. The empty prefix means all keys.
+    """The keys that have one of the given prefixes. The empty prefix covers all keys.
 
-    Kept as ranges that neither touch nor overlap, in order. So one look tells whether a key or a
-    whole range is among them, however many prefixes there are.
+    They are stored as sorted ranges that neither touch nor overlap, so one binary search checks a
+    key or a whole range.
     """
 
     __slots__ = ("_ends", "_starts", "are_all")
@@ -24,7 +25,7 @@ class Spans:
     def __init__(self, prefixes: Iterable[bytes]) -> None:
         self._starts: list[bytes] = []
         self._ends: list[bytes | None] = []
-        """None: to the last key."""
+        """The exclusive end of each range; None is unbounded."""
         for prefix in sorted(prefixes):
             end = after_prefix(prefix)
             if self._ends:
@@ -37,10 +38,10 @@ class Spans:
             self._starts.append(prefix)
             self._ends.append(end)
         self.are_all: Final = self._starts[:1] == [b""] and self._ends[0] is None
-        """Whether every key is among them."""
+        """Whether the set covers every key."""
 
     def has(self, key: bytes) -> bool:
-        """Whether `key` is one of them."""
+        """Returns whether `key` is in the set."""
         if self.are_all:
             return True
         place = bisect_right(self._starts, key) - 1
@@ -50,10 +51,10 @@ class Spans:
         return end is None or key < end
 
     def missing(self, keys: Sequence[bytes]) -> list[int]:
-        """The places of those `keys` that are not among them."""
+        """Returns the indexes of the `keys` that are not in the set."""
         if self.are_all or not keys:
             return []
-        # Most calls stay within one range, and then the least and the greatest key say enough.
+        # Most calls stay within one range, so the smallest and the largest key usually suffice.
         least = greatest = keys[0]
         if len(keys) > 1:
             least, greatest = min(keys), max(keys)
@@ -65,7 +66,7 @@ class Spans:
         return [place for place, key in enumerate(keys) if not self.has(key)]
 
     def have_all(self, start: bytes, end: bytes | None) -> bool:
-        """Whether all keys with start ≤ key < end are among them; None: to the last key."""
+        """Returns whether the set covers start ≤ key < end. An `end` of None is unbounded."""
         if self.are_all or (end is not None and end <= max(start, _LEAST_KEY)):
             return True
         place = bisect_right(self._starts, start) - 1

@@ -1,8 +1,8 @@
-"""The files by which the ends of a connection know each other, and what TLS makes of them.
+"""The TLS files of one side of a connection, and the SSL contexts loaded from them.
 
-Files are read again when they have changed, by the next connection. Where they are broken, the last
-good ones stay in use, `problem` says what is wrong, and they are tried again: the cause may pass,
-as a missing permission or a certificate that is not valid yet.
+The next connection reloads files that have changed. If they are unusable, the last good ones stay
+in use, `problem` says what is wrong, and loading is retried: the cause may be temporary, such as a
+missing permission or a certificate that is not valid yet.
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ RETRY_S: Final = 1.0
 """Files that could not be used and have not changed are tried again after this time."""
 
 Check = Callable[[ssl.SSLContext, ssl.SSLContext], None]
-"""Is given the calling and the serving context of new files; may raise ConfigurationError."""
+"""Validates the client and server contexts of new files; may raise ConfigurationError."""
 
 _FileVersions = tuple[tuple[int, ...], ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """The files of one end of encrypted connections, in PEM form.
+    """The PEM files for one side of a TLS connection.
 
-    `ca` has the certificates that sign those of the peers. `cert` and `key` are what this end shows
-    of itself; clients may do without.
+    `ca` has the certificates of the CAs that sign the peers' certificates. `cert` and `key`
+    identify this side; clients may omit them.
 
-    One that `is_optional` also takes peers that do not speak TLS. It is for the time in which a
-    cluster goes over to it: whoever can change what is on the way can also prevent TLS.
+    With `is_optional`, peers without TLS are accepted too. Use it only while a cluster migrates to
+    TLS, because an attacker on the network path can force a plain connection.
     """
 
     ca: Path
@@ -46,7 +46,10 @@ class Tls:
 
 
 class Credentials:
-    """See the module. Raises ConfigurationError where the files cannot be used at first."""
+    """The client and server SSL contexts for a set of TLS files, reloaded when the files change.
+
+    Raises ConfigurationError if the files are unusable at first.
+    """
 
     def __init__(
         self, files: Tls, version_min: VersionMin = "1.3", check: Check | None = None
@@ -58,22 +61,22 @@ class Credentials:
         self._stamp = _stamp(files)
         self._calling, self._serving = self._load()
         self.loads = 1
-        """How often files were taken into use."""
+        """How many times the files were loaded successfully."""
         self.problem = ""
-        """Why newer files are not in use; empty: the files are."""
+        """Why the current files are not in use; empty if they are."""
 
     def calling(self) -> ssl.SSLContext:
-        """For a connection that begins here."""
+        """Returns the context for an outgoing connection."""
         self.refresh()
         return self._calling
 
     def serving(self) -> ssl.SSLContext:
-        """For a connection that came in."""
+        """Returns the context for an incoming connection."""
         self.refresh()
         return self._serving
 
     def refresh(self) -> None:
-        """Takes files into use that have changed."""
+        """Reloads the files if they have changed, or if a retry is due."""
         stamp = _stamp(self.files)
         if stamp == self._stamp and not (self.problem and time.monotonic() >= self._retry_at_s):
             return
@@ -96,7 +99,7 @@ class Credentials:
 
 
 def _stamp(files: Tls) -> _FileVersions:
-    """Changes when one of the files is replaced or written."""
+    """Returns a fingerprint that changes when any of the files is replaced or written."""
     return tuple(_stamps(files))
 
 

@@ -1,10 +1,10 @@
-"""OpenSSL's settings for both ends of a connection, and whom a certificate names.
+"""OpenSSL contexts for clients and servers, and the identities in certificates.
 
-Certificates say in a name of the form `kvstore://node/NAME` or `kvstore://user/NAME` whose they
-are. Callers take any node of their CA, at whatever address: nodes move, and may be reached by
-tunnels and published ports. A user's certificate never passes for a node's.
+A certificate names its owner with a URI: `kvstore://node/NAME` or `kvstore://user/NAME`. Clients
+accept any node certificate of their CA at any address, because nodes move, and may be reached
+through tunnels and published ports. A user's certificate is never accepted as a node's.
 
-Short commands load this module, so it imports little.
+The CLI's fast path loads this module, so it imports little.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ Path = str | os.PathLike[str]
 def calling_context(
     ca: Path, cert: Path | None, key: Path | None, version_min: str = "1.3"
 ) -> ssl.SSLContext:
-    """For connections that begin here. Raises ConfigurationError if the files cannot be used."""
+    """Returns a client context. Raises ConfigurationError if the files are unusable."""
     context = _context(ssl.PROTOCOL_TLS_CLIENT, ca, cert, key, version_min)
-    context.check_hostname = False  # see the module
-    # With one group to choose from, OpenSSL 3.0 takes a third of the time for a handshake. All
-    # nodes know both. Early releases of Python 3.11 cannot name the first, and FIPS forbids it.
+    context.check_hostname = False  # a node is identified by its URI, at any address
+    # With a single key exchange group, OpenSSL 3.0 takes a third of the time for a handshake. All
+    # nodes support both. Early releases of Python 3.11 cannot name the first, and FIPS forbids it.
     for group in ("X25519", "prime256v1"):
         with suppress(ValueError, ssl.SSLError):
             context.set_ecdh_curve(group)
@@ -46,10 +46,10 @@ def calling_context(
 def serving_context(
     ca: Path, cert: Path | None, key: Path | None, version_min: str
 ) -> ssl.SSLContext:
-    """The same for connections that come in."""
+    """Returns a server context. Raises ConfigurationError if the files are unusable."""
     context = _context(ssl.PROTOCOL_TLS_SERVER, ca, cert, key, version_min)
     context.verify_mode = ssl.CERT_OPTIONAL
-    context.num_tickets = 0  # to resume a connection would pass by what has changed since
+    context.num_tickets = 0  # session resumption would bypass certificate changes
     return context
 
 
@@ -66,8 +66,7 @@ def encrypted_to_node(
 
 
 def names_of(connection: ssl.SSLObject | ssl.SSLSocket) -> tuple[str | None, str | None]:
-    """The node and the user that the peer's certificate names; None: it names none, or there is
-    none."""
+    """Returns the node name and the user name in the peer's certificate, each None if absent."""
     certificate: Any = connection.getpeercert() or {}
     names = certificate.get("subjectAltName", ())
     uris: list[str] = [value for kind, value in names if kind == "URI"]
@@ -79,7 +78,7 @@ def names_of(connection: ssl.SSLObject | ssl.SSLSocket) -> tuple[str | None, str
 
 
 def objection_to_node(connection: ssl.SSLObject | ssl.SSLSocket) -> str:
-    """Why the peer's certificate is no node's; empty: it is."""
+    """Returns an error message unless the peer has a node's certificate; else an empty string."""
     return "" if names_of(connection)[0] else NO_NODE
 
 
@@ -96,7 +95,7 @@ def _context(
         _check_readable(path)
     try:
         context.load_verify_locations(ca)
-    except OSError:  # ssl.SSLError is one
+    except OSError:  # includes ssl.SSLError
         raise ConfigurationError(f"{ca} has no certificate in PEM form") from None
     if cert is not None:
         try:
@@ -107,7 +106,7 @@ def _context(
 
 
 def _check_readable(path: Path | None) -> None:
-    """OpenSSL does not say which file it cannot read."""
+    """Raises ConfigurationError for an unreadable file, which OpenSSL's error would not name."""
     if path is None:
         return
     try:

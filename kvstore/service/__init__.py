@@ -1,5 +1,5 @@
-"""The services of a node, and its streams to its peers.
+"""The gRPC services of a node, and its streams to its peers.
 
-Reading order: handlers (what all calls share), checks (what a command must keep), batch (a call's
-sections), kv_service, plain_calls, admin_service, peer_service, peer_transport, server.
+Begin with `rpc/handlers.py`, which all calls share, and `kv/kv_service.py`. `admin/` serves
+operators, `peer/` serves other nodes, `auth/` checks callers, and `server.py` owns the port.
 """

@@ -1,9 +1,10 @@
-"""The keys that weigh most, in bounded memory.
+"""Tracks the heaviest keys in bounded memory.
 
-A count-min sketch (Cormode and Muthukrishnan, 2005) has rows of cells, here two, and each key has a
-cell in both. The lesser of them is the key's weight. It is too high where both are shared with
-other keys, and never too low. Only cells that are lower than the new weight are raised (Estan and
-Varghese, 2002), which keeps most of that error away. The heaviest keys are kept by name.
+A count-min sketch (Cormode and Muthukrishnan, 2005) has rows of counters, here two, and each key
+hashes to one counter per row. The smaller counter estimates the key's weight. The estimate is too
+high if both counters are shared with other keys, and never too low. Conservative update (Estan and
+Varghese, 2002), which raises only counters below the new weight, removes most of that error. The
+heaviest keys are also stored by name.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ from typing import Final
 from kvstore.codec.routing import hash64
 
 NAMED_MAX: Final = 64
-"""The heaviest keys, by name. Some more than anybody asks for: those at the end come and go."""
+"""How many keys are stored by name. More than callers ask for, since the tail is unstable."""
 _CELLS: Final = 1 << 13
-"""In each row. A key that matters has a hundred times the weight that others leave in a cell."""
+"""Counters per row. A hot key has a hundred times the weight that other keys add to its counter."""
 _MASK: Final = _CELLS - 1
 _HALF: Final = 32
 
@@ -24,13 +25,13 @@ Places = tuple[int, int]
 
 
 def places_of(key: bytes) -> Places:
-    """The cells of `key`, one in each row."""
+    """Returns the counters of `key`, one in each row."""
     hashed = hash64(key)
     return hashed & _MASK, _CELLS + (hashed >> _HALF & _MASK)
 
 
 class HotKeys:
-    """See the module."""
+    """A count-min sketch of key weights, with the names of the heaviest keys."""
 
     __slots__ = ("_cells", "_least", "named")
 
@@ -39,15 +40,15 @@ class HotKeys:
         self.named: dict[bytes, int] = {}
         """The heaviest keys, and their weights."""
         self._least = 0
-        """No named key weighs less, once there are NAMED_MAX."""
+        """A lower bound on the weights in `named`, once it is full."""
 
     def weight(self, places: Places) -> int:
-        """The weight of the key with these cells."""
+        """Returns the estimated weight of the key with these counters."""
         first, second = places
         return min(self._cells[first], self._cells[second])
 
     def add(self, key: bytes, places: Places, weight: int) -> None:
-        """`key`, which has these cells, weighs so much more."""
+        """Adds `weight` to `key`, whose counters are at `places`."""
         cells = self._cells
         first, second = places
         in_first, in_second = cells[first], cells[second]

@@ -1,7 +1,7 @@
-"""Whether this node leads a group for certain, and not only as far as it knows.
+"""Confirms that this node still leads a group.
 
-A leader that was paused or cut off may have been replaced. Until it hears of that, its state is
-old. So a service confirms the leadership before it says anything about the state of a group.
+A leader that was paused or cut off may have been replaced, and has stale state until it finds out.
+A service therefore confirms the leadership before it reports a group's state.
 """
 
 from __future__ import annotations
@@ -17,14 +17,15 @@ from kvstore.service.node_view import NodeView
 
 
 class _Confirmation:
-    """Waits for the answer to one read, and runs an action in the round that gives it."""
+    """Waits for the result of one read, and runs an action in the round that delivers it."""
 
     def __init__(self, action: Callable[[], None] | None) -> None:
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._action = action
 
     def settle(self, slot: int, answer: Answer) -> None:
-        """See Reply."""
+        """Implements `Reply.settle`: runs the action if the read succeeded, and completes
+        `done`."""
         if self.done.done():
             return
         try:
@@ -47,8 +48,8 @@ async def confirm_leadership(
 ) -> None:
     """Returns when this node has applied everything that `group` had committed before the call.
 
-    A `question` also waits for transactions over several partitions that have written what it asks
-    for. `action` runs on the very state that answers the question. Raises Unavailable.
+    With a scan as `question`, also waits for cross-partition transactions that have written in its
+    range. `action` runs on exactly the state that serves the read. Raises Unavailable.
     """
     confirmation = _Confirmation(action)
     request = ReadRequest(confirmation, 0, [] if question is None else question)

@@ -1,12 +1,12 @@
-"""The load of this node: how much clients ask, how long it takes, and which keys are hot.
+"""Measures this node's load: request rates, latencies and hot keys.
 
-`note` runs once for each Batch call, after its answers have come. All that it counts are plain
-integers, which others read when somebody asks.
+`note` runs once per Batch call, after all its results are in. It updates plain integers, which
+reports read on demand.
 
-To find hot keys it looks at some operations only: one of STRIDE_MAX, or more where there are few.
-Each stands for all since the one before it.
+Hot keys are found by sampling one operation in STRIDE_MAX, or more under light load. Each sample is
+weighted by the stride.
 
-Rates and hot keys are of the last WINDOW_S to twice as long.
+Rates and hot keys cover the last one to two WINDOW_S.
 """
 
 from __future__ import annotations
@@ -28,13 +28,14 @@ from kvstore.service.hot_keys import HotKeys, places_of
 from kvstore.system.histogram import Histogram
 
 STRIDE_MAX: Final = 64
-"""So the search costs a busy node less than a hundredth of what the operations cost. In a minute, a
-cluster that does 20,000 a second looks at enough: if clients choose among a million keys as in YCSB
-(zipfian, 0.99), then nine of the ten hottest are right in 99 of 100 cases."""
+"""At this stride, sampling costs a busy node less than 1% of what the operations cost. One minute
+at 20,000 operations per second gives enough samples: with a million keys chosen as in YCSB
+(zipfian, 0.99), nine of the ten hottest keys are right in 99 of 100 cases.
+"""
 SAMPLES_PER_S_MIN: Final = 10
 WINDOW_S: Final = 60.0
 _TURN_S: Final = 0.5
-"""So often the stride follows the number of operations."""
+"""The interval at which the stride adapts to the rate of operations."""
 _SAMPLES_PER_TURN: Final = int(SAMPLES_PER_S_MIN * _TURN_S)
 
 _OK: Final = Status.OK
@@ -46,14 +47,16 @@ _COUNT_AT: Final[dict[int, int]] = {
     pb.SECTION_KIND_READ_SESSION: 0,
     pb.SECTION_KIND_READ_STALE: 8,
 }
-"""Where results say how many operations were done, and a list of records begins. Scans do not."""
+"""By section kind, the offset of the operation count in a result, where a read's list of records
+begins. Scans have none.
+"""
 _KEYS_AT: Final[dict[int, int]] = {
     pb.SECTION_KIND_READ: 0,
     pb.SECTION_KIND_LIFETIMES: 0,
     pb.SECTION_KIND_READ_SESSION: 8,
     pb.SECTION_KIND_READ_STALE: 8,
 }
-"""Where the list of keys begins in the bodies of reads."""
+"""By section kind, the offset of the list of keys in a read's body."""
 _U32: Final = Struct("<I")
 
 
@@ -67,15 +70,15 @@ class HotBy(StrEnum):
 
 
 class HotKey(NamedTuple):
-    """A key, and what is asked of it: an estimate."""
+    """A key and its estimated load."""
 
     key: bytes
     per_s: float
-    """Reads, writes or bytes."""
+    """Reads, writes or bytes per second."""
 
 
 class PartitionRates(NamedTuple):
-    """The load of one partition here, per second. The bytes are an estimate."""
+    """The load of one partition on this node, per second. The bytes are an estimate."""
 
     reads: float
     writes: float
@@ -83,7 +86,7 @@ class PartitionRates(NamedTuple):
 
 
 class _Window:
-    """A stretch of time: the totals when it began, and the keys since."""
+    """A time window: the totals at its start, and the keys sampled since."""
 
     def __init__(self, began_s: float, totals: Sequence[list[int]]) -> None:
         self.began_s = began_s
@@ -92,30 +95,30 @@ class _Window:
 
 
 class Load:
-    """See the module. Times are of a monotonic clock."""
+    """The counters, latency histograms and hot keys of one node. Times are monotonic."""
 
     def __init__(self) -> None:
         self.latencies: Final = [Histogram() for _ in pb.SectionKind.values()]
-        """By SectionKind: of each operation that was done."""
+        """The latencies of successful operations, by SectionKind."""
         self.refused: Final = dict.fromkeys(Status, 0)
-        """Sections that ended without having been done, by the reason."""
+        """The number of failed sections, by status."""
         self.turned_away = 0
-        """Calls for which there was no room."""
+        """The number of calls that admission control refused."""
         self.reads: Final = [0] * PARTITIONS_MAX
         self.writes: Final = [0] * PARTITIONS_MAX
         self.bytes: Final = [0] * PARTITIONS_MAX
-        """By partition. Bytes of keys and values, read and written: an estimate."""
+        """The estimated bytes of keys and values read and written, by partition."""
         self._windows = [_Window(0.0, self._totals)]
         self._chance: Final = Random(0).random
         self._ahead = 0
-        """Operations that pass before the next one is looked at."""
+        """How many operations to skip before the next sample."""
         self._stride = 1
-        """On average one of so many operations is looked at."""
+        """On average, one in this many operations is sampled."""
         self._turned_s = 0.0
         self._passed = 0
         self._samples_left = _SAMPLES_PER_TURN
         self._samples: list[tuple[bytes, int, int, bool]] = []
-        """Operations that were looked at: key, size, for how many it stands, whether it writes."""
+        """The pending samples, each as key, size, weight and whether it is a write."""
 
     @property
     def _totals(self) -> tuple[list[int], list[int], list[int]]:
@@ -128,7 +131,7 @@ class Load:
         began_s: float,
         now_s: float,
     ) -> None:
-        """The sections of `request`, which came at `began_s`, have these answers."""
+        """Records a call that arrived at `began_s`, and the results of its sections."""
         if now_s >= self._turned_s + _TURN_S:
             self._turn(now_s)
         last = done = 0
@@ -139,13 +142,13 @@ class Load:
             if answer.status is not _OK:
                 self.refused[answer.status] += 1
                 continue
-            if kind != last:  # rare: clients send reads and writes apart
+            if kind != last:  # rare: clients send reads and writes separately
                 self.latencies[last].observe(now_s - began_s, done)
                 last, done = kind, 0
             result = answer.result
             if kind == _WRITE:
                 if result[1]:
-                    continue  # the client sends it again, or gives up
+                    continue  # the client retries or gives up
                 (count,) = _U32.unpack_from(result, REVISIONS_AT)
                 self.writes[partition] += count
             else:
@@ -166,7 +169,7 @@ class Load:
     def _look(
         self, kind: int, partition: PartitionId, body: bytes, result: bytes, count: int
     ) -> None:
-        """Looks at those of the `count` operations in a section whose turn it is."""
+        """Samples those of a section's `count` operations that are due."""
         while self._ahead < 0:
             place = count + self._ahead
             if kind == _WRITE:
@@ -179,11 +182,11 @@ class Load:
             if not self._samples_left:
                 self._stride = min(STRIDE_MAX, 2 * self._stride)
                 self._samples_left = _SAMPLES_PER_TURN
-            # By chance, so that no rhythm of a client's hides its keys.
+            # A random gap, so that a periodic access pattern cannot hide its keys.
             self._ahead += 1 + int(self._chance() * (2 * self._stride - 1))
 
     def _turn(self, now_s: float) -> None:
-        """Time has passed: how many operations are looked at follows how many there were."""
+        """Adapts the stride to the recent rate of operations."""
         passed_s = now_s - self._turned_s
         stride = round(self._passed / (SAMPLES_PER_S_MIN * passed_s))
         self._stride = min(STRIDE_MAX, max(1, stride))
@@ -191,8 +194,8 @@ class Load:
         self._renew(now_s)
 
     def _renew(self, now_s: float) -> None:
-        """Weighs the keys that were looked at, and forgets what is too old."""
-        # Many in a row take half the time that they would take one by one, between other work.
+        """Adds the pending samples to the sketches, and drops expired windows."""
+        # Processing samples in a batch takes half the time of doing so one by one.
         samples, self._samples = self._samples, []
         keys = self._windows[-1].keys
         by_bytes = keys[HotBy.BYTES]
@@ -208,7 +211,7 @@ class Load:
     # For reports
 
     def rates(self, partition: PartitionId, now_s: float) -> PartitionRates:
-        """The load of `partition` lately."""
+        """Returns the recent load of `partition`."""
         self._renew(now_s)
         first = self._windows[0]
         span_s = max(1.0, now_s - first.began_s)
@@ -219,7 +222,7 @@ class Load:
         return PartitionRates(reads, writes, size)
 
     def total_per_s(self, by: HotBy, now_s: float) -> float:
-        """The load of all partitions together lately."""
+        """Returns the recent load of all partitions together."""
         self._renew(now_s)
         first = self._windows[0]
         place = tuple(HotBy).index(by)
@@ -227,7 +230,7 @@ class Load:
         return more / max(1.0, now_s - first.began_s)
 
     def hottest(self, by: HotBy, count: int, now_s: float) -> list[HotKey]:
-        """The hottest keys of late, the first one first."""
+        """Returns up to `count` recently hot keys, hottest first."""
         self._renew(now_s)
         rankings = [window.keys[by] for window in self._windows]
         weights: dict[bytes, int] = {}
@@ -240,14 +243,15 @@ class Load:
 
 
 def _written(body: bytes, count: int, place: int) -> tuple[bytes, int]:
-    """The key of one of the `count` operations in a command, and the bytes that it writes
-    (codec/command.py)."""
+    """Returns the key of operation `place` in a command of `count` operations, and the bytes that
+    the operation writes (codec/command.py).
+    """
     key, end = string_at(body, BODY_AT + count, place)
     return key, len(key) + length_at(body, end, place)
 
 
 def _read(kind: int, body: bytes, result: bytes, place: int) -> tuple[bytes, int]:
-    """A key that was read, and the bytes of it and its record."""
+    """Returns the key of read `place`, and the combined size of that key and its record."""
     key, _end = string_at(body, _KEYS_AT[kind], place)
     length = length_at(result, _COUNT_AT[kind], place)
     return key, len(key) + (0 if length == ABSENT else length)

@@ -1,4 +1,4 @@
-"""The services' view of the node: its identity, its map, and the leaders."""
+"""What the services can see of their node."""
 
 from __future__ import annotations
 
@@ -17,45 +17,45 @@ from kvstore.service.load import Load
 
 @dataclass(frozen=True, slots=True)
 class NodeView:
-    """See the module."""
+    """The services' view of the node: its identity, host, cluster map, leaders and health."""
 
     host: Host
     node_id: NodeId
     me: ReplicaId
     version: str
     level: int
-    """The highest feature level that it knows."""
+    """The highest feature level that the node supports."""
     uptime_s: Callable[[], float]
     log_bytes: Callable[[], int]
     tick_ms: int
-    """One tick of the host."""
+    """The length of one tick of the host."""
     loop_lag: TickTimes
     round_times: TickTimes
     slowest_log_write_s: Callable[[], float]
     unfit_reason: Callable[[], str]
     rebuilds: Callable[[], int]
-    """How often in a row the node has replaced its data."""
+    """Returns how many times in a row the node has replaced damaged data."""
     addresses: Callable[[], Mapping[ReplicaId, str]] = dict
-    """Where nodes are reached by now, as far as this one knows."""
+    """Returns the current addresses of all nodes, as far as this node knows them."""
     warnings: Callable[[], Sequence[str]] = tuple
-    """What operators should see to on its machine, in sentences."""
+    """Returns the warnings about this machine that the node's status shows."""
     zone: str | None = None
     weight: int | None = None
-    """Those that its settings name; None: they name none."""
+    """`zone` and `weight` are None unless the settings give them explicitly."""
     requirements: Requirements = field(default_factory=Requirements)
-    """Whether it requires TLS and users."""
+    """Whether the node requires TLS and authentication."""
     load: Load = field(default_factory=Load)
-    """What clients ask of it."""
+    """The load that clients put on the node."""
 
     @property
     def cluster_id(self) -> str:
-        """Empty while the cluster has not begun, as far as this node knows."""
+        """The id of the cluster; empty until this node has a map."""
         cluster_map = self.host.meta.map
         return "" if cluster_map is None else cluster_map.cluster_id
 
     @property
     def limits(self) -> Limits:
-        """The limits of the cluster, which its first start has fixed."""
+        """The limits of the cluster, fixed at its first start."""
         cluster_map = self.host.meta.map
         if cluster_map is None:
             return Limits()
@@ -81,7 +81,7 @@ class NodeView:
         return 0 if cluster_map is None else len(cluster_map.partitions)
 
     def leaders(self) -> dict[PartitionId, ReplicaId]:
-        """The known leaders of the partitions that have a replica on this node."""
+        """Returns the known leaders of the partitions that have a replica on this node."""
         return {
             partition_of(group): leader
             for group, replica in self.host.replicas.items()
@@ -89,10 +89,11 @@ class NodeView:
         }
 
     def serves(self) -> bool:
-        """Whether the map is known and every partition with a replica here has a leader. One that
-        moves may be new here, or almost gone."""
+        """Returns whether the node has a map and knows a leader for each of its partitions. Moving
+        partitions are exempt, since their replica here may be new or almost gone.
+        """
         cluster_map = self.host.meta.map
-        # One that has just joined may know a map only in which it is not yet.
+        # A node that has just joined may only have a map from before it joined.
         if cluster_map is None or cluster_map.replica(self.me) is None:
             return False
         led = self.leaders()
@@ -102,8 +103,11 @@ class NodeView:
         )
 
     def map_message(self, *, is_current: bool = False) -> map_pb2.ClusterMap | None:
-        """The map for clients; None before there is one. `is_current`: with the addresses that are
-        known now. Else those of the map, but that of a cluster's only node is its own affair."""
+        """Returns the map for clients, or None before there is one.
+
+        With `is_current`, or in a single-node cluster, the currently known addresses replace those
+        recorded in the map.
+        """
         cluster_map = self.host.meta.map
         if cluster_map is None:
             return None
@@ -111,5 +115,5 @@ class NodeView:
         return map_to_wire(cluster_map, self.limits, self.leaders(), addresses)
 
     def newer_map(self, known_epoch: int) -> map_pb2.ClusterMap | None:
-        """The map for a client that has the one of `known_epoch`; None: there is no newer one."""
+        """Returns the map if it is newer than the client's `known_epoch`, or else None."""
         return self.map_message() if known_epoch < self.epoch else None

@@ -37,7 +37,7 @@ TEXT_BYTES_MAX: Final = 4096
 _UNSKIMMED_BYTES_MAX: Final = 4096
 """Requests up to this size are parsed at once. Handlers check the limits that they can exceed."""
 _UNSKIMMED_BATCH_BYTES_MAX: Final = 64 << 10
-"""The same for `Batch`, which carries most puts and gets."""
+"""The size up to which a `Batch` request, which carries most puts and gets, is parsed at once."""
 
 DATA_FIELDS: Final = frozenset(
     {"key", "keys", "lock", "start", "end", "prefix", "cursor"}
@@ -53,12 +53,13 @@ ENTRIES_MAX: Final = {
     "keys": KEYS_MAX,
     "ranges": RANGES_MAX,
 }
-"""By field name. Other repeated fields are bounded by FIELDS_MAX."""
+"""The most entries of a repeated field, by name. Other repeated fields are bounded by
+FIELDS_MAX."""
 
 _VARINT: Final = 0
 _DELIMITED: Final = 2
 _FIXED_BYTES: Final = {1: 8, 5: 4}
-"""By wire type. The remaining types mark groups, and have no payload."""
+"""The payload size by wire type. The remaining types mark groups, and have no payload."""
 _VARINT_BYTES_MAX: Final = 10
 _CONTINUED: Final = bytes(range(0x80, 0x100))
 """The bytes of a varint that are not its last."""
@@ -124,9 +125,10 @@ def _decoder(method: MethodDescriptor, parse: Callable[[bytes], Any]) -> Callabl
 
 
 def _skim(data: bytes, at: int, end: int, rules: dict[int, _Rule], room: int) -> int:
-    """Walks over the message between the offsets `at` and `end`, which may have `room` fields, and
-    returns the room that is left. Raises InvalidArgument at the first exceeded limit, and
-    ValueError or IndexError if the bytes are not protobuf."""
+    """Skims the message between the offsets `at` and `end`, which may have up to `room` fields, and
+    returns how many more are allowed. Raises InvalidArgument at the first exceeded limit, and
+    ValueError or IndexError if the bytes are not protobuf.
+    """
     counts: dict[str, int] = {}
     while at < end:
         tag, at = _varint(data, at)

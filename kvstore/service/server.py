@@ -39,7 +39,7 @@ REQUESTS_BYTES_MAX: Final = 4 * MESSAGE_BYTES_MAX
 _HOSTS_SHOWN: Final = 5
 _IDLE_S: Final = 60.0
 _ANSWER_S: Final = 20.0
-"""Callers that vanished do not stay for ever: see Link.keep_alive."""
+"""The timeout of a keepalive ping, which drops vanished callers (`Link.keep_alive`)."""
 _FULL: Final = (
     "this node has as many connections as it can take: use another node, or raise its limit of"
     " open files"
@@ -51,11 +51,13 @@ _SERVICES: Final = tuple(each.full_name for each in (KV, ADMIN, PEER, _HEALTH, _
 
 
 class NodeServer:
-    """Holds the port from the start, and serves once it is given services."""
+    """The node's gRPC server. It binds the port on creation, and serves after `start`."""
 
     def __init__(self, listen: str, tls: Credentials | None = None) -> None:
-        """Binds `listen`, "host:port"; raises ConfigurationError when it cannot be had. With `tls`
-        connections are encrypted, all or, if it `is_optional`, those of callers that ask for it."""
+        """Binds `listen` ("host:port"). Raises ConfigurationError on failure.
+
+        With `tls`, all connections are encrypted or, if TLS is optional, those that ask for it.
+        """
         raise_limit()
         self._listener = Listener(bind(listen))
         self._tls = tls
@@ -71,7 +73,7 @@ class NodeServer:
 
     @property
     def connections(self) -> int:
-        """How many are open."""
+        """The number of open connections."""
         return len(self.links)
 
     async def start(self, handlers: Sequence[Methods]) -> None:
@@ -87,8 +89,9 @@ class NodeServer:
         self._listener.start(lambda visitor: self._on_visitor(visitor, methods))
 
     def _on_visitor(self, visitor: socket.socket, methods: Methods) -> None:
-        """Serves a connection, unless not even another node would find room. Where there is none
-        for clients, it may still be another node's."""
+        """Serves a new connection. When descriptors are short, clients are refused but peers are
+        still served; when they are too short even for peers, the connection is closed.
+        """
         has_room = has_room_for_client(visitor.fileno())
         if not has_room:
             self._refusals.note()
@@ -130,7 +133,8 @@ class NodeServer:
         if protocol is link:
             await loop.connect_accepted_socket(lambda: protocol, visitor)
         else:
-            # A handshake takes milliseconds, and all callers of a node that was away come at once.
+            # One handshake at a time: each takes milliseconds, and all clients of a restarted node
+            # reconnect at once.
             async with self._turn:
                 await loop.connect_accepted_socket(lambda: protocol, visitor)
                 await asyncio.sleep(0)
@@ -140,7 +144,8 @@ class NodeServer:
             link.keep_alive(_IDLE_S, _ANSWER_S, without_calls=True)
 
     def warnings(self) -> list[str]:
-        """Says who would be cut off if TLS was required, while it is optional."""
+        """While TLS is optional, returns a warning with the hosts that requiring it would cut
+        off."""
         if self._tls is None or not self._tls.files.is_optional:
             return []
         callers = [link.caller for link in self.links]
@@ -158,18 +163,18 @@ class NodeServer:
         self._health.set(is_serving=serving)
 
     async def stop(self, grace_s: float | None) -> None:
-        """Takes no more calls, and ends those still under way after `grace_s` (None: at once)."""
+        """Refuses new calls, and cancels those in flight after `grace_s` (None: at once)."""
         self._listener.close()
         self._refusals.close()
         self._silent.close()
-        # Those that just arrive are let in first: uvloop closes the transport of one that is
-        # cancelled, and its link does not hear of it.
+        # Let arriving connections finish their setup. If one is cancelled, uvloop closes its
+        # transport without telling its link.
         await asyncio.gather(*self._arrivals, return_exceptions=True)
         await asyncio.gather(*[link.stop(grace_s) for link in list(self.links)])
 
 
 def _of_nodes(handler: Handler) -> Handler:
-    """Answers only callers that have shown a node's certificate."""
+    """Restricts `handler` to callers that have presented a node's certificate."""
 
     async def answer(request: Any, context: Context) -> Any:
         if context.caller.node is None:
@@ -185,16 +190,16 @@ class HealthService:
     def __init__(self) -> None:
         self._is_serving = False
         self._change = asyncio.Event()
-        """Each is set once."""
+        """Set on the next change, and then replaced."""
 
     def set(self, *, is_serving: bool) -> None:
-        """Tells all who watch."""
+        """Sets the status, and notifies all watchers."""
         self._is_serving = is_serving
         change, self._change = self._change, asyncio.Event()
         change.set()
 
     def _status(self, name: str) -> Any:
-        """The empty name is the node as a whole."""
+        """Returns the status of a service. The empty name means the whole node."""
         statuses = health_pb2.HealthCheckResponse
         if name and name not in _SERVICES:
             return statuses.SERVICE_UNKNOWN
@@ -203,14 +208,14 @@ class HealthService:
     async def check(
         self, request: health_pb2.HealthCheckRequest, _context: Context
     ) -> health_pb2.HealthCheckResponse:
-        """How it is now."""
+        """Returns the current status."""
         status = self._status(request.service)
         if status == health_pb2.HealthCheckResponse.SERVICE_UNKNOWN:
             raise Refusal(Code.NOT_FOUND, f"there is no service {request.service!r} here")
         return health_pb2.HealthCheckResponse(status=status)
 
     async def watch(self, request: health_pb2.HealthCheckRequest, context: Context) -> None:
-        """How it is now, and each time when that has changed."""
+        """Streams the current status, and then every change."""
         told = None
         while True:
             change, status = self._change, self._status(request.service)
@@ -221,17 +226,17 @@ class HealthService:
 
 
 class ReflectionService:
-    """Tells programs such as grpcurl which calls there are."""
+    """gRPC's reflection protocol, by which tools such as grpcurl discover the RPCs."""
 
     async def server_reflection_info(self, _requests: object, context: Context) -> None:
-        """Answers each question on a stream."""
+        """Responds to each request on the stream."""
 
         async def questions() -> AsyncIterator[Any]:
             while (question := await context.read()) is not None:
                 yield question
-                await asyncio.sleep(0)  # one frame can bring thousands of questions
+                await asyncio.sleep(0)  # one frame can carry thousands of requests
 
-        # It loads all of gRPC. Few nodes are ever asked, and others need not wait meanwhile.
+        # This import loads all of gRPC, so it is done on demand and off the event loop.
         name = "grpc_reflection.v1alpha.reflection"
         reflection: Any = await asyncio.to_thread(import_module, name)
         answers = reflection.aio.ReflectionServicer(_SERVICES)

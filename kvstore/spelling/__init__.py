@@ -1,1 +1,1 @@
-"""Reads what people type: addresses, sizes, lists, and names that are nearly right."""
+"""Parses addresses, sizes and lists (`values.py`), and suggests fixes for typos (`misspelt.py`)."""

@@ -1,4 +1,4 @@
-"""Guesses which name was meant where one does not exist."""
+"""Suggests the intended name for a misspelt one."""
 
 from __future__ import annotations
 
@@ -30,16 +30,16 @@ _ELSEWHERE: Final = re.compile(
     r"|(.+_)?ENV_.*",
     re.DOTALL,
 )
-"""Variables that are known, but are no settings: as NAME=VALUE, without the prefix."""
+"""Matches known variables that are not settings, as NAME=VALUE without the prefix."""
 
 
 def nearest(name: str, names: Collection[str], alike: float = 0.6) -> str | None:
-    """The most similar of `names`; None: none is that much `alike` (1: the same)."""
+    """Returns the closest of `names`, or None if no similarity reaches `alike` (1: identical)."""
     return next(iter(get_close_matches(name, names, n=1, cutoff=alike)), None)
 
 
 def meant_for_commands(environment: Mapping[str, str]) -> Iterator[str]:
-    """A sentence for each variable that is probably a misspelt one of the commands."""
+    """Yields a warning for each variable that is probably a misspelt CLI variable."""
     known = [each for each in _OF_COMMANDS if PREFIX + each not in environment]
     for variable in environment:
         name = variable.upper().removeprefix(PREFIX)
@@ -51,8 +51,7 @@ def meant_for_commands(environment: Mapping[str, str]) -> Iterator[str]:
 
 
 def unknown_variables(environment: Mapping[str, str], settings: Collection[str]) -> Iterator[str]:
-    """A sentence for each variable that looks like a setting and is none. `settings` are the names
-    of all settings."""
+    """Yields a warning for each unknown KVSTORE_* variable. `settings` has the valid names."""
     known = [*map(str.upper, settings), *_OF_COMMANDS]
     for variable, value in environment.items():
         name = variable.upper().removeprefix(PREFIX)

@@ -1,4 +1,4 @@
-"""Lists, sizes and addresses of nodes, as people write them."""
+"""Parses lists, sizes, durations and node addresses as people write them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _SEPARATORS: Final = re.compile(r"[\s,;]+")
 
 
 def split_list(text: str) -> list[str]:
-    """The items of "a,b", "a; b", "a b" or "a,b,": none of them holds a space or a separator."""
+    """Splits "a,b", "a; b", "a b" or "a,b," into items without spaces or separators."""
     return [item for item in _SEPARATORS.split(text) if item]
 
 
@@ -18,7 +18,7 @@ _SIZE: Final = re.compile("(.*?)(|K|M|G)(iB)?", re.IGNORECASE | re.DOTALL)
 
 
 def parse_size(text: str) -> int:
-    """The bytes in 4096, 64KiB, 64M or 1GiB; raises ValueError that says what is wrong."""
+    """Parses 4096, 64KiB, 64M or 1GiB into bytes. Raises ValueError with the reason."""
     number, unit, _ = _SIZE.fullmatch(text).groups()  # type: ignore[union-attr]  # any text
     try:
         return int(number) << 10 * ("", "K", "M", "G").index(unit.upper())
@@ -34,7 +34,7 @@ _DURATION: Final = re.compile("(.*?)(ms|s|m|h|d|)", re.DOTALL)
 
 
 def parse_duration(text: str) -> float:
-    """The seconds in 90, 250ms, 15m, 2h or 7d; raises ValueError that says what is wrong."""
+    """Parses 90, 250ms, 15m, 2h or 7d into seconds. Raises ValueError with the reason."""
     amount, unit = _DURATION.fullmatch(text).groups()  # type: ignore[union-attr]  # any text
     try:
         return float(amount) * UNITS_S[unit or "s"]
@@ -50,8 +50,7 @@ _PORT_DEFAULT: Final = 7001
 
 
 def checked_address(text: str) -> str:
-    """Returns `text` if it is "host:port"; else raises ValueError that says what to write
-    instead."""
+    """Returns `text` if it is "host:port". Otherwise raises ValueError with a suggestion."""
     if _is_address(text):
         return text
     if found := _ADDRESS.fullmatch(text):
@@ -69,7 +68,7 @@ def _is_address(text: str) -> bool:
 
 
 def _meant_by(text: str) -> str:
-    """The address that a URL, "n1=host:port", a bare IPv6 address or half an address stands for."""
+    """Guesses the address meant by a URL, "n1=host:port", or a bare host, IPv6 address or port."""
     rest = re.split(r"[/?#]", _SCHEME.sub("", text))[0]
     rest = re.split(r"[@=]", rest)[-1]
     host, _, port = rest.rpartition(":")

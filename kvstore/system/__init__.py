@@ -1,1 +1,4 @@
-"""Clock, files, workers and transport: the seams, and the real ones."""
+"""Interfaces to clock, files, threads and network, their real versions, and metric primitives.
+
+Begin with `environment.py` for the interfaces; `real.py` implements them.
+"""

@@ -1,4 +1,4 @@
-"""A clock that counts on while the machine is suspended."""
+"""A monotonic clock that keeps counting while the machine is suspended."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from typing import Final
 
 
 def _best_clock() -> Callable[[], float]:
-    # macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC counts on. Windows has neither, and its
-    # own clock counts on.
+    # macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC includes suspension. Windows has neither,
+    # and its own monotonic clock includes suspension.
     for name in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC"):
         clock = getattr(time, name, None)
         if clock is not None:
@@ -22,5 +22,6 @@ def _best_clock() -> Callable[[], float]:
 
 
 boot_time: Final = _best_clock()
-"""Seconds that count on while the machine is suspended, as lifetimes of keys do elsewhere. On Linux
-the clock of event loops stands still then."""
+"""Returns seconds that include suspension, during which TTLs on other machines keep running. On
+Linux, the event loop's clock stops while the machine is suspended.
+"""

@@ -1,6 +1,6 @@
-"""Figures as Prometheus reads them: nodes write this text, and so do clients.
+"""Writes metrics in the Prometheus text format, for both nodes and clients.
 
-The format is a few lines: https://prometheus.io/docs/instrumenting/exposition_formats/
+The format: https://prometheus.io/docs/instrumenting/exposition_formats/
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from kvstore.system.histogram import BOUNDS_S, Histogram
 
 Figure = float | Histogram
 Labels = tuple[str, ...]
-"""Values, parallel to the names that all figures of one name share."""
+"""Label values, in the order of the metric's label names."""
 
 
 @unique
 class Kind(StrEnum):
-    """How a figure changes as time passes."""
+    """The type of a Prometheus metric."""
 
     COUNTER = "counter"
     """Only grows."""
@@ -34,7 +34,7 @@ def lines_of(
     label_names: tuple[str, ...],
     figures: Mapping[Labels, Figure],
 ) -> Iterator[str]:
-    """All lines of one metric, without their ends. `about` is a sentence."""
+    """Yields the lines of one metric, without line endings. `about` is its help text."""
     yield f"# HELP {name} {about}"
     yield f"# TYPE {name} {kind}"
     for values, figure in figures.items():
@@ -47,7 +47,7 @@ def lines_of(
 
 
 def _buckets(name: str, labels: list[str], histogram: Histogram) -> Iterator[str]:
-    # Counted from this copy alone: another thread may go on writing.
+    # Work on a copy, because another thread may still be writing.
     counts, total = list(histogram.counts), 0
     for bound, count in zip((*BOUNDS_S, "+Inf"), counts, strict=True):
         total += count

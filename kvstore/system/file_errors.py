@@ -1,15 +1,15 @@
-"""Tells what a failed operation on files means, and so how the node deals with it.
+"""Classifies file errors, which determines how the node handles them.
 
 | trouble | the operation | the node |
 | --- | --- | --- |
-| space | was not done, for want of room | refuses writes, and tries again |
-| shortage | was not done, for want of a descriptor or of memory | the same |
+| space | was not done, for lack of disk space | refuses writes, and tries again |
+| shortage | was not done, for lack of descriptors or memory | the same |
 | passing | was interrupted | the same |
 | damage | may have been done in part | stops: a restart finds out what is on the disk |
 
-A file system that was made read-only counts as damaged: most do that by themselves after an error.
+A file system that became read-only counts as damaged, since most remount that way after an error.
 A failed sync is damage whatever its error number, since earlier writes may be lost: callers of
-`sync` do not ask here.
+`sync` do not use this module.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from kvstore.errors import ResourceExhausted
 
 
 class Shortage(ResourceExhausted):
-    """Something other than room on the disk is short. Nothing was done; try again later."""
+    """A resource other than disk space ran out. Nothing was done; try again later."""
 
 
 @unique
 class Trouble(Enum):
-    """See the module."""
+    """The class of a file error. The node retries all but DAMAGE, on which it stops."""
 
     SPACE = auto()
     SHORTAGE = auto()
@@ -39,7 +39,7 @@ class Trouble(Enum):
 _TROUBLES: Final = {
     errno.ENOSPC: Trouble.SPACE,
     errno.EDQUOT: Trouble.SPACE,
-    errno.EFBIG: Trouble.SPACE,  # the process may not have larger files (ulimit -f)
+    errno.EFBIG: Trouble.SPACE,  # the process's file size limit (ulimit -f)
     errno.EMFILE: Trouble.SHORTAGE,
     errno.ENFILE: Trouble.SHORTAGE,
     errno.ENOMEM: Trouble.SHORTAGE,
@@ -65,26 +65,25 @@ _REMEDIES: Final = {
 
 
 def trouble_of(problem: OSError) -> Trouble:
-    """The kind of trouble that `problem` is."""
+    """Classifies `problem`. An unknown error counts as damage."""
     return _TROUBLES.get(problem.errno or 0, Trouble.DAMAGE)
 
 
 def number_in(message: str) -> int:
-    """The error number of the system that `message`, of a library, is about; 0: none that is known
-    here."""
+    """Returns the errno whose text appears in a library's error `message`; 0 if none is known."""
     return next((number for number in _TROUBLES if os.strerror(number) in message), 0)
 
 
 def advice(problem: BaseException) -> str:
-    """Advice on `problem`, to be put behind its own words; empty where none is known."""
+    """Returns advice to append to the message of `problem`; empty if there is none."""
     remedy = _REMEDIES.get(problem.errno or 0) if isinstance(problem, OSError) else None
     return f"; {remedy}" if remedy else ""
 
 
 def refusal(problem: OSError, undone: str) -> ResourceExhausted | None:
-    """The exception to raise for `problem` if the operation can be tried again; None: it is damage.
+    """Returns the exception to raise if the operation can be retried; None if `problem` is damage.
 
-    `undone` names what was not written: "a log segment in /data/log".
+    `undone` names what was not written, such as "a log segment in /data/log".
     """
     trouble = trouble_of(problem)
     if trouble is Trouble.DAMAGE:

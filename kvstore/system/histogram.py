@@ -1,4 +1,4 @@
-"""Counts how long things take, in buckets: plain integers, to be read whenever somebody asks."""
+"""A latency histogram of plain integers, which can be read at any time."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ from typing import Final
 BOUNDS_S: Final = tuple(
     float(f"{step}e{power}") for power in range(-4, 2) for step in (1, 1.5, 2, 3, 5, 7)
 )[:-4]
-"""A bucket counts what took no longer than its bound, and longer than the one before: 0.1 ms to
-15 s, six for each power of ten. One more counts all the rest."""
+"""The inclusive upper bounds of the buckets: 0.1 ms to 15 s, six per power of ten. One more bucket
+counts longer durations.
+"""
 
 
 class Histogram:
-    """See the module. One thread writes, and any may read."""
+    """Counts durations in the buckets of `BOUNDS_S`. One thread writes, and any may read."""
 
     __slots__ = ("counts", "sum_s")
 
@@ -22,21 +23,21 @@ class Histogram:
         self.sum_s = 0.0
 
     def observe(self, took_s: float, times: int = 1) -> None:
-        """Counts `times` things that took so long each."""
+        """Records `times` observations of `took_s` each."""
         self.counts[bisect_left(BOUNDS_S, took_s)] += times
         self.sum_s += took_s * times
 
     def since(self, earlier: Histogram) -> Histogram:
-        """The counts since `earlier`, which is an older copy of this one."""
+        """Returns the difference from `earlier`, an older copy of this histogram."""
         later = Histogram()
         later.counts = [now - then for now, then in zip(self.counts, earlier.counts, strict=True)]
         later.sum_s = self.sum_s - earlier.sum_s
         return later
 
     def quantile_s(self, fraction: float) -> float:
-        """About how long `fraction` of all took at most; 0 where there are none.
+        """Estimates the `fraction` quantile; 0 if the histogram is empty.
 
-        Within a bucket, durations are taken to be spread evenly, as Prometheus does.
+        Interpolates linearly within a bucket, as Prometheus does.
         """
         wanted = fraction * sum(self.counts)
         seen, before_s = 0, 0.0

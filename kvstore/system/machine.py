@@ -1,6 +1,6 @@
-"""Things that differ from one machine to another: home directory, event loop, installed form.
+"""What differs between machines: the home directory, the event loop and the installed build.
 
-Works on every system, also where nodes do not.
+This module works on every platform, including those that cannot run nodes.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
-    """uvloop's, which is the faster one; Python's own where uvloop has no build, as on Windows."""
+    """Returns a uvloop loop, or asyncio's slower one where uvloop is missing, as on Windows."""
     try:
         import uvloop  # noqa: PLC0415 - not there on every system
     except ImportError:
@@ -31,11 +31,11 @@ COMPILED: Final = "compiled"
 INTERPRETED: Final = "interpreted"
 
 _ONE_OF_THEM: Final = "kvstore.cluster.ids"
-"""A module that is compiled where any is."""
+"""A module that every compiled build compiles."""
 
 
 def installed_form() -> str:
-    """COMPILED or INTERPRETED."""
+    """Returns which build is installed: COMPILED or INTERPRETED."""
     found = find_spec(_ONE_OF_THEM)
     is_source = found is not None and (found.origin or "").endswith(".py")
     return INTERPRETED if is_source else COMPILED
@@ -45,7 +45,7 @@ _HOME: Final = ("~", "$HOME", "${HOME}")
 
 
 def home_folder() -> Path:
-    """The home directory; raises ConfigurationError where there is none."""
+    """Returns the home directory. Raises ConfigurationError if the user has none."""
     try:
         return Path.home()
     except RuntimeError:
@@ -55,8 +55,10 @@ def home_folder() -> Path:
 
 
 def with_home(path: Path) -> Path:
-    """`path` with the home directory in the place of a leading ~ or $HOME. No shell replaces them
-    in a file, nor ~ in `--data-dir=~/data`. A folder of that very name is meant itself."""
+    """Expands a leading ~ or $HOME in `path`, unless the literal path exists.
+
+    No shell expands them in a config file, or the ~ in `--data-dir=~/data`.
+    """
     first = path.parts[0] if path.parts else ""
     if not first.startswith(("~", "$")) or os.path.exists(path):
         return path

@@ -1,7 +1,7 @@
-"""The real world behind the seams of `environment`: clock, files, and a thread for blocking work.
+"""The real implementations of `environment.py`: clock, files, and a thread for blocking work.
 
 No other module of the node asks the operating system for the time or for a file. Only the engine
-keeps its own files.
+manages its own files.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ T = TypeVar("T")
 _FILE_MODE: Final = 0o600
 _FOLDER_MODE: Final = 0o700
 _IOV_MAX: Final = max(os.sysconf("SC_IOV_MAX"), 16)
-"""The least that POSIX promises, where the system does not say."""
+"""Falls back to the POSIX minimum if the system reports no limit."""
 _NOT_SUPPORTED: Final = frozenset(
     {errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOSYS, errno.ENOTTY}
 )
@@ -37,11 +37,10 @@ _OPEN_FOLDERS_MAX: Final = 4
 
 
 def sync_descriptor(descriptor: int, *, names: bool = False) -> None:
-    """Returns when the written data of a file, or with `names` the names in a folder, are on stable
-    storage.
+    """Makes a file's data durable, or with `names` a directory's entries.
 
-    On macOS fsync leaves them in the memory of the disk, and F_FULLFSYNC does not. Some file
-    systems there lack F_FULLFSYNC.
+    On macOS, fsync leaves data in the drive's cache, so this uses F_FULLFSYNC where the file system
+    supports it.
     """
     full_sync = getattr(fcntl, "F_FULLFSYNC", None)
     if full_sync is not None:
@@ -64,20 +63,20 @@ class SystemClock:
     __slots__ = ()
 
     def monotonic_s(self) -> float:
-        """See Clock."""
+        """Returns monotonic seconds since an arbitrary start."""
         return time.monotonic()
 
     def boot_us(self) -> int:
-        """See Clock."""
+        """Returns monotonic microseconds, including time spent suspended."""
         return int(boot_time() * 1_000_000)
 
     def wall_ms(self) -> int:
-        """See Clock."""
+        """Returns the Unix time in milliseconds."""
         return time.time_ns() // 1_000_000
 
 
 class SystemFile:
-    """A file by its descriptor. `pread` may run beside a write; closing may not."""
+    """Implements `File` on a descriptor. `pread` may run concurrently with a write; `close` not."""
 
     __slots__ = ("_descriptor",)
 
@@ -85,7 +84,7 @@ class SystemFile:
         self._descriptor = descriptor
 
     def pread(self, length: int, offset: int) -> bytes:
-        """See File."""
+        """Reads `length` bytes at `offset`; fewer only at the end of the file."""
         data = os.pread(self._descriptor, length, offset)
         # A read may end early without being at the end of the file (signals, 2 GiB).
         while 0 < len(data) < length:
@@ -96,7 +95,7 @@ class SystemFile:
         return data
 
     def pwritev(self, parts: Sequence[bytes], offset: int) -> None:
-        """See File."""
+        """Writes all of `parts` consecutively, starting at `offset`."""
         for start in range(0, len(parts), _IOV_MAX):
             buffers = parts[start : start + _IOV_MAX]
             offset += self._write_all(buffers, offset)
@@ -109,8 +108,8 @@ class SystemFile:
         written = os.pwritev(self._descriptor, buffers, offset) if hasattr(os, "pwritev") else 0
         if written == total:
             return total
-        # Short: the kernel stopped at a signal, at 2 GiB or where the disk became full. The rest
-        # goes out in one piece, and a disk that is full now says so.
+        # A short write: the kernel stopped at a signal, at 2 GiB or on a full disk. Write the rest
+        # as one buffer, which raises if the disk is full.
         rest = memoryview(b"".join(buffers))
         while written < total:
             count = os.pwrite(self._descriptor, rest[written:], offset + written)
@@ -120,11 +119,11 @@ class SystemFile:
         return total
 
     def sync(self) -> None:
-        """See File."""
+        """Makes the written data and the file size durable."""
         sync_descriptor(self._descriptor)
 
     def allocate(self, length: int) -> None:
-        """See File. Only lengthens the file where the file system cannot reserve blocks."""
+        """Reserves `length` bytes, or only extends the file if the file system cannot reserve."""
         if length <= 0:
             return
         if hasattr(os, "posix_fallocate"):
@@ -139,35 +138,35 @@ class SystemFile:
             os.ftruncate(self._descriptor, length)
 
     def truncate(self, length: int) -> None:
-        """See File."""
+        """Shortens the file, or extends it with zeros."""
         os.ftruncate(self._descriptor, length)
 
     def size(self) -> int:
-        """See File."""
+        """Returns the size in bytes."""
         return os.fstat(self._descriptor).st_size
 
     def close(self) -> None:
-        """See File. Closing twice does nothing: the number may be another file's by then."""
+        """Closes the file. A second call does nothing, since the descriptor may be reused."""
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor >= 0:
             os.close(descriptor)
 
 
 class SystemLock(SystemFile):
-    """An flock: it belongs to the open file, so it also keeps out this same process."""
+    """An flock. It belongs to the open file, so it also excludes this same process."""
 
     __slots__ = ()
 
     def release(self) -> None:
-        """See Lock."""
+        """Releases the lock by closing the file."""
         self.close()
 
 
 class SystemFileSystem:
-    """The machine's file system. Only the node's user can read the files that it makes.
+    """The machine's file system. Files that it creates are readable only by the node's user.
 
-    The last folders that were synced stay open. Otherwise a log that names its next segment could
-    neither go on nor take the name back when no descriptor is left.
+    Recently synced directories stay open. Otherwise, a log that runs out of descriptors while it
+    adds a segment could neither complete nor undo that step.
     """
 
     __slots__ = ("_folders", "_mutex")
@@ -177,16 +176,16 @@ class SystemFileSystem:
         self._mutex = Mutex()  # the log's thread syncs folders, too
 
     def open(self, path: str, *, create: bool = False) -> File:
-        """See FileSystem."""
+        """Opens a file for reading and writing. `create` creates it, and fails if it exists."""
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if create else 0)
         return SystemFile(os.open(path, flags, _FILE_MODE))
 
     def list(self, folder: str) -> list[str]:
-        """See FileSystem."""
+        """Returns the sorted names in `folder`."""
         return sorted(os.listdir(folder))
 
     def exists(self, path: str) -> bool:
-        """See FileSystem. Says no only if that is certain: other failures raise."""
+        """Returns whether `path` exists. Raises OSError if that cannot be determined."""
         try:
             os.stat(path)
         except FileNotFoundError:
@@ -194,14 +193,14 @@ class SystemFileSystem:
         return True
 
     def make_folder(self, path: str) -> None:
-        """See FileSystem."""
+        """Durably creates the directory `path` and any missing parents."""
         path = os.path.abspath(path)
         missing: list[str] = []
         while not os.path.isdir(path) and path != os.path.dirname(path):
             missing.append(path)
             path = os.path.dirname(path)
-        # The deepest one that is there may be from a call that ended before its sync. Where the
-        # folder above may not be read, this user did not make it.
+        # The deepest existing directory may come from a call that crashed before its sync. If its
+        # parent is unreadable, this user did not create it.
         with contextlib.suppress(PermissionError):
             self.sync_folder(os.path.dirname(path))
         for folder in reversed(missing):
@@ -213,25 +212,25 @@ class SystemFileSystem:
             self.sync_folder(os.path.dirname(folder))
 
     def rename(self, source: str, target: str) -> None:
-        """See FileSystem."""
+        """Atomically renames `source`, replacing `target`."""
         os.replace(source, target)
 
     def remove(self, path: str) -> None:
-        """See FileSystem."""
+        """Removes a file."""
         os.unlink(path)
 
     def remove_folder(self, path: str) -> None:
-        """See FileSystem."""
+        """Removes a directory tree."""
         shutil.rmtree(path)
 
     def sync_folder(self, path: str) -> None:
-        """See FileSystem."""
+        """Makes the entries of a directory durable."""
         with self._mutex:
             sync_descriptor(self._opened_folder(path), names=True)
 
     def _opened_folder(self, path: str) -> int:
         if path in self._folders and not _is_at(self._folders[path], path):
-            os.close(self._folders.pop(path))  # another folder has taken its place
+            os.close(self._folders.pop(path))  # the directory was replaced
         if path not in self._folders:
             self._folders[path] = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             if len(self._folders) > _OPEN_FOLDERS_MAX:
@@ -244,12 +243,13 @@ class SystemFileSystem:
             os.close(self._folders.popitem()[1])
 
     def free_bytes(self, path: str) -> int:
-        """See FileSystem."""
+        """Returns the space available to this user on the file system that holds `path`."""
         found = os.statvfs(path)
-        return found.f_bavail * (found.f_frsize or found.f_bsize)  # some file systems say one only
+        # some file systems report only one
+        return found.f_bavail * (found.f_frsize or found.f_bsize)
 
     def lock(self, path: str, holder: bytes) -> Lock:
-        """See FileSystem."""
+        """Locks the file at `path` and writes `holder` to it. Raises BlockingIOError if held."""
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _FILE_MODE)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -266,7 +266,7 @@ class SystemFileSystem:
 
 
 def _is_at(descriptor: int, path: str) -> bool:
-    """Whether an open folder is the one that is at `path` now."""
+    """Returns whether `descriptor` still refers to the directory at `path`."""
     found, opened = os.stat(path), os.fstat(descriptor)
     return (found.st_dev, found.st_ino) == (opened.st_dev, opened.st_ino)
 
@@ -274,7 +274,8 @@ def _is_at(descriptor: int, path: str) -> bool:
 class ThreadWorker:
     """One thread that runs jobs in order and hands their results to the event loop.
 
-    It is no daemon thread, so the process does not end during a job. The owner closes the worker.
+    The thread is not a daemon, so the process cannot exit during a job. The owner must call
+    `close`.
     """
 
     __slots__ = ("_closed", "_loop", "_queue", "_thread")
@@ -287,7 +288,7 @@ class ThreadWorker:
         self._thread.start()
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
-        """See Worker. Raises RuntimeError after `close`: nothing would run the job."""
+        """Queues `job`, whose outcome goes to `done` on the loop. Raises RuntimeError if closed."""
         if self._closed:
             raise RuntimeError("the worker is closed")
 
@@ -297,14 +298,14 @@ class ThreadWorker:
                 outcome = job()
             except BaseException as problem:  # the owner decides what any failure means
                 outcome = problem
-            # A loop that is closed has nobody left who waits: the completion is dropped.
+            # If the loop is closed, nobody is waiting, so drop the result.
             with contextlib.suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(done, outcome)
 
         self._queue.put(run)
 
     def close(self) -> None:
-        """See Worker. Blocks until the last job has run; closing twice does nothing."""
+        """Blocks until the last job has run, and stops the thread. Idempotent."""
         if not self._closed:
             self._closed = True
             self._queue.put(None)

@@ -1,1 +1,1 @@
-"""Commands for operators of a running cluster."""
+"""Commands for operators of a running cluster. `cluster.py`, with `status`, is a typical one."""

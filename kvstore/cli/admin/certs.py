@@ -1,4 +1,4 @@
-"""certs: a CA, and certificates of nodes and users."""
+"""`kvstore certs`: creates a CA, and certificates for nodes and users."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ _DAYS_MAX = 3650
 def add_create(parser: Parser) -> None:
     """Make certificates of nodes and users, and a CA that signs them.
 
-    DIR gets ca.pem, ca.key, and two files for each name: n1.pem and n1.key. If it has a CA already,
-    that one signs, and the files of the names given here are replaced. Nodes take replaced files
-    into use within seconds.
+    DIR gets ca.pem, ca.key, and two files for each name: n1.pem and n1.key. If DIR already has a
+    CA, that CA signs, and the files of the names given here are replaced. Nodes reload replaced
+    files within seconds.
 
     Give each node ca.pem and its own two files. Clients need ca.pem. Keep ca.key away from both:
-    whoever has it can pass for any node and any user.
+    whoever has it can impersonate any node and any user.
 
     examples:
       kvstore certs create certs --nodes n1,n2,n3 --hosts 10.0.0.1,10.0.0.2,10.0.0.3

@@ -1,4 +1,4 @@
-"""status, health, scrub and leaders: what the cluster says of itself, and who leads."""
+"""The commands `status`, `health`, `scrub` and `leaders`."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 def add_status(parser: Parser) -> None:
     """Show nodes, partitions, leaders and lag.
 
-    The command asks every node. It shows a node as down that does not answer within a second, and
+    The command asks every node. It shows a node as down if it does not respond within a second, and
     as full if its disk is too full for writes.
 
       leads       partitions that the node leads, meta included
@@ -44,10 +44,10 @@ def add_status(parser: Parser) -> None:
       mismatches  comparisons in which replicas differed
       rebuilds    how often in a row it replaced damaged data with a copy from its peers
       tls, auth   whether the node encrypts connections, and whether it requires users
-      lag         log entries that each follower of a partition still misses
+      lag         log entries that each follower of a partition still lacks
 
-    The feature level in the first line rises by itself when all nodes run a release that knows the
-    next one. Until then the command names the nodes with an older release.
+    The feature level in the first line rises automatically when all nodes run a release that knows
+    the next one. Until then the command names the nodes with an older release.
 
     examples:
       kvstore status --output table
@@ -149,8 +149,8 @@ def _health(options: Options, typed: Namespace) -> int:
 def add_gather(parser: Parser) -> None:
     """Have one node lead all partitions that it holds.
 
-    The cluster map keeps this preference, also over restarts, until kvstore leaders spread ends it.
-    Other nodes lead while NODE cannot. The command waits until all leaders have moved, or until
+    The cluster map keeps this preference, even across restarts, until kvstore leaders spread ends
+    it. Other nodes lead while NODE cannot. The command waits until all leaders have moved, or until
     --timeout. In that case the exit code is 3, and the rest move later.
 
     examples:
@@ -225,7 +225,7 @@ _NODE_CELLS: Final[dict[str, Callable[[NodeStatus], object]]] = {
     "tls": lambda node: node.tls or None,
     "auth": lambda node: node.auth or None,
 }
-"""The columns of a node. What a node did not say is a dash."""
+"""The columns of the node table. A value that a node did not report is shown as a dash."""
 _GROUP_COLUMNS: Final = ("partition", "leader", "replicas", "applied", "lag")
 
 
@@ -250,7 +250,7 @@ def add_scrub(parser: Parser) -> None:
 
     All replicas of a partition hash their data as of the same log entry. The command names each
     replica that differs from the majority or cannot read its data. Its node stops using these data
-    at once, and copies them anew from the others. --timeout limits how long a partition may be
+    at once, and copies them again from the others. --timeout limits how long a partition may be
     without a leader, not how long the comparison takes.
 
     The exit code is 0 if all replicas agree, 1 if some differ, and 3 if some did not answer.

@@ -1,4 +1,4 @@
-"""dashboard: a web page that shows what the cluster does."""
+"""`kvstore dashboard`: serves a web page that shows the cluster's state."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def _dashboard(options: Options, typed: Namespace) -> None:
 
 
 def _has_screen() -> bool:
-    """Elsewhere a browser would take over the terminal."""
+    """Returns whether there is a display. Without one, a text browser would take the terminal."""
     return sys.platform != "linux" or any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY")))
 
 

@@ -1,4 +1,5 @@
-"""locate and explain: where a key goes, who has it, and what a read of it would do now."""
+"""The commands `locate` and `explain`: a key's partition, its replicas, and how it would be
+read."""
 
 from __future__ import annotations
 
@@ -43,7 +44,7 @@ def add_explain(parser: Parser) -> None:
 
     Prints the key's hash and partition, what each replica of that partition has applied, and for
     each level of consistency the nodes that could answer a read now. The command does not read the
-    key, which need not exist. It shows a node as down that does not answer within a second.
+    key, which need not exist. It shows a node as down if it does not respond within a second.
 
     examples:
       kvstore explain greeting

@@ -1,4 +1,4 @@
-"""hot: which keys are asked for most."""
+"""`kvstore hot`: lists the busiest keys."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 def add_hot(parser: Parser) -> None:
     """Show the keys that are asked for most.
 
-    The figures are estimates of the last minute or two: nodes look at some operations only.
+    The figures are estimates for the last minute or two: nodes only sample operations.
 
       per s  reads, writes or bytes per second
       share  part of all that the cluster reads or writes
@@ -33,7 +33,7 @@ def add_hot(parser: Parser) -> None:
 
 
 def add_measure(parser: Parser, text: str) -> None:
-    """Adds --by: by what keys are hot."""
+    """Adds --by, the measure by which keys are ranked."""
     measures = ("reads", "writes", "bytes")
     name = f"--by {'|'.join(measures)}"
     parser.option(name, text, choices=measures, default="reads")
@@ -55,17 +55,17 @@ def _hot(options: Options, typed: Namespace) -> None:
 
 
 def key_record(key: HotKey) -> dict[str, object]:
-    """A hot key, for JSON."""
+    """Converts a hot key to a JSON object."""
     return {**as_record(key), "key": to_json(key.key)}
 
 
 def spot_record(spot: HotSpot) -> dict[str, object]:
-    """A hot partition, for `kvstore status --output json`."""
+    """Converts a hot partition to an object for `kvstore status --output json`."""
     return {**as_record(spot), "keys": [key_record(each) for each in spot.keys]}
 
 
 def spot_line(spot: HotSpot, partitions: int) -> str:
-    """A hot partition, for people."""
+    """Describes a hot partition in one line."""
     keys = ", ".join(f"{to_cell(each.key)} ({each.per_s:.0f}/s)" for each in spot.keys)
     hottest = f"; hottest keys: {keys}" if keys else ""
     return (

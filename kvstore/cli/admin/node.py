@@ -1,4 +1,4 @@
-"""node drain, undrain and remove: which nodes are to hold partitions."""
+"""The commands `node drain`, `node undrain` and `node remove`."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ _POLL_S: Final = 0.5
 def add_drain(parser: Parser) -> None:
     """Move everything away from a node, so that it can be stopped.
 
-    The node serves until others have taken over what it holds. The command refuses at once if that
-    cannot end, for example because too few nodes would be left.
+    The node serves until others have taken over what it holds. The command refuses at once if the
+    drain cannot finish, for example because too few nodes would be left.
 
     examples:
       kvstore node drain n4 --wait
@@ -107,7 +107,7 @@ def _add_node(parser: Parser) -> None:
 
 
 def _run(options: Options, work: Callable[[AsyncClient], Awaitable[T]], meanwhile: str) -> T:
-    """Runs `work`; after Ctrl-C it says what goes on without the command."""
+    """Runs `work`. On Ctrl-C, prints `meanwhile`, which says what continues in the cluster."""
     try:
         return options.run(work)
     except KeyboardInterrupt:

@@ -1,4 +1,5 @@
-"""nodes, and rebalance status: how partitions are spread over nodes, and what goes on."""
+"""The commands `nodes` and `rebalance`: how partitions are spread over nodes, and which are
+moving."""
 
 from __future__ import annotations
 
@@ -26,9 +27,9 @@ def add_nodes(parser: Parser) -> None:
     not answer.
 
       partitions  that it holds
-      coming      those of them whose data are still on the way to it
+      coming      partitions whose data it is still receiving
       leaders     partitions that it leads
-      waits for   why something cannot go on that concerns it
+      waits for   what blocks a move to or from it
 
     examples:
       kvstore nodes
@@ -80,7 +81,7 @@ def _nodes(options: Options, _typed: Namespace) -> None:
 
 
 def shape_of(found: ClusterStatus) -> Shape:
-    """The account of the meta group's leader; raises Unavailable where there is none."""
+    """Returns the placement that the meta group's leader reports. Raises Unavailable if missing."""
     if found.shape is None and found.meta.leader is not None:
         raise Unavailable(
             f"node {found.meta.leader} leads the meta group and runs an older release, which does"
@@ -94,7 +95,7 @@ def shape_of(found: ClusterStatus) -> Shape:
 
 
 def state_of(shape: Shape, node: NodeStatus, own: NodeShape) -> str:
-    """The state of a node in one word."""
+    """Returns the state of a node in one word."""
     if not node.is_reachable:
         return "silent"
     if own.is_draining:
@@ -131,7 +132,7 @@ def _status(options: Options, _typed: Namespace) -> int:
 
 
 def waiting_reasons(shape: Shape | None) -> list[str]:
-    """Why things wait; nothing where that is not known."""
+    """Returns the reasons why moves are blocked; none if the placement is unknown."""
     if shape is None:
         return []
     named = (f"{name}: {own.waiting}" for name, own in shape.nodes.items() if own.waiting)
@@ -150,7 +151,7 @@ def _balance(shape: Shape) -> dict[str, object]:
 def add_pause(parser: Parser) -> None:
     """Move no more partitions for balance, until kvstore rebalance resume.
 
-    Moves that are under way end. Lost replicas are still replaced, and nodes are still drained.
+    Moves in progress are completed. Lost replicas are still replaced, and nodes are still drained.
 
     examples:
       kvstore rebalance pause

@@ -1,4 +1,4 @@
-"""role: what the users of a cluster may do, where nodes run with --auth on."""
+"""`kvstore role`: manages the permissions that apply with --auth on."""
 
 from __future__ import annotations
 
@@ -18,10 +18,9 @@ _ROLES = ("role", "read", "write", "admin")
 
 
 def add_set(parser: Parser) -> None:
-    """Say what the users of a role may do. It takes the place of what was said before.
+    """Set what the users of a role may do. This replaces the role's earlier permissions.
 
-    --read and --write take the beginning of keys, and may be given several times. An empty one
-    means all keys.
+    --read and --write take a key prefix, and may be repeated. An empty prefix means all keys.
 
     examples:
       kvstore role set app --read app/ --write app/

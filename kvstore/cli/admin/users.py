@@ -1,4 +1,4 @@
-"""user: who may use the cluster, where nodes run with --auth on."""
+"""`kvstore user`: manages the users and tokens that apply with --auth on."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def _remove(options: Options, typed: Namespace) -> None:
 def add_list(parser: Parser) -> None:
     """List all users with their roles, and the ids of their tokens.
 
-    The id of a token is the part between its two underscores. It is no secret.
+    The id of a token is the part between its two underscores. It is not secret.
 
     examples:
       kvstore user list
@@ -80,9 +80,9 @@ def _list(options: Options, _typed: Namespace) -> None:
 def add_token(parser: Parser) -> None:
     """Make a token for a user, and print it. The cluster keeps a hash only: save the token now.
 
-    Programs show it by KVSTORE_TOKEN, or from a file by --token-file. Earlier tokens stay valid, so
-    that programs can change over one by one. Never redirect into the token file that this command
-    itself uses: the shell empties it first.
+    Programs read it from KVSTORE_TOKEN, or from a file with --token-file. Earlier tokens stay
+    valid, so that programs can switch one by one. Never redirect into the token file that this
+    command itself uses: the shell empties it first.
 
     examples:
       kvstore user token alice > new.token && mv new.token alice.token
@@ -174,7 +174,7 @@ def _add_user_and_role(parser: Parser) -> None:
 def change(
     options: Options, work: Callable[[Users], Awaitable[None]], said: str, **record: object
 ) -> None:
-    """Makes a change, and says how it is now."""
+    """Runs a change of users or roles, and prints the confirmation `said`, or `record` as JSON."""
     options.run(lambda client: work(users_of(client)))
     with reporting_change():
         if options.output is Output.JSON:
@@ -184,7 +184,7 @@ def change(
 
 
 def users_of(client: AsyncClient) -> Users:
-    """The users and roles of its cluster."""
+    """Returns the API for the users and roles of the client's cluster."""
     from kvstore.client.admin.access import Users  # noqa: PLC0415 - not for --help
 
     return Users(client, is_strict=True)

@@ -1,1 +1,1 @@
-"""Short commands, which start fast because they do not load the client."""
+"""The fast path for short commands, which does not load the client. Begin with `run.py`."""

@@ -1,10 +1,10 @@
-"""`kvstore get`, `put`, `delete` and `health`, without loading the client.
+"""Runs `kvstore get`, `put`, `delete` and `health` without loading the client.
 
-That takes a fifth of the time. All that is out of the ordinary goes the usual way: other options,
-tables, large values, a mistake, or a node that does not answer at once.
+This takes a fifth of the time. Anything unusual falls back to the full CLI: other options, tables,
+large values, an error, or a node that does not respond at once.
 
-Nearly all of the time goes into imports. So the modules on this way are not compiled (the library
-of compiled code is large), and they import `typing` for type checkers only.
+Imports take nearly all of the time. The modules of this path are therefore not compiled (the
+compiled library is large), and import `typing` only for type checkers.
 """
 
 from __future__ import annotations
@@ -34,20 +34,19 @@ _COMMANDS: Final = {
     "delete": (range(1, 2), ("if-revision", "if-value", "previous")),
     "health": (range(2), ()),
 }
-"""How many arguments each takes, and which options of its own."""
+"""For each command: how many arguments it takes, and its own options."""
 _SWITCHES: Final = ("if-absent", "previous")
 _UNITS_MS: Final = {"": 1000, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _KEY_BYTES_MAX: Final = 4096
 _VALUE_BYTES_MAX: Final = 1 << 20
-"""The client asks for the cluster's own limits, and says what breaks them."""
+"""Larger keys and values fall back to the client, which checks the cluster's actual limits."""
 INPUT_BYTES_MAX: Final = 16 << 20
 """No cluster takes larger values, so reading more from standard input is pointless."""
 _HISTORY: Final = ("version", "create_revision", "mod_revision", "expiry_ms")
 
 
 def run_at_once(argv: Sequence[str]) -> int:
-    """Runs the command in `argv`, and returns its exit code. Raises NotDone if it has to go the
-    usual way."""
+    """Runs the command in `argv` and returns its exit code. Raises NotDone to fall back."""
     (command, *arguments), options = _read(argv)
     shared = read_shared({name: options[name] for name in SHARED if name in options})
     if command == "health":
@@ -66,7 +65,7 @@ def run_at_once(argv: Sequence[str]) -> int:
 
 
 def _read(argv: Sequence[str]) -> tuple[list[str], dict[str, str]]:
-    """The command with its arguments, and the options by name. Raises NotDone for others."""
+    """Returns the command with its arguments, and the options by name. Raises NotDone."""
     words: list[str] = []
     options: dict[str, str] = {}
     own: Sequence[str] = ()
@@ -141,7 +140,7 @@ def _as_json(key: bytes, found: Found) -> dict[str, object]:
 
 
 def _change(action: int, options: dict[str, str]) -> Change:
-    """The write that the options ask for. Raises NotDone unless they have their usual forms."""
+    """Builds the write that the options describe. Raises NotDone for an unusual form."""
     change = Change(action)
     change.if_absent, change.returns_previous = "if-absent" in options, "previous" in options
     if change.if_absent and options.keys() & {"if-revision", "if-value"}:
@@ -161,7 +160,7 @@ def _change(action: int, options: dict[str, str]) -> Change:
 
 
 def _standard_input() -> bytes:
-    """Reads a value. If the command goes the usual way after all, that reads the same one."""
+    """Reads a value from standard input, and keeps it there for a fallback to read again."""
     data = sys.stdin.buffer.read(INPUT_BYTES_MAX + 1)
     sys.stdin = io.TextIOWrapper(io.BytesIO(data))
     return data

@@ -1,12 +1,12 @@
 """A few reads or one write over blocking sockets, for programs that do nothing else.
 
-`kvstore get KEY` would take most of its time to load asyncio, Protocol Buffers and the client. This
-module needs none of them: it asks a node for the cluster map, and the leader of the key's partition
-for the operation, as the client does. It only knows the usual case. In all others it raises
-`NotDone`, and the client takes over.
+`kvstore get KEY` would spend most of its time loading asyncio, Protocol Buffers and the client.
+This module needs none of them. Like the client, it gets the cluster map from a node, and sends the
+operation to the partition's leader. It handles only the common case; otherwise it raises `NotDone`,
+and the client takes over.
 
-A write has a stamp (docs/exactly-once.md). If no answer comes, the client sends the write again
-under the same one, so that it takes effect once.
+A write has a request id (docs/exactly-once.md). If no response comes, the client retries with the
+same id, so that the write takes effect once.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from typing import Final
 
 TIMEOUT_S: Final = 1.0
-"""A node that takes longer may be paused or cut off. The client asks others, too."""
+"""A slower node may be paused or cut off. The client then takes over, and tries other nodes."""
 _MAP_TIMEOUT_S: Final = 0.25
 
 _CHECK: Final = "/grpc.health.v1.Health/Check"
@@ -45,7 +45,7 @@ Node = tuple[str, int]
 
 
 class Door:
-    """The way into a cluster: nodes to ask first, what encrypts a connection, and who calls."""
+    """How to connect to a cluster: the seed nodes, the TLS wrapper and the login token."""
 
     def __init__(
         self, nodes: Sequence[Node], secure: Encrypt | None = None, token: str = ""
@@ -56,20 +56,20 @@ class Door:
 
 
 class NotDone(Exception):
-    """The usual way is open, and this one is not."""
+    """The fast path cannot complete the command, which must fall back to the client."""
 
     def __init__(self, reason: str, identity: bytes | None = None) -> None:
         super().__init__(reason)
         self.identity = identity
-        """Under which a write may have been applied; None: nothing was."""
+        """The client id under which a write may have been applied; None if nothing was sent."""
 
 
 _FAILURES: Final = (NotDone, NoAnswer, OSError, ValueError, LookupError, StopIteration, error)
-"""What may come of a node that is down, or speaks otherwise than expected."""
+"""The errors that a node can cause by being down, or by sending an unexpected response."""
 
 
 def get(door: Door, keys: Sequence[bytes]) -> dict[bytes, Found]:
-    """The records of those of `keys` that exist. Raises NotDone."""
+    """Returns the records of the `keys` that exist. Raises NotDone."""
     try:
         with closing(_Calls(door)) as calls:
             return calls.get(keys)
@@ -95,7 +95,7 @@ def write(door: Door, key: bytes, change: Change) -> tuple[int, Found | None]:
 
 
 def serves(door: Door) -> bool:
-    """Whether the first node says that it serves. Raises NotDone if it does not answer."""
+    """Returns whether the first node is serving. Raises NotDone if it does not respond."""
     try:
         with closing(BlockingConnection(door.nodes[0], _MAP_TIMEOUT_S, door.secure)) as connection:
             return _call(connection, _CHECK, "", b"", TIMEOUT_S) == _SERVING
@@ -111,7 +111,7 @@ def _call(
 
 
 def _outcome(key: bytes, result: bytes) -> tuple[int, Found | None]:
-    # This raises for a refusal, which is shorter.
+    # A refusal is shorter than a result, so unpacking it raises.
     _format, _done, has_extras, _count, revision = wire.RESULT.unpack_from(result)
     if not has_extras:
         return revision, None
@@ -125,7 +125,7 @@ def _outcome(key: bytes, result: bytes) -> tuple[int, Found | None]:
 
 
 class _Calls:
-    """The calls of one command, by the map of the first node that runs."""
+    """The calls of one command, routed by the map of the first reachable node."""
 
     def __init__(self, door: Door) -> None:
         self._door = door
@@ -139,16 +139,16 @@ class _Calls:
             raise
 
     def close(self) -> None:
-        """Ends all connections."""
+        """Closes all connections."""
         for connection in self._connections.values():
             connection.close()
 
     def partition_of(self, key: bytes) -> int:
-        """Where `key` lives, as in kvstore/codec/routing.py."""
+        """Returns the partition of `key`, as kvstore/codec/routing.py does."""
         return xxh3_64_intdigest(routing_key(key)) * len(self._partitions) >> 64
 
     def leader_of(self, partition: int) -> BlockingConnection:
-        """A connection to the leader."""
+        """Returns a connection to the partition's leader. Raises NotDone if it is unknown."""
         leader = next(fields(self._partitions[partition], 3), 0)
         for node in fields(self._map, 3):
             if leader and next(fields(node, 1), 0) == leader:
@@ -160,19 +160,19 @@ class _Calls:
         raise NotDone("no leader is known")
 
     def get(self, keys: Sequence[bytes]) -> dict[bytes, Found]:
-        """See the function. One call reads all keys of a partition."""
+        """Returns the records of the `keys` that exist, with one call per partition."""
         together: dict[int, list[bytes]] = {}
         for key in keys:
             together.setdefault(self.partition_of(key), []).append(key)
         records: dict[bytes, bytes | None] = {}
         for partition, some in together.items():
             answer = self._ask(partition, _READ, list_of(some))
-            # This raises if the answer has no room for all values.
+            # This raises if not all values fitted into the response.
             records.update(zip(some, wire.strings_in(answer), strict=True))
         return {key: wire.found_in(record) for key in keys if (record := records[key])}
 
     def write(self, partition: int, identity: bytes, key: bytes, change: Change) -> bytes:
-        """The result of a command with one operation."""
+        """Sends a command with one operation, and returns its encoded result."""
         opened_after = 0
         flags = wire.KNOWS_INTENTS if next(fields(self._map, 8), 0) else 0
         flags |= wire.TIMED if change.ttl_ms else 0
@@ -183,12 +183,12 @@ class _Calls:
             result = self._ask(partition, _WRITE, head + operation)
             if result[:2] != b"\x02\x01":
                 return result
-            # The partition has forgotten older sessions than that.
+            # The partition has evicted sessions, so retry as one that opened after them.
             opened_after = wire.REFUSAL.unpack(result)[2]
         raise NotDone("the partition does not take it")
 
     def _ask(self, partition: int, kind: int, body: bytes) -> bytes:
-        """The result of a section."""
+        """Sends one section to the partition's leader, and returns its result."""
         cluster_id, epoch = next(fields(self._map, 1)), next(fields(self._map, 2))
         request = b"".join(
             (
@@ -205,7 +205,7 @@ class _Calls:
         return next(fields(answer, 2), b"")
 
     def _first(self) -> BlockingConnection:
-        """A connection to the first node that is not down."""
+        """Returns a connection to the first seed node that accepts one."""
         *others, last = self._door.nodes
         for node in others:
             try:

@@ -1,7 +1,7 @@
-"""The shared options of a short command (run.py): typed, from variables, from the user's file.
+"""Reads a short command's shared options from flags, variables and the user's config file.
 
-This module reads only their usual forms. For all others it raises NotDone, and `options.py` reads
-them or says what is wrong.
+This module reads only their common forms. For anything else it raises NotDone, and `options.py`
+reads them or reports the error.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from typing import Final
 
 VARIABLE: Final = "KVSTORE_CLIENT_CONFIG"
-"""Names the user's file."""
+"""The variable that names the user's config file."""
 SHARED: Final = ("endpoints", "timeout", "output", "tls-ca", "tls-cert", "tls-key", "token-file")
 _VARIABLES: Final = {
     f"KVSTORE_{name.upper().replace('-', '_')}": name for name in (*SHARED, "token")
@@ -29,7 +29,7 @@ _PASSED_OVER: Final = frozenset(
     f"KVSTORE_{name}"
     for name in ("NODE_ID", "LISTEN", "DATA_DIR", "INITIAL_NODES", "JOIN", "ZONE", "WEIGHT")
 ) | {VARIABLE}
-"""Variables that are no options. Containers of nodes have most of them."""
+"""Variables to ignore, since they are not options. Node containers set most of them."""
 _ENDPOINT: Final = r"\s*\[?([^\s\[\]]+)\]?:(\d{1,5})\s*"
 _LINE: Final = r'[ \t]*(?:([a-z_-]+) *= *(?:"([^"\\\0-\37]+)"|([1-9][0-9]*)) *)?(?:#[ -~]*)?'
 _TOKEN: Final = r"kvstore_[0-9a-f]{16}_[A-Za-z0-9_-]{43}"  # noqa: S105 - its form
@@ -37,7 +37,7 @@ _FILE_CHARACTERS_MAX: Final = 1 << 16
 
 
 def read_shared(typed: Mapping[str, str]) -> dict[str, str]:
-    """The shared options by name. Typed ones override variables, and these override the file."""
+    """Returns the shared options by name. Flags override variables, which override the file."""
     found = {"endpoints": "127.0.0.1:7001", "output": "simple", "timeout": "5"}
     for given in (_from_file(), _from_variables(), typed):
         if ("tls-cert" in given) != ("tls-key" in given):
@@ -45,7 +45,7 @@ def read_shared(typed: Mapping[str, str]) -> dict[str, str]:
         if "token" in given:
             found.pop("token-file", None)
         found.update(given)
-    # Any timeout of a second or more is more than a short command takes.
+    # Any timeout of a second or more is longer than a short command takes.
     is_patient = re.fullmatch(r"[1-9][0-9]{0,2}s?|([1-9]|[1-5][0-9])m", found["timeout"])
     if not is_patient or found["output"] not in ("simple", "json"):
         raise NotDone("there are other settings")
@@ -53,7 +53,7 @@ def read_shared(typed: Mapping[str, str]) -> dict[str, str]:
 
 
 def door_of(shared: Mapping[str, str]) -> Door:
-    """The way into the cluster that these options name."""
+    """Returns the connection settings that these options describe."""
     nodes = [_node_at(each) for each in shared["endpoints"].split(",")]
     if "tls-ca" not in shared:
         if shared.keys() & {"tls-cert", "token", "token-file"}:
@@ -63,7 +63,7 @@ def door_of(shared: Mapping[str, str]) -> Door:
 
 
 def client_file() -> str:
-    """The path of the user's file with shared options, if there is one (XDG)."""
+    """Returns the default path (XDG) of the user's config file, which need not exist."""
     base = os.environ.get("XDG_CONFIG_HOME", "")
     folder = base if base.startswith("/") else os.path.join(os.path.expanduser("~"), ".config")
     return os.path.join(folder, "kvstore", "client.toml")
@@ -81,7 +81,7 @@ def _from_variables() -> dict[str, str]:
 
 
 def _from_file() -> dict[str, str]:
-    """The options in a file whose lines are comments, or of the form `name = "value"`."""
+    """Reads the config file, provided that each line is a comment or `name = "value"`."""
     named = os.environ.get(VARIABLE)
     if not named and not os.path.exists(client_file()):
         return {}
@@ -139,8 +139,9 @@ def _text_in(path: str) -> str:
 
 
 def _regular_file(path: str) -> str:
-    """`path`, with the home directory for a leading ~. A pipe could not be read a second time by
-    the usual way, so it raises NotDone."""
+    """Returns `path` with a leading ~ expanded. Raises NotDone unless it is a regular file, because
+    the fallback could not read a pipe a second time.
+    """
     if not os.path.exists(path):
         path = os.path.expanduser(path)
     if not os.path.isfile(path):

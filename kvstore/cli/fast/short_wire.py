@@ -1,4 +1,4 @@
-"""The few encodings that short calls need (short_call.py): the libraries take long to load.
+"""The few encodings that short_call.py needs, rewritten here because the libraries load slowly.
 
 Tests compare the results of short commands with those of the client.
 """
@@ -29,7 +29,7 @@ ABSENT: Final = 6
 _NO_STRING: Final = 0xFFFFFFFF
 
 Found = tuple[bytes, int, int, int, int]
-"""Value, version, create revision, revision of the last write, expiry."""
+"""A record: value, version, create revision, mod revision and expiry."""
 
 
 class Change:
@@ -45,7 +45,7 @@ class Change:
         self.returns_previous = False
 
     def encoded(self) -> tuple[int, bytes]:
-        """The kind and the argument of the operation."""
+        """Returns the kind and the encoded argument of the operation."""
         options, parts = self.if_absent | self.returns_previous << 4, b""
         if self.if_revision is not None:
             options |= 2
@@ -62,18 +62,18 @@ class Change:
 
 
 def found_in(record: bytes) -> Found:
-    """The parts of a stored record."""
+    """Decodes a stored record."""
     _format, version, created, modified, expiry_ms = RECORD.unpack_from(record)
     return record[RECORD.size :], version, created, modified, expiry_ms
 
 
 def list_of(strings: Sequence[bytes]) -> bytes:
-    """A list of byte strings in one."""
+    """Encodes a list of byte strings."""
     return pack(f"<{1 + len(strings)}I", len(strings), *map(len, strings)) + b"".join(strings)
 
 
 def strings_in(data: bytes) -> Iterator[bytes | None]:
-    """The strings of such a list; None for an absent one."""
+    """Decodes a list of byte strings, yielding None for an absent one."""
     (count,) = unpack_from("<I", data)
     at = 4 + 4 * count
     for length in unpack_from(f"<{count}I", data, 4):
@@ -85,7 +85,8 @@ def strings_in(data: bytes) -> Iterator[bytes | None]:
 
 
 def opening(method: str, scheme: str, authority: str, token: str = "") -> bytes:
-    """The header block of a call: literals, and no dynamic table (kvstore/net/http2/headers.py)."""
+    """Encodes a call's headers as HPACK literals, without a dynamic table
+    (net/http2/headers.py)."""
     headers = {
         ":method": "POST",
         ":scheme": scheme,
@@ -101,17 +102,17 @@ def opening(method: str, scheme: str, authority: str, token: str = "") -> bytes:
 
 
 def _literal(text: str) -> bytes:
-    """A string of HPACK, behind its length."""
+    """Encodes a length-prefixed HPACK string."""
     data = text.encode()
     length = len(data)
     return (bytes((length,)) if length < 0x7F else b"\x7f" + varint(length - 0x7F)) + data
 
 
-# --- Protocol Buffers: fields of numbers and of bytes
+# --- Protocol Buffers: varint and length-delimited fields
 
 
 def varint(number: int) -> bytes:
-    """A number, seven bits to the byte."""
+    """Encodes a varint."""
     data = bytearray()
     while number > 0x7F:
         data.append(number & 0x7F | 0x80)
@@ -121,12 +122,12 @@ def varint(number: int) -> bytes:
 
 
 def field(number: int, data: bytes) -> bytes:
-    """A field of bytes."""
+    """Encodes a length-delimited field."""
     return bytes((number << 3 | 2,)) + varint(len(data)) + data
 
 
 def fields(message: bytes, wanted: int) -> Iterator[Any]:
-    """The values of a field: numbers, or bytes."""
+    """Yields the values of the field number `wanted`, as integers or bytes."""
     at = 0
     while at < len(message):
         tag, at = _number(message, at)

@@ -1,1 +1,1 @@
-"""Commands that read, write and watch keys."""
+"""Commands that read, write and watch keys. Begin with `reads.py` and `writes.py`."""

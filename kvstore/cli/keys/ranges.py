@@ -1,4 +1,4 @@
-"""scan, count and delete-range: the keys of a range."""
+"""The commands `scan`, `count` and `delete-range`."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ def add_scan(parser: Parser) -> None:
     """Print keys and values in order.
 
     Keys are sorted by their bytes. Each line has a key, a tab and its value. Use --output json if
-    keys or values may contain tabs or ends of line.
+    keys or values may contain tabs or newlines.
 
-    Each page is linearizable, but the scan is no snapshot: a key that changes meanwhile appears as
-    it was before or after. --consistent shows each partition at one moment. With --consistency or
-    --max-staleness any replica may serve a page.
+    Each page is linearizable, but the scan is not a snapshot: a key that changes meanwhile appears
+    as it was before or after. --consistent shows each partition at one moment. With --consistency
+    or --max-staleness any replica may serve a page.
 
     --print-cursor prints on standard error where the scan ended, even after a failure. --cursor
     continues from there, with the same range and direction.
@@ -108,8 +108,8 @@ def _scan(options: Options, typed: Namespace) -> None:
 class ScanPrinter:
     """Prints rows as they arrive. Tables come in parts, so that memory stays bounded.
 
-    A patient printer buffers lines until `drain` is awaited. `drain` does not block the event loop
-    if the reader of a pipe pauses, so the client can tell the nodes to keep the scan's snapshot.
+    With `is_patient`, lines are buffered until `drain` is awaited. `drain` does not block the event
+    loop if the reader of a pipe pauses, so the client can keep the scan's snapshot alive.
     """
 
     def __init__(
@@ -122,7 +122,7 @@ class ScanPrinter:
         self.count = 0
         self._rows: list[tuple[bytes, ...]] = []
         self._lines = bytearray()
-        # `write` asks each time whether this is a terminal.
+        # Bypass `write` where possible: it checks for a terminal on every call.
         self._write = write if sys.stdout.isatty() else sys.stdout.buffer.write
 
     def add(self, key: bytes, value: bytes) -> None:
@@ -148,7 +148,7 @@ class ScanPrinter:
         await write_patiently(self._lines, _PIECE_BYTES)
 
     def finish(self) -> None:
-        """Prints the rest."""
+        """Prints all buffered rows."""
         if self._rows:
             write_table(("key",) if self._keys_only else ("key", "value"), self._rows)
             self._rows.clear()
@@ -164,7 +164,8 @@ class ScanPrinter:
 
 
 async def write_patiently(lines: bytearray, bytes_min: int = 1) -> None:
-    """Prints and removes `lines`, down to less than `bytes_min`. Does not block the event loop."""
+    """Prints and removes `lines` until under `bytes_min` remain, without blocking the event
+    loop."""
     while len(lines) >= bytes_min:
         end = lines.rfind(b"\n", 0, _PIECE_BYTES) + 1 or _whole_characters(lines)
         await _room()
@@ -174,7 +175,7 @@ async def write_patiently(lines: bytearray, bytes_min: int = 1) -> None:
 
 
 def _whole_characters(line: bytearray) -> int:
-    """Where to cut a long line. A terminal would get escapes for a part of a character."""
+    """Returns where to cut a long line without splitting a UTF-8 character."""
     for end in range(_PIECE_BYTES, _PIECE_BYTES - 4, -1):
         if end >= len(line) or line[end] & 0xC0 != 0x80:
             return end
@@ -214,8 +215,8 @@ def explain_nothing(typed: Namespace, found: int) -> None:
 def add_count(parser: Parser) -> None:
     """Count keys.
 
-    The nodes count page by page, and send no keys. Each page is linearizable, but the count is no
-    snapshot: it may include or miss a key that is written meanwhile.
+    The nodes count page by page, and send no keys. Each page is linearizable, but the count is not
+    a snapshot: it may include or miss a key that is written meanwhile.
 
     examples:
       kvstore count

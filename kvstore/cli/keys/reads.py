@@ -1,4 +1,4 @@
-"""get, ttl: the values of keys, and how long they live."""
+"""The commands `get` and `ttl`."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 def add_get(parser: Parser) -> None:
     """Print the value of a key, or of several.
 
-    For one key, it prints the raw value, and an end of line only on a terminal. For several keys,
-    it prints a line for each: key, tab, value. The exit code is 1 if a key does not exist.
+    For one key, it prints the raw value, and a newline only on a terminal. For several keys, it
+    prints a line for each: key, tab, value. The exit code is 1 if a key does not exist.
 
     examples:
       kvstore get greeting
@@ -95,7 +95,7 @@ def _ttl(options: Options, typed: Namespace) -> int:
 
 
 def record_to_json(key: bytes, record: Record) -> dict[str, object]:
-    """A key and its record as one JSON object."""
+    """Converts a key and its record to a JSON object."""
     return {
         "key": to_json(key),
         "value": to_json(record.value),

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 KEPT_MAX: Final = 4096
-"""Receipts that a long scan keeps; more than any cluster has partitions."""
+"""The most receipts that a long scan keeps; more than any cluster has partitions."""
 
 
 def add_read_options(parser: Parser) -> None:
@@ -32,7 +32,7 @@ def add_read_options(parser: Parser) -> None:
 
 
 def level_of(typed: Namespace) -> Level:
-    """The requested level; raises InvalidArgument."""
+    """Returns the requested consistency level. Raises InvalidArgument."""
     level: str | None = typed.consistency
     if typed.max_staleness is not None:
         from kvstore.client import Stale  # noqa: PLC0415 - seldom
@@ -88,7 +88,7 @@ class Receipts:
         return result
 
     def as_json(self) -> dict[str, object]:
-        """The field that JSON results have with --receipt."""
+        """Returns the field that --receipt adds to a JSON result."""
         if self.taken is None:
             return {}
         return {"receipt": self._described(self.taken[-1], True) if self.taken else None}

@@ -1,4 +1,4 @@
-"""watch: changes of keys, as they happen."""
+"""`kvstore watch`: prints changes of keys as they happen."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from kvstore import AsyncClient, AsyncWatch, Change
 
 _TAKEN_MAX: Final = 256
-"""Changes that are printed together, if so many are there."""
+"""The most changes that are printed together."""
 _LOOK_EVERY_S: Final = 1.0
-"""How often it looks whether anybody still reads, while nothing changes."""
+"""How often an idle watch checks that its output still has a reader."""
 
 
 def add_watch(parser: Parser) -> None:
@@ -35,12 +35,12 @@ def add_watch(parser: Parser) -> None:
 
     Give one KEY, or a range; without either it watches all keys. Each line has the kind of the
     change (put, delete or expiry), a tab, the key, and for a put another tab and the value. Use
-    --output json if keys or values may contain tabs or ends of line.
+    --output json if keys or values may contain tabs or newlines.
 
     Keys of one partition come in the order of their changes, and no change comes twice. If the
-    cluster cannot be reached, the command waits and then goes on where it was.
+    cluster cannot be reached, the command waits and then resumes where it was.
 
-    At the end it prints on standard error the command that goes on from there, with a cursor. The
+    At the end it prints on standard error the command that resumes from there, with a cursor. The
     cluster keeps changes for some time only; exit code 3 says that they are gone.
 
     examples:
@@ -169,7 +169,7 @@ def _json_line(change: Change, typed: Namespace) -> bytes:
 
 
 def _end_at_sigterm() -> None:
-    """Has SIGTERM cancel this task, as `timeout 60 kvstore watch` does: it sends it twice."""
+    """Makes SIGTERM cancel this task once, even if it arrives twice, as from `timeout`."""
     import asyncio  # noqa: PLC0415 - not for --help
 
     task = asyncio.current_task()
@@ -178,12 +178,12 @@ def _end_at_sigterm() -> None:
         if task is not None and not task.cancelling():
             task.cancel()
 
-    with suppress(NotImplementedError, RuntimeError, ValueError):  # Windows, or no main thread
+    with suppress(NotImplementedError, RuntimeError, ValueError):  # Windows, or not the main thread
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, end)
 
 
 def _check_reader() -> None:
-    """Raises OutputLost if the reader of the pipe has gone: nothing need change before it ends."""
+    """Raises OutputLost if the pipe's reader has gone, so that an idle watch exits too."""
     if not hasattr(select, "poll"):  # Windows
         return
     poll = select.poll()

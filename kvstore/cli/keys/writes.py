@@ -84,7 +84,7 @@ def add_increment(parser: Parser) -> None:
     """Add to the number under a key, and print the sum.
 
     Numbers are signed 64-bit integers, stored as decimal digits. The exit code is 5 if the value is
-    no such number or the sum does not fit. Without --ttl the key keeps its lifetime.
+    not such a number or the sum does not fit. Without --ttl the key keeps its TTL.
 
     examples:
       kvstore increment visits
@@ -103,7 +103,7 @@ def add_increment(parser: Parser) -> None:
 def add_append(parser: Parser) -> None:
     """Add to the end of a value, and print its new length in bytes.
 
-    An absent key counts as empty. Without --ttl the key keeps its lifetime.
+    An absent key counts as empty. Without --ttl the key keeps its TTL.
 
     examples:
       kvstore append log/today "it rained"
@@ -118,7 +118,7 @@ def add_append(parser: Parser) -> None:
 
 
 def add_touch(parser: Parser) -> None:
-    """Give a key a new lifetime, or none, and keep its value.
+    """Give a key a new TTL, or none, and keep its value.
 
     The exit code is 1 if the key does not exist, and 6 if a condition does not hold.
 
@@ -136,7 +136,7 @@ def add_touch(parser: Parser) -> None:
 
 
 def _write(options: Options, typed: Namespace) -> int:
-    """Executes the typed operation, and prints its result."""
+    """Executes the requested operation, and prints its result."""
     for name in ("value", "suffix"):
         if getattr(typed, name, None) == b"-":
             setattr(typed, name, _standard_input(options))
@@ -160,7 +160,7 @@ def _write(options: Options, typed: Namespace) -> int:
 
 
 def operation_of(typed: Namespace) -> Any:
-    """The operation that was typed. Its arguments and options have the names of its fields."""
+    """Builds the requested operation from the arguments, which are named like its fields."""
     if getattr(typed, "if_absent", False) and (typed.if_revision, typed.if_value) != (None, None):
         raise ConfigurationError("--if-absent goes with neither --if-revision nor --if-value")
     if typed.operation is Touch and typed.no_ttl is (typed.ttl is not None):
@@ -170,7 +170,7 @@ def operation_of(typed: Namespace) -> Any:
 
 
 def result_name(operation: Operation | Write[Any]) -> str:
-    """The name of a write's result in JSON."""
+    """Returns the name of a write's result in JSON."""
     return _RESULTS[type(operation)]
 
 

@@ -1,1 +1,1 @@
-"""Commands that run nodes and inspect their data."""
+"""Commands that run nodes (`serve.py`, `local.py`) and inspect their data (`inspect.py`)."""

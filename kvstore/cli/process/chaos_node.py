@@ -1,4 +1,4 @@
-"""serve --clock-file: a node of `kvstore chaos`, whose clocks follow a file."""
+"""`serve --clock-file`: runs a node for `kvstore chaos`, with clocks that a file controls."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _log = structlog.get_logger("kvstore.node")
 
 
 def run(settings: NodeSettings) -> int:
-    """Runs the node as `process.run` does, on the clocks of its file."""
+    """Runs the node as `process.run` does, on the clocks that `settings.clock_file` controls."""
     path = cast("Path", settings.clock_file)
     clock = MovedClock(path)
 

@@ -1,4 +1,4 @@
-"""inspect: what a stopped node's data directory holds, and what is damaged in it."""
+"""`kvstore inspect`: reports the content of a stopped node's data directory, and any damage."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from kvstore.commitlog.survey import Finding, SurveyedSegment
 
 _ROWS_A_TABLE: Final = 1000
-"""A table is held in memory before it is drawn."""
+"""The rows per table. Bounded, because a table is held in memory before it is drawn."""
 
 
 def add_inspect(parser: Parser) -> None:
@@ -38,7 +38,7 @@ def add_inspect(parser: Parser) -> None:
     node uses.
 
     The exit code is 1 if data are damaged. A node that starts on damaged data does not use them: it
-    copies them anew from the other nodes. An unfinished last write is no damage.
+    copies them again from the other nodes. An unfinished last write is not damage.
 
     examples:
       kvstore inspect /var/lib/kvstore
@@ -75,7 +75,7 @@ def _inspect(options: Options, typed: Namespace) -> int:
 
 
 def _group(name: str) -> GroupId:
-    """The group that the user names, for `type=`."""
+    """Parses a partition's number or "meta", for `type=`."""
     if name == "meta":
         return META_GROUP
     if not (name.isascii() and name.isdigit()):
@@ -178,7 +178,7 @@ def _group_json(group: GroupSurvey) -> dict[str, object]:
 
 
 def _print_entries(output: Output | None, entries: Iterator[Entry], group: GroupId) -> None:
-    """Prints them as they are read."""
+    """Prints log entries as they are read."""
     records = (_entry_record(entry, group) for entry in entries)
     if output is Output.JSON:
         for record in records:
@@ -198,7 +198,7 @@ _BYTES_MAX: Final = 60
 
 
 def _entry_record(entry: Entry, group: GroupId) -> dict[str, object]:
-    """`entry` of `group` as an object. The first five fields are its row in a table."""
+    """Converts `entry` to a JSON object, whose first five fields are its row in a table."""
     command = _command(entry, group)
     record: dict[str, object] = {
         "index": entry.index,
@@ -234,7 +234,7 @@ def _what(entry: Entry, group: GroupId) -> str:
 
 
 def _command(entry: Entry, group: GroupId) -> Command | None:
-    """The command in a partition's entry; None: it holds another thing."""
+    """Returns the command in a partition's entry, or None if the entry holds something else."""
     if group == META_GROUP or entry.kind is not EntryKind.NORMAL or not entry.data:
         return None
     try:

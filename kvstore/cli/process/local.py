@@ -1,4 +1,4 @@
-"""local: a cluster of real nodes on this machine."""
+"""`kvstore local`: runs a cluster of real nodes on this machine."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def _up(options: Options, typed: Namespace) -> None:
 
 
 def _without_effect(partitions: int | None, replicas: int | None, nodes: int) -> Iterator[str]:
-    """A sentence for each flag and variable that the cluster ignores."""
+    """Yields a warning for each flag and variable that the cluster ignores."""
     from kvstore.node.settings.settings import NodeSettings, too_many_replicas  # noqa: PLC0415 - not for --help
     from kvstore.spelling.misspelt import unknown_variables  # noqa: PLC0415
 
@@ -132,7 +132,7 @@ def _status(options: Options, typed: Namespace) -> None:
 
 
 def _action(name: str, done: str) -> Callable[[Parser], None]:
-    """A command that only does something to one node, and then says that it is `done`."""
+    """Defines a command that calls the method `name` for one node, and then prints `done`."""
 
     def run(_options: Options, typed: Namespace) -> None:
         getattr(attach(typed), name)(typed.node)
@@ -236,7 +236,7 @@ def _folder(typed: Namespace) -> Path:
 
 
 def attach(typed: Namespace, show: Callable[[str], None] | None = None) -> local.LocalCluster:
-    """The cluster that --data-dir names; `show` is told what it waits for."""
+    """Attaches to the cluster in --data-dir. `show` receives what it is waiting for."""
     return local.LocalCluster.attach(_folder(typed), progress=show)
 
 
@@ -246,5 +246,5 @@ def waiting_for_nodes() -> Iterator[Callable[[str], None]]:
     with waiting() as show:
         try:
             yield show
-        except Unavailable as problem:  # `kvstore local logs` has what follows its first line
+        except Unavailable as problem:  # `kvstore local logs` shows the rest of the message
             raise Unavailable(str(problem).partition("\n")[0]) from problem

@@ -1,4 +1,4 @@
-"""local add, local remove: a local cluster grows and shrinks while it serves."""
+"""The commands `local add` and `local remove`, which resize a running local cluster."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def add_add(parser: Parser) -> None:
     """Add a node to a running cluster, and print its name and address.
 
     The command returns when the node serves. Its share of the data moves to it after that, while
-    the cluster goes on: kvstore nodes shows how far that is.
+    the cluster serves: kvstore nodes shows the progress.
 
     examples:
       kvstore local add

@@ -1,4 +1,4 @@
-"""serve: runs a node. Its options are the fields of NodeSettings, and are described there."""
+"""`kvstore serve`: runs a node. Its options and their help come from the fields of NodeSettings."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def _serve(_options: Options, typed: Namespace) -> int:
     settings = settings_from(typed)
     is_hidden = "rich" not in sys.modules
     if is_hidden:
-        # structlog would load it for colours that no node prints: a tenth of a node's start.
+        # structlog would import rich for colours that no node prints: a tenth of the startup time.
         sys.modules["rich"] = None  # type: ignore[assignment]
     try:
         with uncollected():

@@ -1,4 +1,4 @@
-"""Reads the data directory of a node that does not run, and changes nothing in it."""
+"""Reads the data directory of a stopped node, without changing it."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from kvstore.storage.engine.read_only import ReadOnlyFileSystem, open_read_only
 from kvstore.storage.state.position import check_not_quarantined, load_position
 
 _READ_BYTES: Final = 1 << 20
-"""The payload of entries that is in memory at once; one entry may be larger."""
+"""The most bytes of entries in memory at once; a single entry may be larger."""
 
 
 @dataclass(slots=True)
@@ -45,19 +45,21 @@ class GroupSurvey:
 
     group: GroupId
     log: LogStore = field(default_factory=lambda: LogStore(0))
-    """The log that a start would make of the same records."""
+    """The log that a starting node would recover from the same records."""
     hard_state: HardState = field(default_factory=HardState)
-    """The last one in the commit log. Its commit index is a hint."""
+    """The last hard state in the commit log. Its commit index is only a hint."""
     records: int = 0
     other_kinds: Counter[int] = field(default_factory=Counter)
     """How many records there are of each kind that this release does not know."""
     applied_index: int | None = None
-    """The index as of which the engine has the group's state; None: unknown."""
+    """The last index that the engine has applied; None if unknown."""
     stay: Stay | None = None
-    """The last one that the log names; None: the node was in the group from its beginning."""
+    """The last member epoch (`stay`) in the log; None if the node is a founder of the group."""
 
     def begin_stay(self, stay: Stay) -> None:
-        """`stay` begins or ends here, unless its record is repeated: what came before is void."""
+        """Discards the group's earlier records when a member epoch begins or ends. A repeated
+        record changes nothing.
+        """
         if stay != self.stay:
             self.stay, self.log, self.hard_state = stay, LogStore(0), HardState()
 
@@ -68,19 +70,20 @@ class GroupSurvey:
 
     @property
     def indexes(self) -> tuple[int, int] | tuple[None, None]:
-        """The first and the last entry in the log; None: it has none."""
+        """The first and the last index in the log; both None if it is empty."""
         first, last = self.log.first_index(), self.log.last_index()
         return (first, last) if first <= last else (None, None)
 
 
 class StoppedNode:
-    """A data directory that no process uses. It takes as much memory as the start of a node: 32
-    bytes for each record of the commit log."""
+    """A read-only view of an unused data directory. It needs as much memory as a starting node: 32
+    bytes for each record of the commit log.
+    """
 
     log_format: Final = FORMAT_VERSION
 
     def __init__(self, path: str) -> None:
-        """Raises ConfigurationError when it is in use, no data directory or of a newer format."""
+        """Raises ConfigurationError if `path` is in use, not a data directory, or too new."""
         self._files = ReadOnlyFileSystem()
         self._log_folder = posixpath.join(path, LOG_FOLDER)
         self._surveyor = LogSurveyor(self._files, self._log_folder)
@@ -96,7 +99,7 @@ class StoppedNode:
         except (FileNotFoundError, NotADirectoryError):
             names = []
         if IDENTITY_NAME not in names and LOG_FOLDER not in names:
-            # `kvstore local` keeps it beside the node's log.
+            # `kvstore local` keeps the data directory in data/, next to the node's log.
             meant = posixpath.join(path, "data") if "data" in names else "the node's --data-dir"
             raise ConfigurationError(f"{path} is no data directory of a node: name {meant}")
         self.check_unused()
@@ -107,8 +110,8 @@ class StoppedNode:
             self.notes.append(f"marked as damaged, and not used any more: {damage.reason}")
 
     def check_unused(self) -> None:
-        """Raises ConfigurationError when a node uses the directory: what was read may then be of
-        two different moments."""
+        """Raises ConfigurationError if a node uses the directory, since reads may be
+        inconsistent."""
         if self._files.is_locked(posixpath.join(self.path, LOCK_NAME)):
             raise ConfigurationError(
                 f"a node runs on {self.path} (process {lock_holder(self._files, self.path)}):"
@@ -134,11 +137,11 @@ class StoppedNode:
 
     @property
     def is_damaged(self) -> bool:
-        """True: a node does not use these data, but copies them anew from the others."""
+        """Whether the data are damaged, so that a node would replace them from its peers."""
         return any(finding.is_damage for finding in self.findings)
 
     def entries(self, log: LogStore) -> Iterator[Entry]:
-        """The entries of a group's log, in order."""
+        """Yields the entries of a group's log, in order."""
         log.reader = self._surveyor
         index = log.first_index()
         while index <= log.last_index():
@@ -147,7 +150,7 @@ class StoppedNode:
             index = Index(some[-1].index + 1)
 
     def close(self) -> None:
-        """Lets go of all files."""
+        """Closes all files."""
         self._surveyor.close()
 
     def _find(self, path: str, problem: str, byte: int = 0) -> None:
@@ -174,7 +177,7 @@ class StoppedNode:
             if record.kind == RecordKind.STAY:
                 group.begin_stay(decode_stay(record.payload))
             elif not record.payload:
-                pass  # of a stay that is over
+                pass  # belongs to a member epoch that has ended
             elif record.kind == RecordKind.ENTRIES:
                 self._take_entries(group, record.payload, position)
             elif record.kind == RecordKind.HARD_STATE:
@@ -187,7 +190,7 @@ class StoppedNode:
             self._find_at(position, f"a record that is none: {problem}")
 
     def _take_entries(self, group: GroupSurvey, payload: bytes, position: Position) -> None:
-        """Adds a record of entries to the log of `group`; after a gap, the log begins anew."""
+        """Adds a record of entries to the log of `group`. After a gap, the log restarts there."""
         try:
             group.log.recover(payload, position)
         except CorruptionError as problem:
@@ -219,7 +222,7 @@ class StoppedNode:
             return  # the next start deletes what is there
         last = group.log.last_index()
         applied = group.applied_index = load_position(engine, group.group).applied_index
-        # Where the log is damaged, that has been said.
+        # A damaged log has already been reported.
         if applied > last and not any(each.is_damage for each in self.log.findings):
             ahead = f"group {group.name} has applied {applied} entries"
             self._find(folder, f"{ahead}, but its log ends at {last}")

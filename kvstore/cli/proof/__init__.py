@@ -1,1 +1,1 @@
-"""Commands that benchmark, simulate, break and judge clusters."""
+"""The commands `bench`, `simulate`, `chaos` and `verify`: front ends to `kvstore.proof`."""

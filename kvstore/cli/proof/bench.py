@@ -1,4 +1,4 @@
-"""bench: a load on the cluster, and what came of it. The engine is `kvstore.proof.bench`."""
+"""`kvstore bench`: runs a workload of `kvstore.proof.bench`, and reports the results."""
 
 from __future__ import annotations
 
@@ -116,7 +116,9 @@ def _add_load(
     callers: int = 256,
     processes: int = 1,
 ) -> None:
-    """The options of all workloads. `workload` gets the module of workloads and what was typed."""
+    """Adds the options of all workloads. `workload` picks one, given the module of workloads and
+    the parsed arguments.
+    """
     add = parser.add_argument
     text = "Operations that each process has under way at once."
     add("--callers", metavar="N", type=whole(1, 65_536), default=callers, help=text)
@@ -182,7 +184,7 @@ async def _load(options: Options, client: AsyncClient, plan: LoadPlan) -> Outcom
     from kvstore.proof.bench.load import Load, put_all  # noqa: PLC0415
     from kvstore.proof.bench.processes import run_processes  # noqa: PLC0415
 
-    await client.cluster_map()  # nobody there is an error, not a measurement
+    await client.cluster_map()  # fail early if the cluster is unreachable
     if plan.workload.reads:
         say(f"putting {plan.keys} keys first")
         await put_all(client, plan)
@@ -213,7 +215,7 @@ async def _load(options: Options, client: AsyncClient, plan: LoadPlan) -> Outcom
             looking.cancel()
 
 
-# --- what came of it
+# --- the report
 
 
 def _callers(plan: LoadPlan) -> str:
@@ -269,6 +271,6 @@ def _report(output: Output | None, plan: LoadPlan, outcome: Outcome) -> None:
 
 
 def size(least: int = 0, most: int = 1 << 63) -> Callable[[str], int]:
-    """A number of bytes, from 4096, 64KiB, 64MiB or 1GiB."""
+    """Returns a converter of sizes such as 4096, 64KiB, 64MiB or 1GiB to bytes."""
     span = f"from {least} to {most}, such as 4096, 64KiB or 1GiB"
     return within(least, most, parse_size, f"a number of bytes {span}")

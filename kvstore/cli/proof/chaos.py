@@ -1,4 +1,4 @@
-"""chaos: a load and faults on a real cluster, everything recorded, and a verdict."""
+"""`kvstore chaos`: injects faults into a real cluster under load, and checks the history."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ _WEEK_S: Final = 7 * 86_400.0
 def add_chaos(parser: Parser) -> None:
     """Break a real cluster while clients use it, and judge whether it kept its promises.
 
-    The command starts a cluster of its own, puts a load on it, and makes one fault after the other.
+    The command starts a cluster of its own, puts a load on it, and injects one fault after another.
     Then it heals the cluster, reads everything back, judges what clients saw, and writes a report.
     Ctrl-C does the same early; a second Ctrl-C ends the command at once.
 
-    With --endpoints it uses a running cluster instead. It makes no faults there unless you add
-    --i-own-this-cluster. KVSTORE_ENDPOINTS does not count here.
+    With --endpoints it uses a running cluster instead. It injects no faults there unless you add
+    --i-own-this-cluster. KVSTORE_ENDPOINTS is ignored here.
 
     docs/chaos.md lists the faults and the workloads.
 

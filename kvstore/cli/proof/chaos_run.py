@@ -1,4 +1,4 @@
-"""A run of `kvstore chaos`: from what was typed to the exit code."""
+"""Runs `kvstore chaos`, from the parsed arguments to the exit code."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ _ERRORS_SHOWN: Final = 6
 
 
 def run_chaos(typed: Namespace, options: Options) -> int:
-    """Runs, judges and tells; the exit code. Raises ConfigurationError and OSError."""
+    """Runs, judges and reports, and returns the exit code. Raises ConfigurationError or OSError."""
     names = tuple(WORKLOADS) if typed.workload is None else workloads_named(typed.workload)
     chosen = None if typed.faults is None else kinds_named(typed.faults)
     target = choose_target(typed, options)
@@ -73,7 +73,7 @@ def run_chaos(typed: Namespace, options: Options) -> int:
 
 
 def choose_target(typed: Namespace, options: Options) -> Target:
-    """The cluster that is asked for; raises ConfigurationError if options do not fit together."""
+    """Returns the cluster to test. Raises ConfigurationError if the options conflict."""
     if typed.endpoints is not None and typed.compose is not None:
         raise ConfigurationError("--compose starts a cluster and --endpoints names one: give one")
     if typed.endpoints is None and (typed.data_dir is not None or typed.i_own_this_cluster):
@@ -112,8 +112,9 @@ def choose_target(typed: Namespace, options: Options) -> Target:
 def repeating_command(
     typed: Namespace, workloads: Sequence[str], kinds: Sequence[type[Fault]]
 ) -> list[str]:
-    """The command line that does the same again, into another folder. It names all `kinds`, since
-    the machine decides which faults are possible."""
+    """Returns the command line that repeats the run, into another folder. It names all `kinds`,
+    since the possible faults depend on the machine.
+    """
     words = ["kvstore", "chaos", "--faults", ",".join(kind.name for kind in kinds) or "none"]
     words += ["--workload", ",".join(workloads)]
     names = ["seed", "duration", "clients", "rate"]
@@ -146,7 +147,7 @@ def _run(plan: Plan, target: Target) -> Summary:
 
 @contextmanager
 def _ended_by_signals(run: Run) -> Iterator[None]:
-    """The first Ctrl-C, SIGTERM or SIGHUP ends the run early; the second the program, at once."""
+    """The first Ctrl-C, SIGTERM or SIGHUP ends the run early; a second one exits at once."""
     loop = asyncio.get_running_loop()
 
     def on_signal() -> None:
@@ -169,7 +170,7 @@ def _ended_by_signals(run: Run) -> Iterator[None]:
 
 
 def _report_folder(typed: Namespace) -> Path:
-    """A new or empty folder."""
+    """Returns a new or empty folder for the report."""
     folder: Path | None = typed.report
     if folder is None:
         return fresh_folder(Path.cwd(), typed.seed)
@@ -180,16 +181,16 @@ def _report_folder(typed: Namespace) -> Path:
 
 
 def _prefix(target: Target, seed: int) -> bytes:
-    """The beginning of all keys. Only a shared cluster needs one, to tell them from others."""
+    """Returns the prefix of the run's keys. Only a shared cluster needs one, to keep them apart."""
     return b"chaos/%d-%s/" % (seed, os.urandom(4).hex().encode()) if target.is_shared else b""
 
 
-# --- what people see
+# --- output
 
 
 @asynccontextmanager
 async def watching(run: Run) -> AsyncIterator[None]:
-    """Tells on standard error how far `run` is, as long as the block lasts."""
+    """Reports the progress of `run` on standard error while the block runs."""
     task = asyncio.create_task(_tell(run))
     try:
         yield
@@ -201,7 +202,7 @@ async def watching(run: Run) -> AsyncIterator[None]:
 
 
 async def _tell(run: Run) -> None:
-    """A line for each phase and fault, and every few seconds."""
+    """Prints a line for each phase and fault, and every few seconds in between."""
     said, at_s = "", 0.0
     while True:
         await asyncio.sleep(_LOOK_EVERY_S)
@@ -219,7 +220,7 @@ async def _tell(run: Run) -> None:
 def _print_summary(
     plan: Plan, summary: Summary, judgement: Judgement, output: Output | None
 ) -> None:
-    """Prints what came of the run."""
+    """Prints the results of the run."""
     if output is Output.JSON:
         write_json(_figures(plan, summary, judgement))
         return

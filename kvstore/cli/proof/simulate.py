@@ -1,4 +1,4 @@
-"""simulate: whole clusters in virtual time, with faults, from seeds."""
+"""`kvstore simulate`: runs whole clusters in virtual time, with faults determined by seeds."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def _simulate(options: Options, typed: Namespace) -> int:
             raise ConfigurationError("--trace is for one seed: name it with --seed")
         totals.add(campaign.run_traced(tasks[0], typed.trace))
     else:
-        # A request to end is an end with a result, whoever it comes from.
+        # Treat SIGTERM like Ctrl-C: stop early, but still report.
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         try:
             with progress(count, lines="simulating", unit="seeds") as advance:

@@ -1,4 +1,4 @@
-"""verify: the judge of histories, by itself, and its verdict for people."""
+"""`kvstore verify`: checks a recorded history, and prints the verdict."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 JUDGE_S_MAX: Final = 600.0
 _SHOWN_MAX: Final = 5
-"""Findings, and undecided keys."""
+"""The most findings, and the most undecided keys, that are printed."""
 _OPERATIONS_SHOWN: Final = 40
 _COLUMNS: Final = ("promise", "verdict", "objects", "operations", "violations", "undecided")
 
@@ -39,7 +39,7 @@ def add_verify(parser: Parser) -> None:
     The command checks that registers are linearizable, that each increment counts once, that no
     element of a list or set is lost, that the accounts of a bank add up, that scans are complete,
     and that no session goes back in time. If a promise is broken, it prints the few operations that
-    show it. Of a chaos run it also writes the report anew. The format is in docs/format-history.md.
+    show it. For a chaos run it also rewrites the report. The format is in docs/format-history.md.
 
     exit codes:
       0  fine                       2  HISTORY cannot be read or judged
@@ -98,7 +98,7 @@ def _verify(options: Options, typed: Namespace) -> int:
 
 
 def exit_code_of_verdict(judgement: Judgement) -> ExitCode:
-    """0 for a history in which all promises are kept, 1 for a broken one, 7 if that is open."""
+    """Returns 0 if the history keeps all promises, 1 if it breaks one, and 7 if undecided."""
     codes = {"fine": ExitCode.DONE, "violation": ExitCode.NO, "undecided": ExitCode.UNDECIDED}
     return codes[judgement.verdict.value]
 
@@ -142,9 +142,9 @@ def _judge(history: History, timeout_s: float, bank_total: int | None) -> tuple[
 
 
 def judge_run(directory: Path, timeout_s: float, bank_total: int | None) -> tuple[Judgement, bool]:
-    """Judges the run in `directory` and writes its report; also says whether Ctrl-C cut it short.
+    """Judges the run in `directory`, and writes its report.
 
-    Raises ConfigurationError and OSError.
+    Returns the judgement, and whether Ctrl-C cut it short. Raises ConfigurationError or OSError.
     """
     from kvstore.proof.report.report import REPORT_NAME, write_report  # noqa: PLC0415
 
@@ -156,8 +156,10 @@ def judge_run(directory: Path, timeout_s: float, bank_total: int | None) -> tupl
 
 @contextmanager
 def _limits(timeout_s: float) -> Iterator[tuple[Limits, list[int]]]:
-    """Limits that end the judging once the time is over or somebody presses Ctrl-C, which is then
-    in the list. The first Ctrl-C asks for what was found so far, the second ends everything."""
+    """Yields limits that stop the judge on timeout or Ctrl-C, and a list that records the signal.
+
+    The first Ctrl-C keeps the findings so far; the second aborts.
+    """
     from kvstore.proof.judge.registers.decide import Limits  # noqa: PLC0415 - not for --help
 
     until_s = time.monotonic() + timeout_s
@@ -179,7 +181,7 @@ def _limits(timeout_s: float) -> Iterator[tuple[Limits, list[int]]]:
 
 
 def print_judgement(judgement: Judgement, output: Output | None) -> None:
-    """For people: the verdict, each promise, and what shows that one is broken."""
+    """Prints the verdict, the result of each promise, and the evidence for violations."""
     draws_tables = output is Output.TABLE or sys.stdout.isatty()
     write_line(f"{judgement.verdict.value}: {judgement.operations} operations")
     rows = [
@@ -221,7 +223,7 @@ def _print_finding(finding: Finding, draws_tables: bool) -> None:
 
 
 def _draw(judgement: Judgement, svg: Path | None) -> None:
-    """Writes the drawing, or says how to get it."""
+    """Writes a timeline of the counterexample to `svg`, or says how to get one."""
     shown = judgement.counterexample
     if shown is None:
         if svg is not None:

@@ -1,1 +1,1 @@
-"""`kvstore top`, the live view for terminals."""
+"""`kvstore top`, the live view for terminals. Begin with `top.py`."""

@@ -1,6 +1,6 @@
-"""A terminal that one command has to itself: it draws the whole of it, and reads single keys.
+"""Full-screen control of a terminal: draws lines, and reads single keys.
 
-Afterwards the terminal is as it was. That holds for Ctrl-Z, too, until `fg`.
+The terminal is restored on exit, and after Ctrl-Z until `fg`.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from kvstore.cli.top.top_picture import Line, Style
 
 CTRL_C: Final = "\x03"
 _COLUMNS, _LINES = 80, 24
-"""Some terminals do not know their size."""
-# The alternate screen, no cursor, and no second line for what does not fit on one.
+"""The size to assume if a terminal does not report one."""
+# Switch to the alternate screen, hide the cursor, and turn off line wrapping.
 _ENTER: Final = b"\x1b[?1049h\x1b[?25l\x1b[?7l"
 _LEAVE: Final = b"\x1b[?7h\x1b[?25h\x1b[?1049l"
-# Terminals that know these two show all that stands between them at once.
+# Synchronized output: terminals that support it show everything in between at once.
 _BEGIN, _END = b"\x1b[?2026h", b"\x1b[?2026l"
 _CLEAR: Final = b"\x1b[2J"
 _LOCAL_MODES, _CONTROL_CHARACTERS = 3, 6
-"""Places in what termios gives."""
+"""Indexes into the result of `termios.tcgetattr`."""
 _COLOURS: Final = {Style.GOOD: b"\x1b[32m", Style.BAD: b"\x1b[31m"}
 _LOOKS: Final = {
     Style.PLAIN: b"",
@@ -37,15 +37,16 @@ _LOOKS: Final = {
 
 
 class Screen:
-    """Use it with `with`, on an event loop. The functions that it is given run there."""
+    """A context manager that takes over the terminal. Its callbacks run on the event loop."""
 
     def __init__(self, typed: Callable[[str], None], redraw: Callable[[], None]) -> None:
-        """`typed` hears of each key. Ctrl-C is one, and SIGTERM counts as it. `redraw` draws when
-        the terminal has another size."""
+        """`typed` receives each key, including Ctrl-C, as which SIGTERM is delivered too. `redraw`
+        is called when the terminal is resized or the process resumes.
+        """
         self._typed = typed
         self._redraw = redraw
         self._shown: list[bytes] = []
-        """The lines as they stand on the terminal."""
+        """The lines currently on the terminal."""
         self._keyboard = -1
         self._modes: list[Any] = []
         # See no-color.org.
@@ -73,7 +74,7 @@ class Screen:
         os.close(self._keyboard)
 
     def size(self) -> tuple[int, int]:
-        """Columns and lines of the terminal."""
+        """Returns the terminal's columns and lines."""
         columns, lines = os.get_terminal_size(self._keyboard)
         return columns or _COLUMNS, lines or _LINES
 
@@ -108,14 +109,14 @@ class Screen:
             keys = ""
         if not keys:
             asyncio.get_running_loop().remove_reader(self._keyboard)
-        if not keys.startswith("\x1b"):  # an arrow, or the like
+        if not keys.startswith("\x1b"):  # ignore escape sequences, such as arrow keys
             for key in keys:
                 self._typed(key)
 
     def _take_keys(self) -> None:
         modes = termios.tcgetattr(self._keyboard)
         modes[_LOCAL_MODES] &= ~(termios.ICANON | termios.ECHO)
-        # Ctrl-C is a key like others: as a signal, it would also end the script around the command.
+        # Read Ctrl-C as a key: as a signal, it would also kill the calling script.
         modes[_CONTROL_CHARACTERS][termios.VINTR] = modes[_CONTROL_CHARACTERS][termios.VQUIT] = 0
         termios.tcsetattr(self._keyboard, termios.TCSADRAIN, modes)
 
@@ -128,7 +129,7 @@ class Screen:
         self._redraw()
 
     def _pause(self) -> None:
-        """Ctrl-Z: the shell gets its terminal back, and this process stops until `fg`."""
+        """Handles Ctrl-Z: restores the terminal, and stops the process until `fg`."""
         loop = asyncio.get_running_loop()
         self._leave()
         loop.remove_signal_handler(signal.SIGTSTP)
@@ -138,7 +139,7 @@ class Screen:
         self._go_on()
 
     def _go_on(self) -> None:
-        """Also after SIGSTOP, which comes without a warning."""
+        """Retakes the terminal on resuming, also after SIGSTOP, which cannot be caught."""
         self._take_keys()
         self._redraw_all()
 
@@ -149,10 +150,12 @@ def _send(data: bytes) -> None:
 
 
 def _open_terminal() -> int:
-    """Opens the terminal that is standard output, so that keys come from there, whatever standard
-    input is. An event loop makes it non-blocking, which must not happen to a shell's descriptor."""
+    """Opens the terminal behind standard output, to read keys whatever standard input is.
+
+    It needs its own descriptor: the event loop makes it non-blocking, which would harm the shell's.
+    """
     try:
         name = os.ttyname(sys.stdout.fileno())
-    except OSError:  # it lies outside of this container
+    except OSError:  # the device is outside this container
         name = "/dev/tty"
     return os.open(name, os.O_RDWR | os.O_NOCTTY)

@@ -1,4 +1,4 @@
-"""top: what a cluster does, again and again."""
+"""`kvstore top`: shows a cluster's activity at intervals."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from kvstore.spelling.values import parse_duration
 def add_top(parser: Parser) -> None:
     """Watch what the cluster does: its nodes, busiest partitions and hot keys.
 
-    On a terminal, the view renews itself until you type q. The keys r, w and b list the keys that
-    are hot by reads, writes or bytes. In a pipe or a file, the command prints what it sees after
-    each interval.
+    On a terminal, the view refreshes until you type q. The keys r, w and b list the keys that are
+    hot by reads, writes or bytes. In a pipe or a file, the command prints what it sees after each
+    interval.
 
-      p99 ms  99 of 100 reads or writes took at most so long on the node
+      p99 ms  99 of 100 reads or writes took at most this long on the node
       cpu     100% is a whole core; a node uses little more than one
       free    space on the node's disk
       lag     log entries that the node, or a replica of the partition, still lacks
       leads   partitions that the node leads
 
-    Figures of nodes are those of the interval before, and those of partitions and keys of the last
-    minute or two.
+    Figures for nodes cover the last interval; those for partitions and keys cover the last minute
+    or two.
 
     examples:
       kvstore top
@@ -61,5 +61,5 @@ def _top(options: Options, typed: Namespace) -> int:
 
 
 def _has_terminal() -> bool:
-    """Whether standard output can be drawn on. Windows has no termios."""
+    """Returns whether standard output supports full-screen drawing. Windows has no termios."""
     return os.name == "posix" and sys.stdout.isatty() and os.environ.get("TERM") != "dumb"

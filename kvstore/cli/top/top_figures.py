@@ -1,4 +1,4 @@
-"""The figures that `kvstore top` shows of one look at a cluster, in their order there. Pure."""
+"""Computes the figures that `kvstore top` shows for one poll (`Look`) of a cluster. Pure."""
 
 from __future__ import annotations
 
@@ -17,39 +17,39 @@ from kvstore.dashboard.verdict import Verdict, verdict_on
 
 @dataclass(frozen=True, slots=True)
 class NodeFigures:
-    """One node. None: not known."""
+    """The figures of one node. None means unknown."""
 
     node: str
     address: str
     state: str
-    """up, joining or draining; down, full or unfit to lead."""
+    """One of up, joining, draining, down, full, or unfit (to lead)."""
     leads: int
-    """Partitions."""
+    """The number of partitions that the node leads."""
     lag: int
-    """The most log entries that it lacks in any partition."""
+    """The node's largest lag in any partition, in log entries."""
     free_bytes: int | None
-    """On its disk."""
+    """The free space on the node's disk."""
     reads_per_s: float | None = None
-    """This and the rest tell what it did since the look before."""
+    """This and the following rates cover the time since the previous poll."""
     read_p99_ms: float | None = None
     writes_per_s: float | None = None
     write_p99_ms: float | None = None
     scans_per_s: float | None = None
     log_write_p99_ms: float | None = None
     cpu: float | None = None
-    """Processor time per second: 1 is a whole core."""
+    """CPU time per second: 1 is a whole core."""
     memory_bytes: int | None = None
     connections: int | None = None
 
     @property
     def is_well(self) -> bool:
-        """Whether nothing has to be done about it."""
+        """Whether the node needs no attention."""
         return self.state not in {"down", "full", "unfit"}
 
 
 @dataclass(frozen=True, slots=True)
 class PartitionFigures:
-    """One partition. Rates are those of the last minute or two."""
+    """The figures of one partition. Rates cover the last minute or two."""
 
     partition: int
     leader: str | None
@@ -57,27 +57,27 @@ class PartitionFigures:
     writes_per_s: float
     bytes_per_s: float
     lag: int
-    """The most log entries that one of its replicas lacks."""
+    """The largest lag of any replica, in log entries."""
 
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """The whole cluster. With a `problem`, no node answers, and little else is known."""
+    """The result of one poll. With a `problem`, no node responded, and little else is known."""
 
     at_s: float
     problem: str | None
     is_healthy: bool
-    """Every node answers, and every partition has a leader."""
+    """Whether every node responds, and every partition has a leader."""
     verdict: Verdict
     reads: Pace | None
-    """This and the next three tell what the nodes did since the look before. None: not known."""
+    """This and the next three fields cover the time since the previous poll; None if unknown."""
     writes: Pace | None
     scans: Pace | None
     refused_per_s: float | None
     nodes: Sequence[NodeFigures]
-    """By name."""
+    """Sorted by name."""
     partitions: Sequence[PartitionFigures]
-    """Those without a leader, then the busiest."""
+    """Leaderless partitions first, then the busiest."""
     hot_by: HotBy
     hot_keys: Sequence[HotKey]
     hot_keys_problem: str | None
@@ -85,7 +85,7 @@ class Look:
 
 
 def look_of(view: View, status: ClusterStatus, moment: Moment | None, hot_by: HotBy) -> Look:
-    """Puts together what one look found. `moment` is what the nodes did since the look before."""
+    """Combines the results of one poll. `moment` is the activity since the previous poll."""
     verdict = verdict_on(status, view.problem, is_refused=view.is_refused)
     if view.problem:
         status = _unanswered(status, view.problem)
@@ -125,7 +125,7 @@ def look_of(view: View, status: ClusterStatus, moment: Moment | None, hot_by: Ho
 
 
 def _unanswered(status: ClusterStatus, problem: str) -> ClusterStatus:
-    """The part of a status that still holds when no node answers any more."""
+    """Returns the part of a status that still holds once no node responds."""
     nodes = (
         NodeStatus(node.node_id, node.replica, node.address, node.problem or problem)
         for node in status.nodes

@@ -1,4 +1,4 @@
-"""The live view of `kvstore top`: looks, draws, and does what is typed."""
+"""The live view of `kvstore top`: polls, draws, and handles keys."""
 
 from __future__ import annotations
 
@@ -15,32 +15,32 @@ from kvstore.client.admin.hot_keys import HotBy
 
 _HOT_BY: Final[dict[str, HotBy]] = {"r": "reads", "w": "writes", "b": "bytes"}
 _QUIT: Final = frozenset("qQ\x03\x04\x1c")
-"""Ctrl-C, Ctrl-D and Ctrl-\\, too."""
+"""The keys that quit: q, Ctrl-C, Ctrl-D and Ctrl-\\."""
 _FIRST_INTERVAL_S: Final = 0.5
-"""Rates need two looks, and the first ones should not be long in coming."""
+"""Rates need two polls, so the second comes early."""
 
 
 async def show_live(client: AsyncClient, hot_by: HotBy, interval_s: float) -> None:
-    """Shows what the cluster does until somebody quits."""
+    """Shows the live view until the user quits."""
     looks = Looks(client, hot_by)
     await LiveView(looks, await looks.first(), hot_by).run(interval_s)
 
 
 class LiveView:
-    """What stands on the terminal, and what was typed."""
+    """The state of the live view: the latest poll and the user's choices."""
 
     def __init__(self, looks: Looks, first: Look, hot_by: HotBy) -> None:
         self._looks = looks
         self._look = first
         self._hot_by = hot_by
-        """By what the next look asks for hot keys."""
+        """The measure by which the next poll ranks hot keys."""
         self._is_wanted = asyncio.Event()
-        """The next look should come at once."""
+        """Set to poll at once."""
         self._task: asyncio.Task[None] | None = None
-        """Looks. To quit is to cancel it, for a look may take seconds."""
+        """The polling task. Quitting cancels it, since a poll may take seconds."""
 
     async def run(self, interval_s: float) -> None:
-        """Returns when somebody has quit."""
+        """Polls and draws until the user quits."""
         with Screen(self._do, self._draw) as self._screen:
             self._task = asyncio.create_task(self._keep_looking(interval_s))
             with suppress(asyncio.CancelledError):
@@ -57,7 +57,7 @@ class LiveView:
             wait_s = interval_s
 
     def _do(self, key: str) -> None:
-        """Does what was typed."""
+        """Handles one key press."""
         if key in _QUIT and self._task is not None:
             self._task.cancel()
         elif key in _HOT_BY:

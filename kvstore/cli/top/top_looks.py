@@ -1,4 +1,4 @@
-"""Looks at a cluster again and again for `kvstore top`, and prints what it sees."""
+"""Polls a cluster for `kvstore top`, and prints the results when there is no live view."""
 
 from __future__ import annotations
 
@@ -20,24 +20,24 @@ from kvstore.dashboard.observer import Observer
 from kvstore.errors import PermissionDenied, Unavailable
 
 _PRINTED_COLUMNS: Final = 200
-"""A file has no width."""
+"""The width to use for a file or a pipe."""
 _PRINTED_ROWS: Final = 20
 
 
 class Looks:
-    """Looks at a cluster through one client."""
+    """Polls a cluster through one client."""
 
     def __init__(self, client: AsyncClient, hot_by: HotBy) -> None:
         self._client = client
         self._observer = Observer(client, hot_by=hot_by, hot_limit=LIMIT_MAX)
 
     async def first(self) -> Look:
-        """Raises what a command raises that cannot reach its cluster."""
+        """Returns the first poll. Raises the client's error if the cluster is unreachable."""
         await self._client.cluster_map()
         return await self.next(self._observer.hot_by)
 
     async def next(self, hot_by: HotBy) -> Look:
-        """Never fails for want of an answer: what it returns says so."""
+        """Returns the next poll. After a first success, failures are reported in its `problem`."""
         observer = self._observer
         observer.hot_by = hot_by
         before = observer.moments[-1] if observer.moments else None
@@ -51,7 +51,7 @@ class Looks:
 async def print_looks(
     client: AsyncClient, hot_by: HotBy, interval_s: float, *, is_once: bool, is_json: bool
 ) -> None:
-    """Prints what happened in each interval, or in one."""
+    """Prints the activity of each interval, or of only one with `is_once`."""
     looks = Looks(client, hot_by)
     await looks.first()
     columns = os.get_terminal_size(1).columns if sys.stdout.isatty() else 0
@@ -67,7 +67,7 @@ async def print_looks(
 
 
 def _text(look: Look, columns: int) -> bytes:
-    """The picture of the terminal, as high as it needs to be."""
+    """Renders a poll as plain text, tall enough for all nodes."""
     lines = picture(look, columns, LINES_BESIDE_ROWS + 2 * len(look.nodes) + _PRINTED_ROWS)
     text = "\n".join(line.text.rstrip() for line in lines)
     return f"{text.rstrip()}\n".encode()

@@ -1,4 +1,4 @@
-"""The picture that `kvstore top` draws: lines of text that fit a terminal. Pure."""
+"""Lays out the screen of `kvstore top` as lines of text that fit a terminal. Pure."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from kvstore.dashboard.moments import Pace
 from kvstore.dashboard.verdict import Mood
 
 LINES_BESIDE_ROWS: Final = 9
-"""State, rates, a note and security, the titles of three tables, and two empty lines."""
+"""The fixed lines: state, rates, a note, security, three table headers, and two empty lines."""
 _GAP: Final = 1
 _ROWS_MIN: Final = 3
-"""So many rows has each table on the smallest of terminals."""
+"""The rows that each table gets on the smallest terminal."""
 _UNITS: Final = ("", "K", "M", "G", "T", "P")
 
 
 @unique
 class Style(Enum):
-    """How a line looks. The text says the same without it."""
+    """The style of a line. The text carries the same information without it."""
 
     PLAIN = "plain"
     GOOD = "good"
@@ -45,20 +45,20 @@ class Line(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A column of a table. Figures stand at its right end."""
+    """A column of a table. Numbers are right-aligned."""
 
     title: str
     cell: Callable[[Any], str]
     is_text: bool = False
-    """Text stands at the left, and the column is as wide as its longest text, if there is room."""
+    """Text is left-aligned, and widens the column to its longest cell if there is space."""
     from_width: int = 0
-    """Narrower pictures do without it."""
+    """The column is omitted on screens narrower than this."""
     width: int = 0
-    """As wide as the title, unless it says more."""
+    """The minimum width, if greater than that of the title."""
 
 
 def picture(look: Look, width: int, height: int, keys: str = "") -> list[Line]:
-    """Draws a look into `height` lines. `keys` is what can be typed, for the last line."""
+    """Lays out one poll in `height` lines. `keys` is the help on keys for the last line."""
     foot = [Line(keys, Style.QUIET)] if keys else []
     rows = max(height - len(foot) - LINES_BESIDE_ROWS, 3 * _ROWS_MIN)
     node_rows = min(len(look.nodes), max(rows // 2, _ROWS_MIN))
@@ -77,7 +77,7 @@ def picture(look: Look, width: int, height: int, keys: str = "") -> list[Line]:
 
 
 def fitted(text: str, width: int) -> str:
-    """`text` on exactly `width` columns, of which a wide character takes two."""
+    """Pads or truncates `text` to exactly `width` columns. A wide character takes two."""
     shown = visible(text[: width + 1])
     if cell_len(shown) > width > 0:
         return set_cell_size(shown, width - 1) + "…"
@@ -85,7 +85,7 @@ def fitted(text: str, width: int) -> str:
 
 
 def visible(text: str) -> str:
-    """Escapes what is not for looking at, so that nothing in `text` controls the terminal."""
+    """Escapes unprintable characters, so that nothing in `text` controls the terminal."""
     return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
 
 
@@ -110,7 +110,7 @@ def _pace(pace: Pace | None) -> str:
 
 
 def _nodes(nodes: Sequence[NodeFigures], rows: int, width: int) -> Iterator[Line]:
-    """All nodes, or those in trouble first, and how many more there are."""
+    """Yields the node table. If not all nodes fit, unhealthy ones come first."""
     if len(nodes) <= rows:
         yield from _table(_NODES, nodes, width, lambda node: node.is_well)
         return
@@ -161,7 +161,7 @@ def _row(columns: Sequence[Column], cells: Sequence[str], widths: Sequence[int])
 
 
 def _count(number: float | None) -> str:
-    """A rate or a count on at most six columns."""
+    """Formats a rate or a count in at most six columns."""
     if number is None:
         return "-"
     if 0 < number < 9.95 and number % 1:
@@ -176,7 +176,7 @@ def _ms(duration_ms: float | None) -> str:
 
 
 def _size(size: float | None) -> str:
-    """Bytes, in units of 1,024."""
+    """Formats bytes in units of 1,024."""
     return "-" if size is None else _scaled(size, 1024)
 
 

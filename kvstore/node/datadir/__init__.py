@@ -1,1 +1,1 @@
-"""The data directory of a node: its layout, identity and damage marks."""
+"""A node's data directory: layout, identity and damage marks. Begin with `data_directory.py`."""

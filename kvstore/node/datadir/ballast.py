@@ -1,7 +1,7 @@
-"""Room that a start gives up: a file that holds nothing.
+"""The ballast: a file that reserves disk space for the next start.
 
-On a disk without any room the engine cannot be opened, since it writes a little first. So there is
-a file whose space is reserved while there is room, and which is removed before anything is opened.
+The engine writes a little when it opens, so it cannot open on a full disk. The ballast is allocated
+while there is space, and removed before anything is opened.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _LEAST_BYTES: Final = 64 << 10
 
 
 class Ballast:
-    """See the module. `bytes_max`: how much is kept; below some 64 KiB, nothing is."""
+    """A file that reserves up to `bytes_max` of disk space, or nothing if that is below 64 KiB."""
 
     def __init__(self, files: FileSystem, folder: str, bytes_max: int) -> None:
         self._files = files
@@ -27,18 +27,19 @@ class Ballast:
 
     @property
     def is_whole(self) -> bool:
-        """Whether all is there that is to be kept."""
+        """Whether the full amount is reserved."""
         return self._bytes_max < _LEAST_BYTES or self._bytes == self._bytes_max
 
     def give_up(self) -> None:
-        """Gives its room to whatever comes next. Raises OSError."""
+        """Removes the file to free its space. Raises OSError."""
         if self._files.exists(self._path):
             self._files.remove(self._path)
         self._bytes = 0
 
     def restore(self) -> None:
-        """Keeps as much as there is room for, in halves: the rest is left to others. Raises
-        OSError, but not for want of room."""
+        """Reserves the space, halving the amount until it fits. Raises OSError, but not on a full
+        disk.
+        """
         if self.is_whole:
             return
         self.give_up()

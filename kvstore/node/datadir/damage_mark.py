@@ -1,7 +1,7 @@
-"""The mark on data that must not be used: why, and the life that will take the place of theirs.
+"""The DAMAGED file: why a node's data must not be used, and which incarnation will replace them.
 
-It stands beside the data from the moment that damage is found until a new life has begun, however
-often the node is started meanwhile (docs/format-data-directory.md).
+The file exists from the moment damage is found until the new incarnation has begun, across any
+number of restarts (docs/format-data-directory.md).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from kvstore.system.environment import FileSystem
 
 DAMAGED_NAME: Final = "DAMAGED"
 _FORMAT: Final = 2
-"""Of the data directory that was the first to have such a mark."""
+"""The format of the data directory that introduced this file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,14 +25,13 @@ class Damage:
 
     reason: str
     next_life: int
-    """The token of the life that will take the place of this one."""
+    """The id of the incarnation (`life`) that will replace the damaged one."""
 
 
 def read_damage(files: FileSystem, path: str) -> Damage | None:
-    """Why the data at `path` must not be used; None where nothing says so. Changes nothing.
+    """Returns the damage mark of the directory at `path`, or None if it has none. Changes nothing.
 
-    Raises ConfigurationError where what says so is damaged itself: what follows from it must not
-    be guessed.
+    Raises ConfigurationError if the mark itself is damaged, since its content must not be guessed.
     """
     file_path = posixpath.join(path, DAMAGED_NAME)
     if not files.exists(file_path):
@@ -50,12 +49,12 @@ def read_damage(files: FileSystem, path: str) -> Damage | None:
 
 
 def write_damage(files: FileSystem, path: str, damage: Damage) -> None:
-    """Marks the data at `path`; on stable storage when this returns. Raises OSError."""
+    """Durably marks the data at `path` as damaged. Raises OSError."""
     fields = {"format": _FORMAT, "reason": damage.reason, "next_life": damage.next_life}
     write_file(files, path, DAMAGED_NAME, seal(fields))
 
 
 def remove_damage(files: FileSystem, path: str) -> None:
-    """Takes the mark away, for good: the life that it names has begun. Raises OSError."""
+    """Durably removes the mark, once the incarnation that it names has begun. Raises OSError."""
     files.remove(posixpath.join(path, DAMAGED_NAME))
     files.sync_folder(path)

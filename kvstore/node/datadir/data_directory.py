@@ -1,8 +1,8 @@
-"""A node's data directory: whose data it holds, of which life, and that only one process uses it.
+"""A node's data directory: its owner, its incarnation, and the lock that admits one process.
 
-A *life* begins with an empty directory, or where damaged data were given up, and is told by a
-random token. It is on stable storage before the node says anything to others.
-`directory_layout.py` lists the files.
+An incarnation (`life`) begins with an empty directory, or when damaged data are given up. It has a
+random id, which is durable before the node talks to any peer. `directory_layout.py` lists the
+files.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _PEERS_MAX: Final = 64
 
 
 class DataDirectory:
-    """An open data directory, locked until `close`. One thread at a time."""
+    """An open data directory, locked until `close`. Not thread-safe."""
 
     def __init__(
         self, files: FileSystem, path: str, lock: Lock, identity: Identity, random: Random
@@ -56,21 +56,19 @@ class DataDirectory:
     def open(
         cls, path: str, node_id: NodeId, files: FileSystem, process_id: int, random: Random
     ) -> DataDirectory:
-        """Opens and locks the data directory at `path`; makes it if there is none.
+        """Opens and locks the data directory at `path`, creating it if necessary.
 
-        `process_id` is of this process, and shown to others that want the directory. `random`
-        gives the tokens of lives.
+        `process_id` is shown to other processes that want the lock. `random` generates incarnation
+        ids. A directory that has data but has lost its identity is opened as damaged, because the
+        incarnation of the data is unknown.
 
-        One that has data and has lost its identity is opened as damaged: whose life they are of is
-        not known any more, so they must not be used.
-
-        Raises ConfigurationError when it is in use, of another node, of a newer format, damaged
-        without any data in it, no data directory at all, or cannot be read or written. Nothing that
-        was there is changed then.
+        Raises ConfigurationError, leaving existing files unchanged, if the directory is in use,
+        belongs to another node, has a newer format, has a damaged identity and no data, is not a
+        data directory, or cannot be read or written.
         """
         try:
-            # Looked at before the lock is taken, so that a directory that is not ours stays
-            # untouched; and again after, because another process may have been at work.
+            # Check before locking, so that a foreign directory stays untouched, and again
+            # afterwards, because another process may have changed it.
             checked_identity(files, path, node_id)
             files.make_folder(path)
             lock = take_lock(files, path, process_id)
@@ -78,7 +76,7 @@ class DataDirectory:
                 found = checked_identity(files, path, node_id)
                 identity = found if isinstance(found, Identity) else Identity(node_id)
                 if identity.life:
-                    # It may be there only because its writer died before this.
+                    # The file's writer may have crashed before it synced the directory.
                     files.sync_folder(path)
                 elif not isinstance(found, Lost):
                     identity = replace(identity, life=_new_life(random))
@@ -96,69 +94,68 @@ class DataDirectory:
 
     @property
     def node_id(self) -> NodeId:
-        """The node it belongs to."""
+        """The node that owns the directory."""
         return self._identity.node_id
 
     @property
     def cluster_id(self) -> str | None:
-        """The cluster it belongs to; None until that is recorded."""
+        """The id of the node's cluster; None until it is recorded."""
         return self._identity.cluster_id
 
     @property
     def replica_id(self) -> ReplicaId | None:
-        """The replica id the cluster gave it; None until that is recorded."""
+        """The replica id that the cluster assigned; None until it is recorded."""
         return self._identity.replica_id
 
     @property
     def life(self) -> int:
-        """The token of the life whose data these are; 0: that is not known any more."""
+        """The incarnation (`life`) of the data; 0 if the identity was lost."""
         return self._identity.life
 
     @property
     def members(self) -> Mapping[ReplicaId, str] | None:
-        """Of one that joined a cluster that was there: its nodes then, and their addresses."""
+        """The addresses of the cluster's nodes when this node joined; None for a founder."""
         return self._identity.members
 
     @property
     def level(self) -> int:
-        """The feature level of the cluster, as far as it was recorded."""
+        """The recorded feature level of the cluster."""
         return self._identity.level
 
     @property
     def peers(self) -> tuple[str, ...]:
-        """The addresses of other nodes, as far as they were recorded."""
+        """The recorded addresses of other nodes."""
         return self._identity.peers
 
     @property
     def rebuilds(self) -> int:
-        """How often in a row damaged data were given up here."""
+        """How many times in a row damaged data were replaced in this directory."""
         return self._identity.rebuilds
 
     @property
     def protection_us(self) -> int:
-        """For how long the process before may have promised to protect a leader."""
+        """The longest lease that the previous process may have granted to a leader."""
         return self._identity.protection_us
 
     @property
     def damage(self) -> Damage | None:
-        """Why the data must not be used; None: they may."""
+        """Why the data must not be used; None if they are usable."""
         return self._damage
 
     @property
     def log_folder(self) -> str:
-        """Where the commit log is."""
+        """The directory of the commit log."""
         return posixpath.join(self.path, LOG_FOLDER)
 
     @property
     def engine_folder(self) -> str:
-        """Where the engine's files are."""
+        """The directory of the engine's files."""
         return posixpath.join(self.path, ENGINE_FOLDER)
 
     def record_identity(self, cluster_id: str, replica_id: ReplicaId) -> None:
-        """Records once and for all what the cluster said; on stable storage when this returns.
+        """Durably records the cluster id and the replica id, which never change. Idempotent.
 
-        The same again does nothing. Raises ConfigurationError when another cluster or replica id
-        was recorded before, or when it cannot be written.
+        Raises ConfigurationError if different ids were recorded before, or if the write fails.
         """
         known = self._identity
         if known.cluster_id is not None or known.replica_id is not None:
@@ -172,24 +169,27 @@ class DataDirectory:
         self._record(replace(known, cluster_id=cluster_id, replica_id=replica_id))
 
     def record_protection(self, protection_us: int) -> None:
-        """Records for how long this process promises to protect leaders, before it does. Raises
-        ConfigurationError when it cannot be written."""
+        """Records the length of the leases that this process grants. Call before granting any.
+        Raises ConfigurationError if the write fails.
+        """
         if protection_us != self._identity.protection_us:
             self._record(replace(self._identity, protection_us=protection_us))
 
     def record_cluster(self, level: int, peers: Iterable[str] = ()) -> None:
-        """Records the cluster's feature level, so that releases that do not know it refuse the
-        directory. Records the addresses of `peers`, too.
+        """Records the addresses of `peers` and the cluster's feature level, so that releases
+        without that level refuse the directory.
 
-        A full disk is no reason to stop: the same again tries again. Raises ConfigurationError
-        when it cannot be written for another reason.
+        Ignores a full disk; the next call retries. Raises ConfigurationError if the write fails for
+        another reason.
         """
         level = max(level, self._identity.level)
         addresses = tuple(sorted(peers)[:_PEERS_MAX])
         self._record_if_room(replace(self._identity, level=level, peers=addresses))
 
     def record_requirements(self, requirements: Requirements) -> None:
-        """Records what the node requires of callers. Fails like `record_cluster`."""
+        """Records what the node requires of callers. Ignores a full disk; raises ConfigurationError
+        if the write fails for another reason.
+        """
         self._record_if_room(replace(self._identity, requirements=requirements))
 
     def _record_if_room(self, identity: Identity) -> None:
@@ -204,10 +204,10 @@ class DataDirectory:
         self._identity = identity
 
     def mark_damaged(self, reason: str) -> Damage:
-        """Records that the data must not be used any more; on stable storage when this returns.
+        """Durably records that the data must no longer be used, and returns the mark.
 
-        What is recorded stays until a new life begins, and so does the token that it will have.
-        Raises ConfigurationError when it cannot be written.
+        The first mark, with the id of the next incarnation, is kept until that incarnation begins.
+        Raises ConfigurationError if the write fails.
         """
         if self._damage is None:
             damage = Damage(reason, _new_life(self._random))
@@ -224,7 +224,7 @@ class DataDirectory:
         except OSError as problem:
             if trouble_of(problem) is not Trouble.SPACE:
                 raise
-            # A start on a full disk has this in reserve, and there is nothing it needs more.
+            # The ballast is meant for the next start, but that start needs the mark even more.
             Ballast(self._files, self.path, 0).give_up()
             write_damage(self._files, self.path, damage)
 
@@ -235,11 +235,10 @@ class DataDirectory:
         members: Mapping[ReplicaId, str],
         level: int = 0,
     ) -> None:
-        """Begins a new life, as `replica_id` among `members` (addresses, by replica id), in a
-        cluster of that feature level.
+        """Begins a new incarnation as `replica_id`, in a cluster with these `members` and `level`.
 
-        Damaged data are set aside first, in place of what was set aside before. Where it ends in
-        the middle, the same again completes it. Raises ConfigurationError when it cannot be done.
+        Damaged data are first set aside, replacing any set aside earlier. If the call is
+        interrupted, repeating it completes the work. Raises ConfigurationError on failure.
         """
         damage = self._damage
         life = self.life if damage is None else damage.next_life
@@ -263,7 +262,7 @@ class DataDirectory:
             raise unusable(self.path, problem) from problem
 
     def forget_rebuilds(self) -> None:
-        """They count no more. Raises ConfigurationError when that cannot be written."""
+        """Resets the count of rebuilds. Raises ConfigurationError if the write fails."""
         self._record(replace(self._identity, rebuilds=0))
 
     def _record(self, identity: Identity) -> None:
@@ -274,13 +273,13 @@ class DataDirectory:
         self._identity = identity
 
     def _set_aside(self) -> None:
-        """One life's remains are kept, for whoever wants to know what was wrong with them."""
+        """Moves the damaged data aside for diagnosis. Only the latest incarnation's are kept."""
         aside = posixpath.join(self.path, SET_ASIDE_FOLDER)
         self._files.make_folder(aside)
         for folder in (LOG_FOLDER, ENGINE_FOLDER):
             source, target = posixpath.join(self.path, folder), posixpath.join(aside, folder)
             if not self._files.exists(source):
-                continue  # set aside before a crash, or never made
+                continue  # set aside before a crash, or never created
             if self._files.exists(target):
                 self._files.remove_folder(target)
             self._files.rename(source, target)
@@ -290,14 +289,14 @@ class DataDirectory:
     def _read_damage(self) -> None:
         self._damage = read_damage(self._files, self.path)
         if self._damage is not None and self._damage.next_life == self.life:
-            self._forget_damage()  # a crash came right after the new life had begun
+            self._forget_damage()  # the node crashed just after the new incarnation began
 
     def _forget_damage(self) -> None:
         remove_damage(self._files, self.path)
         self._damage = None
 
     def close(self) -> None:
-        """Lets another process have it. Closing twice does nothing."""
+        """Releases the lock. Idempotent."""
         self._lock.release()
 
 

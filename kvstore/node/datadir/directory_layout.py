@@ -2,11 +2,11 @@
 
 ```
 LOCK        held by the process that uses the directory; holds its process id
-IDENTITY    JSON: node, cluster, replica id and life             (identity.py)
+IDENTITY    JSON: node, cluster, replica id and incarnation      (identity.py)
 DAMAGED     JSON: why the data must not be used                  (damage_mark.py)
 log/        the commit log
 engine/     the engine's files
-set-aside/  log/ and engine/ of the life before, which was damaged
+set-aside/  log/ and engine/ of the previous, damaged incarnation
 ```
 """
 
@@ -40,8 +40,9 @@ _LOCK_BYTES_MAX: Final = 64
 _MAY_STAND_IN_A_NEW_ONE: Final = frozenset(
     {LOCK_NAME, IDENTITY_NAME + UNFINISHED, "lost+found", ".DS_Store"}
 )
-"""What a first start that was interrupted leaves behind, what a fresh file system has, and what
-macOS puts into each folder that somebody has looked into."""
+"""Files allowed in a new directory: leftovers of an interrupted first start, and the entries that a
+fresh file system or the macOS Finder creates.
+"""
 _OURS: Final = _MAY_STAND_IN_A_NEW_ONE | {
     IDENTITY_NAME,
     DAMAGED_NAME,
@@ -51,28 +52,28 @@ _OURS: Final = _MAY_STAND_IN_A_NEW_ONE | {
     SET_ASIDE_FOLDER,
     BALLAST_NAME,
 }
-"""Everything that a data directory has in it."""
+"""Every name that a data directory may contain."""
 _HAS_DATA: Final = frozenset({LOG_FOLDER, ENGINE_FOLDER, DAMAGED_NAME})
-"""What is made only after the identity was."""
+"""The entries that are created only after the identity file."""
 
 
 @dataclass(frozen=True, slots=True)
 class Lost:
-    """There are data, and what says whose they are is gone."""
+    """The directory has data, but its identity file is missing or damaged."""
 
     reason: str
 
 
 def lock_holder(files: FileSystem, path: str) -> str:
-    """Who wrote the lock file of the directory at `path` last: a process id, for messages."""
+    """Returns the process id in the lock file of the directory at `path`, for messages."""
     holder = read_file(files, posixpath.join(path, LOCK_NAME), _LOCK_BYTES_MAX)
     return holder.decode("ascii", "replace").strip() or "(unknown)"
 
 
 def checked_identity(files: FileSystem, path: str, node_id: NodeId) -> Identity | Lost | None:
-    """The identity of the directory at `path`, checked; None where one can be made.
+    """Returns the checked identity of the directory at `path`, or None if the directory is new.
 
-    Changes nothing. Raises ConfigurationError, or OSError when it cannot be read.
+    Changes nothing. Raises ConfigurationError, or OSError if the directory cannot be read.
     """
     if not files.exists(path):
         return None
@@ -109,7 +110,7 @@ def checked_identity(files: FileSystem, path: str, node_id: NodeId) -> Identity 
 
 
 def take_lock(files: FileSystem, path: str, process_id: int) -> Lock:
-    """Locks the directory. Raises ConfigurationError if another process has."""
+    """Locks the directory. Raises ConfigurationError if another process holds the lock."""
     lock_path = posixpath.join(path, LOCK_NAME)
     try:
         return files.lock(lock_path, f"{process_id}\n".encode())
@@ -121,7 +122,7 @@ def take_lock(files: FileSystem, path: str, process_id: int) -> Lock:
 
 
 def unusable(path: str, problem: OSError) -> ConfigurationError:
-    """The error for a directory that cannot be read or written, with what to do."""
+    """Returns the error, with advice, for a directory that cannot be read or written."""
     reason = problem.strerror or str(problem)
     place = problem.filename or path
     if trouble_of(problem) is Trouble.SPACE:

@@ -1,4 +1,4 @@
-"""Whose data a directory holds: the file that says so (docs/format-data-directory.md)."""
+"""The IDENTITY file, which names the owner of a data directory (docs/format-data-directory.md)."""
 
 from __future__ import annotations
 
@@ -16,33 +16,34 @@ from kvstore.system.environment import FileSystem
 
 _FORMAT_WITHOUT_LIFE: Final = 1
 _FORMAT: Final = 2
-"""The format in a cluster of level 0. Each level adds one, so that releases that do not know it
-refuse."""
+"""The format at feature level 0. Each level adds one, so that older releases refuse the
+directory."""
 FORMAT_NEWEST: Final = _FORMAT + LEVEL
 IDENTITY_NAME: Final = "IDENTITY"
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Whose data this is."""
+    """The node, cluster and incarnation that a data directory belongs to."""
 
     node_id: NodeId
     cluster_id: str | None = None
     """None until the node knows its cluster."""
     replica_id: ReplicaId | None = None
-    """None until the cluster gave it one."""
+    """None until the cluster has assigned one."""
     life: int = 0
-    """The token of its life, from 1; 0: none yet, in a directory of format 1."""
+    """The random, nonzero id of the incarnation (`life`); 0 in a directory of format 1."""
     members: Mapping[ReplicaId, str] | None = None
-    """Of one that joined a cluster that was there: its nodes then, and their addresses."""
+    """The addresses of the cluster's nodes when this node joined; None for a founder."""
     rebuilds: int = 0
-    """How many lives before it, in a row, ended because their data were damaged."""
+    """How many consecutive earlier incarnations ended with damaged data."""
     protection_us: int = 0
-    """For how long it may have promised to protect a leader (cluster/raft/lease.py)."""
+    """The longest lease that the node may have granted to a leader (cluster/raft/lease.py)."""
     level: int = 0
-    """The feature level (cluster/levels.py) of what may stand in the data."""
+    """The highest feature level (cluster/levels.py) that the data may use."""
     peers: tuple[str, ...] = ()
-    """Addresses of nodes that its settings do not name. It asks them if its map is damaged."""
+    """Addresses of peers that the settings do not name. The node asks them if its map is
+    damaged."""
     requirements: Requirements = field(default_factory=Requirements)
     """What the node required of callers at its last start; empty if 0.2.0 wrote the file."""
 
@@ -53,13 +54,13 @@ class Identity:
 
 
 class NewerFormat(Exception):
-    """An identity of a format that is not known here; the message is the format."""
+    """The identity file has an unknown format. The message is the format number."""
 
 
 def read_identity(files: FileSystem, path: str) -> Identity | None:
-    """Whose data the directory at `path` holds; None where nothing says so. Changes nothing.
+    """Returns the identity of the directory at `path`, or None if it has none. Changes nothing.
 
-    Raises CorruptionError when it is damaged, ConfigurationError when it is of a newer format.
+    Raises CorruptionError if the file is damaged, and ConfigurationError if its format is newer.
     """
     file_path = posixpath.join(path, IDENTITY_NAME)
     if not files.exists(file_path):
@@ -73,7 +74,7 @@ def read_identity(files: FileSystem, path: str) -> Identity | None:
 
 
 def encode_identity(identity: Identity) -> bytes:
-    """`identity` as the file that holds it."""
+    """Returns the content of the identity file."""
     members = identity.members
     fields: dict[str, object] = {
         "format": identity.format,
@@ -97,7 +98,7 @@ def encode_identity(identity: Identity) -> bytes:
 
 
 def decode_identity(data: bytes) -> Identity:
-    """The identity in a file's bytes; raises Damaged or NewerFormat."""
+    """Parses the content of an identity file. Raises Damaged or NewerFormat."""
     fields = unseal(data)
     found = fields.get("format")
     if not isinstance(found, int) or not _FORMAT_WITHOUT_LIFE <= found <= FORMAT_NEWEST:
@@ -124,7 +125,7 @@ def decode_identity(data: bytes) -> Identity:
 
 
 def unknown_format(path: str, newer: NewerFormat) -> ConfigurationError:
-    """What to say of the directory at `path`."""
+    """Returns the error for a directory that a newer release has written."""
     return ConfigurationError(
         f"the data directory {path} has format {newer}, and this release knows only"
         f" {FORMAT_NEWEST}: start the release that wrote it, or a newer one"

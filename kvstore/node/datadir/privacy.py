@@ -1,4 +1,4 @@
-"""Keeps a data directory to the node's user, whoever made it, copied it or restored it."""
+"""Makes a data directory private to the node's user, even after a copy or restore."""
 
 from __future__ import annotations
 
@@ -13,8 +13,9 @@ _OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 
 
 def keep_private(folder: Path) -> int:
-    """Takes the rights of all others away from `folder` and what is in it; from how many files and
-    folders. What belongs to another user stays as it is: only that one can change it."""
+    """Removes group and other permissions from `folder`, recursively, and returns how many entries
+    changed. Skips entries that belong to another user.
+    """
     return sum(map(_close, _all_in(os.path.realpath(folder))))
 
 
@@ -25,7 +26,7 @@ def _all_in(folder: str) -> Iterator[str]:
 
 
 def _close(path: str) -> bool:
-    with suppress(OSError):  # gone meanwhile, or another user's
+    with suppress(OSError):  # deleted meanwhile, or owned by another user
         found = os.stat(path)
         if stat.S_IMODE(found.st_mode) & _OTHERS and not os.path.islink(path):
             os.chmod(path, stat.S_IMODE(found.st_mode) & ~_OTHERS)

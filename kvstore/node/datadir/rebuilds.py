@@ -1,9 +1,9 @@
-"""How often a node may rebuild itself: a disk that rots again and again is not to be trusted.
+"""Limits how often a node rebuilds its data, since a disk that keeps corrupting them is failing.
 
-Each rebuild costs the others a copy of all that the node holds, and the cluster has a copy less
-until it is done. So they are counted in the data directory, and beyond a bound the node stays out
-until it is given another disk. What counts as again is told by ticks of a node at work, not by a
-wall clock: after some hours without damage the count begins anew.
+Each rebuild makes the peers send all of the node's data, and leaves the cluster one replica short
+until it is done. The data directory therefore counts rebuilds, and at the limit the node refuses to
+start until it gets another disk. The count resets after some hours without damage, measured in
+ticks of the running node rather than by the wall clock.
 """
 
 from __future__ import annotations
@@ -16,14 +16,13 @@ from kvstore.errors import ConfigurationError
 from kvstore.node.datadir.data_directory import DataDirectory
 
 REBUILDS_FORGOTTEN_S: Final = 6 * 3600
-"""How long a node has to run without damage."""
+"""How long a node must run without damage before the count resets."""
 
 _log: Final = structlog.get_logger("kvstore.node")
 
 
 def check_rebuilds(directory: DataDirectory, rebuilds_max: int) -> None:
-    """Raises ConfigurationError where the damaged data of `directory` must not be replaced again;
-    nothing is changed then."""
+    """Raises ConfigurationError if the data are damaged and the limit of rebuilds is reached."""
     damage, rebuilds = directory.damage, directory.rebuilds
     if damage is None or rebuilds < rebuilds_max:
         return
@@ -36,14 +35,14 @@ def check_rebuilds(directory: DataDirectory, rebuilds_max: int) -> None:
 
 
 class RebuildWatch:
-    """Begins the count anew once the node has run long enough. Works by ticks."""
+    """Resets the count of rebuilds once the node has run long enough."""
 
     def __init__(self, directory: DataDirectory, tick_ms: int) -> None:
         self._directory = directory
         self._left_ticks = REBUILDS_FORGOTTEN_S * 1000 // tick_ms
 
     def tick(self) -> None:
-        """Raises ConfigurationError when the data directory cannot be written."""
+        """Counts one tick. Raises ConfigurationError if the data directory cannot be written."""
         if self._left_ticks == 0:
             return
         self._left_ticks -= 1

@@ -1,6 +1,7 @@
-"""Small files that a node keeps beside its data: JSON with a checksum, put in place in one step.
+"""Small, checksummed JSON files in the data directory, which are replaced atomically.
 
-How the checksum is made holds for all formats, so that damage is told from a newer one.
+The checksum is computed the same way in all formats, so damage is distinguishable from a newer
+format.
 """
 
 from __future__ import annotations
@@ -14,22 +15,22 @@ import google_crc32c
 from kvstore.system.environment import FileSystem
 
 UNFINISHED: Final = ".new"
-"""Ends the name of a file that is not in place yet."""
+"""The suffix of a temporary file that has not been renamed into place."""
 BYTES_MAX: Final = 1 << 16
-"""Of such a file; what is longer is damaged."""
+"""The largest size of a sealed file. A longer file counts as damaged."""
 
 
 class Damaged(Exception):
-    """Bytes that are not what they should be; the message ends a sentence."""
+    """A sealed file is corrupt. The message is a clause that completes a sentence."""
 
 
 def seal(fields: dict[str, object]) -> bytes:
-    """`fields`, with their checksum, as a file that holds them."""
+    """Returns `fields` and their checksum as the content of a file."""
     return (json.dumps({**fields, "crc32c": checksum(fields)}, indent=2) + "\n").encode()
 
 
 def unseal(data: bytes) -> dict[str, Any]:
-    """The fields in a file's bytes, once their checksum is right; raises Damaged."""
+    """Verifies the checksum of a file's content and returns its fields. Raises Damaged."""
     try:
         fields = json.loads(data)
     except (ValueError, RecursionError) as problem:
@@ -42,13 +43,13 @@ def unseal(data: bytes) -> dict[str, Any]:
 
 
 def checksum(fields: dict[str, object]) -> str:
-    """CRC-32C, in hexadecimal, of the fields as JSON with sorted names and no spaces."""
+    """Returns the hexadecimal CRC-32C of the fields as JSON with sorted names and no spaces."""
     canonical = json.dumps(fields, sort_keys=True, separators=(",", ":"))
     return f"{google_crc32c.value(canonical.encode()):08x}"
 
 
 def read_file(files: FileSystem, path: str, bytes_max: int = BYTES_MAX) -> bytes:
-    """The first bytes of the file at `path`, at most so many. Raises OSError."""
+    """Returns up to `bytes_max` bytes from the start of the file at `path`. Raises OSError."""
     file = files.open(path)
     try:
         return file.pread(bytes_max, 0)
@@ -57,8 +58,9 @@ def read_file(files: FileSystem, path: str, bytes_max: int = BYTES_MAX) -> bytes
 
 
 def write_file(files: FileSystem, folder: str, name: str, content: bytes) -> None:
-    """Puts a file in place in one step: a crash leaves the old one or the new one. It is on stable
-    storage when this returns. Raises OSError."""
+    """Replaces a file atomically and durably: a crash leaves the old or the new one. Raises
+    OSError.
+    """
     unfinished = posixpath.join(folder, name + UNFINISHED)
     if files.exists(unfinished):
         files.remove(unfinished)

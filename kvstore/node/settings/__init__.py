@@ -1,1 +1,1 @@
-"""The settings of a node, from flags, variables and files."""
+"""A node's settings, from flags, environment variables and files. Begin with `settings.py`."""

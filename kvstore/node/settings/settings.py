@@ -36,14 +36,14 @@ _MIB: Final = 1 << 20
 Size = Annotated[
     int, BeforeValidator(lambda value: parse_size(value) if isinstance(value, str) else value)
 ]
-"""In bytes; people may write 64MiB."""
+"""A size in bytes, which may be written as 64MiB."""
 
 
 Duration = Annotated[
     float,
     BeforeValidator(lambda value: parse_duration(value) if isinstance(value, str) else value),
 ]
-"""In seconds; people may write 30m."""
+"""A duration in seconds, which may be written as 30m."""
 
 
 class NodeSettings(BaseModel):
@@ -291,7 +291,7 @@ class NodeSettings(BaseModel):
     @model_validator(mode="before")
     @classmethod
     def _joins_or_begins(cls, given: dict[str, Any]) -> dict[str, Any]:
-        """Only a node that begins a cluster has to name its nodes."""
+        """Makes `initial_nodes` optional for a node that joins a cluster."""
         return {"initial_nodes": {}, **given} if given.get("join") else given
 
     @field_validator("initial_nodes", "peer_via", mode="before")
@@ -323,8 +323,9 @@ class NodeSettings(BaseModel):
     @field_validator("data_dir", "clock_file", "tls_cert", "tls_key", "tls_ca", mode="before")
     @classmethod
     def _find_path(cls, value: object) -> object:
-        """Strips the name of a path that does not exist. Windows leaves a line end in .env files,
-        and it would become part of a new folder's name."""
+        """Strips whitespace from a path that does not exist. Windows leaves a carriage return in
+        .env files, which would become part of a new directory's name.
+        """
         if not isinstance(value, str | Path) or os.path.exists(value):
             return value
         return with_home(Path(str(value).strip()))
@@ -396,18 +397,18 @@ class NodeSettings(BaseModel):
 
     @property
     def other_addresses(self) -> list[str]:
-        """Those of other nodes, as far as the settings name them."""
+        """The addresses of the other nodes that the settings name."""
         named = (*self.initial_nodes.values(), *self.join)
         return [address for address in named if address != self.advertised_address]
 
     @property
     def peer_routes(self) -> dict[str, str]:
-        """By a node's address: the address to connect to instead."""
+        """Maps a node's address to the address that this node dials instead."""
         return {self.initial_nodes[node]: address for node, address in self.peer_via.items()}
 
     @property
     def tls_files(self) -> Tls | None:
-        """The files of encrypted connections; None: none are encrypted."""
+        """The TLS files; None if connections are not encrypted."""
         if self.tls == "off" or self.tls_ca is None:
             return None
         return Tls(self.tls_ca, self.tls_cert, self.tls_key, self.tls == "optional")
@@ -434,13 +435,13 @@ class NodeSettings(BaseModel):
 
 
 def parse_address(address: str) -> tuple[str, int]:
-    """Host and port of "host:port" or "[ipv6]:port"; raises ValueError that says what is wrong."""
+    """Splits "host:port" or "[ipv6]:port" into host and port. Raises ValueError with the reason."""
     host, _, port = checked_address(address).rpartition(":")
     return host.strip("[]"), int(port)
 
 
 def parse_nodes(text: str) -> dict[str, str]:
-    """The nodes in "n1=host:port,n2=host:port", in order; raises ValueError."""
+    """Parses "n1=host:port,n2=host:port", keeping the order. Raises ValueError."""
     nodes: dict[str, str] = {}
     for part in split_list(_SPACED_SIGN.sub("=", text)):
         node, separator, address = part.partition("=")
@@ -453,7 +454,7 @@ def parse_nodes(text: str) -> dict[str, str]:
 
 
 def too_many_replicas(asked: int, nodes: int) -> str:
-    """A sentence if there are fewer nodes than `asked` replicas; else an empty one."""
+    """Returns a warning if there are fewer nodes than `asked` replicas, or else an empty string."""
     if asked <= nodes:
         return ""
     return f"replicas is {asked}, and a partition has no more of them than there are nodes: {nodes}"

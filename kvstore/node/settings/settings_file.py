@@ -1,4 +1,4 @@
-"""A node's settings in a TOML file, whatever editor wrote it."""
+"""Reads a node's settings from a TOML file in UTF-8 or UTF-16."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kvstore.errors import ConfigurationError
 
 
 def read_settings(path: Path) -> dict[str, Any]:
-    """The settings in the file at `path`, by name; raises ConfigurationError."""
+    """Returns the settings in the file at `path`, by name. Raises ConfigurationError."""
     try:
         data = path.read_bytes()
         # UTF-8 or UTF-16, with a byte-order mark or without: TOML begins with ASCII, as JSON does.
@@ -24,7 +24,7 @@ def read_settings(path: Path) -> dict[str, Any]:
         raise ConfigurationError(f"config file {path} is not TOML: {problem}") from problem
     settings: dict[str, Any] = {}
     for name, value in found.items():
-        # As the flags are written.
+        # Accept names with dashes, as in the flags.
         if settings.setdefault(name.replace("-", "_"), value) is not value:
             raise ConfigurationError(f"config file {path} has {name.replace('-', '_')} twice")
     return settings

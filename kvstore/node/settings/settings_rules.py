@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 INITIAL_NODES_MAX: Final = 64
 LOG_BATCH_BYTES_MAX: Final = 256 << 20
-"""The bound of one write to the commit log. No round has nearly as much."""
+"""The largest single write to the commit log, far more than any round produces."""
 
 
 def check_together(settings: NodeSettings) -> None:
@@ -32,7 +32,7 @@ def _check_ways(settings: NodeSettings) -> None:
 
 
 def _check_cluster(settings: NodeSettings) -> None:
-    """Whether the node either begins a cluster or joins one."""
+    """Checks that the node either founds a cluster or joins one."""
     names = ", ".join(settings.initial_nodes)
     if settings.join:
         if names:

@@ -1,4 +1,4 @@
-"""Gathers a node's settings, and says in our words what is wrong with them."""
+"""Merges a node's settings from all sources, and turns validation errors into plain messages."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ from kvstore.system.machine import with_home
 
 
 def load_settings(flags: Mapping[str, object], toml_file: Path | None = None) -> NodeSettings:
-    """The settings from `flags`, then the environment, then `toml_file`, then defaults.
+    """Returns the settings from `flags`, the environment, `toml_file` and defaults, in that order
+    of precedence.
 
     Raises ConfigurationError, whose message is one sentence that names field, value and limit.
     """
@@ -29,15 +30,15 @@ def load_settings(flags: Mapping[str, object], toml_file: Path | None = None) ->
 
 
 def _in_environment(environment: Mapping[str, str]) -> dict[str, str]:
-    """The settings among the variables. Their names may be in lower case, and an empty variable
-    counts as none."""
+    """Returns the settings in the environment. Names may be lower case; empty values are
+    ignored."""
     given = {name.upper(): value for name, value in environment.items() if value}
     variables = {name: PREFIX + name.upper() for name in NodeSettings.model_fields}
     return {name: given[each] for name, each in variables.items() if each in given}
 
 
 def _sentence(problem: ValidationError) -> str:
-    """The findings of pydantic in this project's words, joined."""
+    """Returns pydantic's errors as one sentence in terms of our flags."""
     return "; ".join(_clause(error) for error in problem.errors(include_url=False))
 
 

@@ -1,4 +1,4 @@
-"""One `Batch` call: its sections on their way into the host, and their answers on the way out."""
+"""Handles one `Batch` call: submits its sections to the host, and collects their results."""
 
 from __future__ import annotations
 
@@ -45,10 +45,10 @@ for the cluster's map and the facts about each section."""
 _SCANS: Final = frozenset((pb.SECTION_KIND_SCAN_SESSION, pb.SECTION_KIND_SCAN_STALE))
 _SESSIONS: Final = frozenset((pb.SECTION_KIND_READ_SESSION, pb.SECTION_KIND_SCAN_SESSION))
 _LEVELS: Final = frozenset((*_SCANS, pb.SECTION_KIND_READ_SESSION, pb.SECTION_KIND_READ_STALE))
-"""Sections that any replica may answer."""
+"""The kinds of section that any replica may serve."""
 
 _SMALL_BYTES: Final = 16 << 10
-"""Each call may have so many bytes of results uncounted. The number of calls bounds them."""
+"""The bytes of results per call that count against no quota. The number of calls bounds them."""
 _STEP_BYTES: Final = 64 << 10
 
 _MAY_BE_ALLOWED: Final = Answer(
@@ -62,10 +62,10 @@ def _nobody_minds(_size: int) -> bool:
 
 
 class BatchReply:
-    """Gathers the answers of one call; `done` completes when the last has come.
+    """Collects the results of one call; `done` completes with the last.
 
-    Those that come when the message is full, or when too many answers wait for their callers, are
-    let go of. What was written has its results kept (docs/exactly-once.md); what was read is read
+    A result is dropped if the response is full, or if too many responses are waiting to be read.
+    The client then retries: a write gets its stored result (docs/exactly-once.md), and a read runs
     again.
     """
 
@@ -74,7 +74,7 @@ class BatchReply:
     def __init__(
         self, done: Future[None], sections: int, take: Callable[[int], bool] = _nobody_minds
     ) -> None:
-        """`take` counts so many bytes of answers, or says that there is no room for them."""
+        """`take` reserves that many bytes of the response quota, or returns False."""
         self.answers: list[Answer | None] = [None] * sections
         self.done = done
         self._missing = sections
@@ -83,7 +83,7 @@ class BatchReply:
         self._left = ANSWERS_BYTES_MAX - _SMALL_BYTES
 
     def settle(self, slot: int, answer: Answer) -> None:
-        """See Reply."""
+        """Implements `Reply.settle`: stores a section's result, or NO_ROOM if it does not fit."""
         if len(answer.result) > self._room and not self._widen(len(answer.result)):
             answer = Answer(Status.NO_ROOM, detail=_NO_ROOM)
         self._room -= len(answer.result)
@@ -93,7 +93,7 @@ class BatchReply:
             self.done.set_result(None)
 
     def _widen(self, size: int) -> bool:
-        """Takes room for a result of `size`, or for some small ones at once."""
+        """Reserves quota for a result of `size` bytes, or for several small results at once."""
         if size > self._left:
             return False
         more = min(max(size, _STEP_BYTES), self._left)
@@ -111,8 +111,9 @@ def enter(
     expires_in_ticks: int,
     rights: Rights | None = None,
 ) -> list[Request]:
-    """Checks the sections of a small call and hands them to the host; what breaks a rule, or is
-    beyond `rights`, is answered at once. None: the caller may do everything."""
+    """Validates the sections of a small call, and submits them to the host. A section that is
+    invalid or exceeds `rights` is refused at once. `rights` of None allow everything.
+    """
     host, partitions, limits = view.host, view.partitions, view.limits
     requests: list[Request] = []
     kinds, bodies = request.kinds[:], request.bodies[:]
@@ -137,7 +138,7 @@ def enter(
 
 
 def checked_partition(number: int, partitions: int) -> PartitionId:
-    """Returns the partition of a section. Raises InvalidArgument if the cluster has no such one."""
+    """Returns the partition of a section. Raises InvalidArgument if it does not exist."""
     if number >= partitions:
         raise InvalidArgument(f"partition is {number}; there are {partitions}")
     return PartitionId(number)
@@ -187,7 +188,7 @@ def enter_read(
 
 
 def refusal_of(host: Host, problem: Exception) -> Answer:
-    """Returns the answer to a section whose check raised `problem`."""
+    """Returns the result for a section whose check raised `problem`."""
     if isinstance(problem, Denied):
         return _denied(host, problem)
     return Answer(Status.INVALID, detail=str(problem))
@@ -203,7 +204,7 @@ def _denied(host: Host, denial: Denied) -> Answer:
 def follow(
     traces: Traces, request: pb.BatchRequest, requests: list[Request], came_s: float
 ) -> list[Traced]:
-    """Follows the operations that the caller traces, in sections that were handed to the host."""
+    """Starts spans for the operations that the caller traces, if the host has their sections."""
     by_slot = {each.slot: each for each in requests}
     followed: list[Traced] = []
     for each in request.traced[:TRACED_MAX]:
@@ -220,7 +221,7 @@ def follow(
 
 
 def _level_read(reply: Reply, slot: int, kind: int, body: bytes, limits: Limits) -> LevelRead:
-    """The read in `body`, of one of _LEVELS; raises CodecError or InvalidArgument."""
+    """Decodes a session or stale read. Raises CodecError or InvalidArgument."""
     question: list[bytes] | Scan
     if kind in _SCANS:
         bound, encoded = split_bound(body)
@@ -237,7 +238,7 @@ def _level_read(reply: Reply, slot: int, kind: int, body: bytes, limits: Limits)
 
 
 def response_of(reply: BatchReply) -> pb.BatchResponse:
-    """The response that carries the answers, all of which have come."""
+    """Builds the response, once all results are in."""
     answers = [answer for answer in reply.answers if answer is not None]
     statuses = [int(answer.status) for answer in answers]
     response = pb.BatchResponse(

@@ -1,4 +1,4 @@
-"""The call `Events`: checks what is asked, waits with it, and puts the answer together."""
+"""The `Events` RPC: a long poll for the changes of some partitions."""
 
 from __future__ import annotations
 
@@ -27,26 +27,26 @@ from kvstore.service.rpc.handlers import Context, Refusal, require_cluster, time
 RANGES_MAX: Final = 1024
 WAIT_MS_MAX: Final = 20_000
 CALLS_MAX: Final = 8192
-"""So many may be under way. A user may have no more of them than it leaves to others."""
+"""The most calls in flight. No user may hold more slots than remain free for others."""
 _BOUND_BYTES_MAX: Final = KEY_BYTES_MAX + 1
 """The limit of a range's start and end. The range of one key ends at that key and a zero byte."""
 _CLUSTER_ID_CHARACTERS_MAX: Final = 256
 _SMALL_BYTES: Final = 16 << 10
-"""Answers of up to that size are not counted: the number of calls bounds them."""
+"""Responses up to this size count against no quota. The number of calls bounds them."""
 
 
 class EventCalls:
-    """See the module."""
+    """Serves `Events`: validates the request, waits for changes, and builds the response."""
 
     def __init__(self, view: NodeView, room: AnswerRoom, tick_s: float) -> None:
-        """`room` is shared with other calls of the node."""
+        """`room` is the response quota, which all calls of the node share."""
         self._view = view
         self._room = room
         self._tick_s = tick_s
         self._calls = WatchShares(CALLS_MAX, "calls wait for changes")
 
     async def events(self, request: pb.EventsRequest, context: Context) -> pb.EventsResponse:
-        """The events of some partitions, as soon as there are any."""
+        """Returns the events of the requested partitions, waiting up to `wait_ms` for the first."""
         view = self._view
         if len(request.cluster_id) > _CLUSTER_ID_CHARACTERS_MAX:
             raise InvalidArgument(f"cluster_id has over {_CLUSTER_ID_CHARACTERS_MAX} characters")
@@ -102,7 +102,7 @@ class EventCalls:
 
 
 def _require_history(view: NodeView) -> None:
-    """Raises Refusal where nobody can watch."""
+    """Raises Refusal if the cluster keeps no history to watch."""
     if not view.host.keeps_history:
         reason = "the nodes keep no changes: start them with another history-s than 0"
     elif view.partitions and view.cluster_level < levels.ELASTIC:
@@ -113,7 +113,7 @@ def _require_history(view: NodeView) -> None:
 
 
 def _groups(partition_ids: Sequence[int], partitions: int) -> list[GroupId]:
-    """The groups of those partitions; raises InvalidArgument or Unavailable."""
+    """Returns the groups of the given partitions. Raises InvalidArgument or Unavailable."""
     if not partitions:
         raise Unavailable("the cluster is still starting")
     if not partition_ids:
@@ -126,7 +126,7 @@ def _groups(partition_ids: Sequence[int], partitions: int) -> list[GroupId]:
 
 
 def _asked(ranges: Sequence[pb.KeyRange]) -> tuple[KeyRange, ...]:
-    """The keys that are asked for; raises InvalidArgument."""
+    """Returns the requested key ranges. Raises InvalidArgument if they exceed a limit."""
     if len(ranges) > RANGES_MAX:
         raise InvalidArgument(
             f"{len(ranges)} ranges; the limit is {RANGES_MAX}: ask for some of them in another call"
@@ -154,7 +154,7 @@ def _checked_ranges(ranges: tuple[KeyRange, ...]) -> KeyRanges:
 
 
 _cached_ranges: Final = lru_cache(maxsize=64)(_checked_ranges)
-"""For small requests: a client asks for the same ranges again and again."""
+"""Caches small requests, since a client polls the same ranges repeatedly."""
 
 
 def _message(found: FoundEvents) -> pb.PartitionEvents:

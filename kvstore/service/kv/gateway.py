@@ -1,4 +1,4 @@
-"""The plain calls: one operation each, for any language and for grpcurl, sent to any node."""
+"""The gateway calls: one operation per RPC, served by any node, for grpcurl and any language."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from kvstore.service.rpc.handlers import Context, time_left_s
 KEYS_MAX: Final = 10_000
 """The most keys of one GetMany."""
 _KEYS_AT_ONCE: Final = 256
-"""GetMany reads so many keys at a time. Only then does it know how large their records are."""
+"""GetMany reads this many keys at a time, since it learns the size of records only by reading."""
 _RESPONSE_BYTES_MAX: Final = MESSAGE_BYTES_MAX // 2
 _PAGE_KEYS_MAX: Final = 10_000
 _PAGE_BYTES_MAX: Final = 1 << 20
@@ -38,19 +38,19 @@ T = TypeVar("T")
 
 
 class GatewayCalls:
-    """See the module. `client` finds the leaders, wherever they are."""
+    """Serves the unary gateway calls through `client`, which routes them to the leaders."""
 
     __slots__ = ("_client", "_room")
 
     def __init__(self, client: AsyncClient, room: AnswerRoom) -> None:
-        """`room` is shared with other calls of the node."""
+        """`room` is the response quota, which all calls of the node share."""
         self._client = client
         self._room = room
 
     # --- one key
 
     async def get(self, request: pb.GetRequest, context: Context) -> pb.GetResponse:
-        """One key, linearizable unless something else is asked for."""
+        """Reads one key, linearizably unless the request names another level."""
         return await self._room.repeatable(self._get, request, context)
 
     async def _get(self, request: pb.GetRequest, timeout_s: float) -> pb.GetResponse:
@@ -66,7 +66,7 @@ class GatewayCalls:
         return response
 
     async def ttl(self, request: pb.TtlRequest, context: Context) -> pb.TtlResponse:
-        """How long a key has left to live."""
+        """Returns the remaining TTL of a key."""
         left_s = await self._client.ttl(request.key, timeout_s=time_left_s(context))
         if left_s is None:
             return pb.TtlResponse(found=True)
@@ -75,7 +75,7 @@ class GatewayCalls:
         )
 
     async def put(self, request: Any, context: Context) -> Any:
-        """A write of one key, durable when it returns; `request` says which."""
+        """Writes one key durably. The type of `request` selects the operation."""
         if getattr(request, "return_previous", False):
             return await self._room.once(self._write, request, context)
         return await self._write(request, time_left_s(context))
@@ -89,16 +89,16 @@ class GatewayCalls:
             operation, fence=fence_of(request), receipts=receipts, timeout_s=timeout_s
         )
         response = answer_to(operation, result)
-        for receipt in receipts:  # none where the leader's release is older than receipts are
+        for receipt in receipts:  # none if the leader's release predates receipts
             response.receipt.CopyFrom(receipt_message(receipt))
             if isinstance(response, pb.PutResponse | pb.DeleteResponse):
                 response.index = receipt.index
         return response
 
-    # --- several
+    # --- several keys
 
     async def get_many(self, request: pb.GetManyRequest, context: Context) -> pb.GetManyResponse:
-        """Several keys, each linearizable unless something else is asked for."""
+        """Reads several keys, each linearizably unless the request names another level."""
         count = max(1, len(request.keys))
         return await self._room.repeatable(self._get_many, request, context, keys=count)
 
@@ -132,7 +132,7 @@ class GatewayCalls:
     async def transaction(
         self, request: pb.TransactionRequest, context: Context
     ) -> pb.TransactionResponse:
-        """Keys of one partition, all or none."""
+        """Runs an atomic transaction on the keys of one partition."""
         if any(each.HasField("get") for each in (*request.then, *request.otherwise)):
             return await self._room.once(self._transaction, request, context)
         return await self._transaction(request, time_left_s(context))
@@ -161,7 +161,7 @@ class GatewayCalls:
     # --- ranges
 
     async def scan(self, request: pb.ScanRequest, context: Context) -> pb.ScanResponse:
-        """A page of keys in order over all partitions."""
+        """Returns a page of keys, in order across all partitions."""
         if request.close:
             await self._client.unpin(request.cursor, timeout_s=time_left_s(context))
             return pb.ScanResponse()
@@ -171,8 +171,7 @@ class GatewayCalls:
         return page
 
     async def _scan(self, request: pb.ScanRequest, timeout_s: float) -> pb.ScanResponse:
-        """The entries as far as a page goes, and where the next one begins: in the same views,
-        where there are such."""
+        """Reads one page, and the cursor of the next. A consistent scan's cursor pins its views."""
         limit = min(request.limit or _PAGE_KEYS_MAX, _PAGE_KEYS_MAX)
         receipts: list[Receipt] = []
         ask: Any = self._client.scan_keys if request.keys_only else self._client.scan_records
@@ -201,7 +200,7 @@ class GatewayCalls:
         return response
 
     async def count(self, request: pb.CountRequest, context: Context) -> pb.CountResponse:
-        """How many keys there are."""
+        """Counts the keys in a range."""
         left_s = time_left_s(context)
         receipts: list[Receipt] = []
         try:
@@ -227,7 +226,7 @@ def _range_of(request: pb.ScanRequest | pb.CountRequest) -> dict[str, Any]:
 
 
 async def _in_turn(parts: list[T]) -> list[T]:
-    """Returns the converted `parts` of a transaction. If they were many, other tasks run first."""
+    """Returns `parts`, first yielding to the event loop if converting them took much work."""
     if len(parts) > _PARTS_AT_ONCE:
         await asyncio.sleep(0)
     return parts

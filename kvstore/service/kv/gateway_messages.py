@@ -1,7 +1,7 @@
-"""Plain calls as messages, and the values of the client library that they stand for.
+"""Converts between the messages of gateway calls and the values of the client library.
 
-A request for an operation has fields that are called as the operation's own. So what is added to an
-operation and its message is understood here.
+A request's fields are named like those of its operation, so a field that is added to both needs no
+change here.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _OPERATIONS: Final[dict[type[Any], tuple[Any, dict[str, Any]]]] = {
     pb.AppendRequest: (Append, {"key": b"", "suffix": b""}),
     pb.TouchRequest: (Touch, {"key": b"", "ttl": None}),
 }
-"""For each request: the operation, and the arguments it needs. Messages leave out empty ones."""
+"""For each request type: its operation, and defaults for required arguments that protobuf omits."""
 _ANSWERS: Final[dict[type[Any], tuple[Any, str]]] = {
     Get: (pb.GetResponse, "record"),
     Put: (pb.PutResponse, "revision"),
@@ -71,7 +71,7 @@ _LEVELS: Final = {
 
 
 def operation_of(request: Any) -> Any:
-    """The write that `request` asks for."""
+    """Returns the write operation that `request` describes."""
     operation, least = _OPERATIONS[type(request)]
     given = least.copy()
     for field, value in request.ListFields():
@@ -90,12 +90,12 @@ def _ttl_of(ttl_ms: int) -> timedelta:
 
 
 def fence_of(request: Any) -> Fence | None:
-    """The fence of a write, where it has one."""
+    """Returns the fence of a write, or None."""
     return Fence(request.fence.lock, request.fence.token) if request.HasField("fence") else None
 
 
 def operations_of(name: str, messages: Iterable[pb.Operation]) -> list[Operation]:
-    """The operations of one branch of a transaction."""
+    """Converts the operations of one branch of a transaction."""
     operations: list[Operation] = []
     for position, each in enumerate(messages):
         try:
@@ -118,7 +118,7 @@ def _part_of(message: pb.Operation) -> Operation:
 
 
 def compares_of(messages: Iterable[pb.Comparison]) -> list[Compare]:
-    """The comparisons of a transaction."""
+    """Converts the comparisons of a transaction."""
     compares: list[Compare] = []
     for position, each in enumerate(messages):
         where = f"compare[{position}]"
@@ -136,7 +136,7 @@ def compares_of(messages: Iterable[pb.Comparison]) -> list[Compare]:
 
 
 def level_of(request: pb.GetRequest | pb.GetManyRequest | pb.ScanRequest) -> Level:
-    """The level of consistency that a read asks for."""
+    """Returns the consistency level that a read requests."""
     match request.consistency:
         case pb.CONSISTENCY_UNSPECIFIED | pb.CONSISTENCY_LINEARIZABLE:
             return Consistency.LINEARIZABLE
@@ -149,11 +149,11 @@ def level_of(request: pb.GetRequest | pb.GetManyRequest | pb.ScanRequest) -> Lev
     raise InvalidArgument(f"consistency {request.consistency} is not known here")
 
 
-# --- answers
+# --- responses
 
 
 def answer_to(operation: Operation, result: OperationResult | PutResult | DeleteResult) -> Any:
-    """The response that says what came of `operation`."""
+    """Builds the response for the result of `operation`."""
     response, name = _ANSWERS[type(operation)]
     record = result if isinstance(result, Record) else getattr(result, "previous", None)
     answer = response() if name == "record" else response(**{name: getattr(result, name, result)})
@@ -167,7 +167,7 @@ def answer_to(operation: Operation, result: OperationResult | PutResult | Delete
 def part_answers(
     operations: Sequence[Operation], results: Sequence[OperationResult]
 ) -> list[pb.OperationResult]:
-    """The results of a transaction's operations."""
+    """Converts the results of a transaction's operations to messages."""
     return [
         pb.OperationResult(**{type(each).__name__.lower(): answer_to(each, result)})
         for each, result in zip(operations, results, strict=True)
@@ -175,7 +175,7 @@ def part_answers(
 
 
 def record_message(key: bytes, record: Record) -> pb.Record:
-    """A record with its key."""
+    """Converts a key and its record to a message."""
     return pb.Record(
         key=key,
         value=record.value,
@@ -187,7 +187,7 @@ def record_message(key: bytes, record: Record) -> pb.Record:
 
 
 def receipt_message(receipt: Receipt) -> pb.Receipt:
-    """The same, as a message."""
+    """Converts a receipt to a message."""
     return pb.Receipt(
         node_id=receipt.node,
         partition_id=receipt.partition,

@@ -1,7 +1,7 @@
-"""The plain call `Watch`: changes as a stream, for any language, sent to any node.
+"""The gateway call `Watch`: a stream of changes, served by any node, for any language.
 
-A caller that does not read holds nothing here but its place: its watch ends, and another one begins
-there when it reads again.
+For a caller that stops reading, the node keeps only the cursor. It closes the underlying watch, and
+opens another at that cursor when the caller reads again.
 """
 
 from __future__ import annotations
@@ -19,14 +19,15 @@ from kvstore.service.kv.watch_shares import WatchShares
 from kvstore.service.rpc.handlers import Context, time_left_s
 
 WATCHES_MAX: Final = 8192
-"""So many may be under way. A user may have no more of them than it leaves to others."""
+"""The most open watches. No user may hold more slots than remain free for others."""
 CHANGES_MAX: Final = 1024
-"""Changes in one message. Their bytes are bounded by what a watch reads ahead."""
+"""The most changes in one message. The watch's read-ahead bounds their size."""
 PROGRESS_S: Final = 30.0
-"""A stream without changes gets a message so often, also with the same cursor as before: proxies
-end silent streams."""
+"""An idle stream gets a message at this interval, even with an unchanged cursor, because proxies
+close silent streams.
+"""
 TIMEOUT_S: Final = 2.0
-"""A caller that takes longer to read a message is slow: see the module."""
+"""If a caller takes longer to read a message, its watch is closed until it reads again."""
 _STOPPING: Final = "this node stops: go on at another one, with the last cursor"
 _KINDS: Final = {
     ChangeKind.PUT: pb.KeyChange.KIND_PUT,
@@ -36,7 +37,7 @@ _KINDS: Final = {
 
 
 class WatchCalls:
-    """See the module. `client` watches the leaders, wherever they are."""
+    """Serves `Watch` through `client`, which follows the leaders."""
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
@@ -45,18 +46,18 @@ class WatchCalls:
         self._is_stopping = False
 
     async def watch(self, request: pb.WatchRequest, context: Context) -> None:
-        """Streams changes until the caller has enough."""
+        """Streams changes until the caller cancels."""
         if self._is_stopping:
             raise Unavailable(_STOPPING)
         watch = self._begin(request, context)
         with self._calls.waiting(request, context):
             cursor = await self._stream(watch, context)
             while True:
-                await context.write(pb.WatchResponse(cursor=cursor))  # returns when it was read
+                await context.write(pb.WatchResponse(cursor=cursor))  # blocks until it is read
                 cursor = await self._stream(self._again(request, cursor, context), context)
 
     async def stop(self) -> None:
-        """The node stops: callers go on at other ones."""
+        """Ends all watches at shutdown, so that their callers resume at other nodes."""
         self._is_stopping = True
         for watch in list(self._open):
             await watch.aclose()
@@ -75,7 +76,7 @@ class WatchCalls:
         return self._client.watch(cursor=cursor, **keys, **_how(request, context))
 
     async def _stream(self, watch: AsyncWatch[bytes], context: Context) -> str:
-        """Sends what `watch` gives. Returns its cursor when the caller has fallen behind."""
+        """Sends the changes of `watch`. Returns its cursor when the caller falls behind."""
         self._open[watch] = None
         try:
             async with watch:
@@ -92,7 +93,7 @@ class WatchCalls:
 
 
 async def _is_read(message: pb.WatchResponse, context: Context) -> bool:
-    """Sends `message`; whether the caller soon has room for the next one."""
+    """Sends `message`, and returns whether the caller took it within `TIMEOUT_S`."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
             await context.write(message)
@@ -102,7 +103,7 @@ async def _is_read(message: pb.WatchResponse, context: Context) -> bool:
 
 
 def _keys(request: pb.WatchRequest) -> dict[str, bytes]:
-    """Which keys, as the library calls that."""
+    """Returns the client library's arguments that select the watched keys."""
     wanted = {
         "key": request.key,
         "prefix": request.prefix,

@@ -1,4 +1,4 @@
-"""The client service: `Batch` and `Events` for the client library, plain calls for all others."""
+"""The KV service: `Batch` and `Events` for the client library, gateway calls for other clients."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ from kvstore.service.rpc.handlers import (
 
 
 class KVService:
-    """See the module."""
+    """Serves `Batch`, and bundles it with the other RPCs of the KV service."""
 
     def __init__(self, view: NodeView, client: AsyncClient, tick_ms: int) -> None:
-        """By `client`, the node passes plain calls on to the leaders."""
+        """`client` forwards gateway calls to the leaders."""
         self._view = view
         self._tick_s = tick_ms / 1000
         self._room = AnswerRoom()
@@ -44,7 +44,7 @@ class KVService:
         self._watches = WatchCalls(client)
 
     def handler(self) -> Methods:
-        """The methods for a server."""
+        """Returns the service's methods for a server."""
         methods = service(KV, self, self._events, self._plain, self._watches)
         return {
             path: replace(handler, request_bytes_max=self._request_bytes_max)
@@ -55,12 +55,12 @@ class KVService:
         return self._view.limits.request_bytes_max
 
     async def stop_watching(self) -> None:
-        """The node stops: those who wait for changes are to ask others."""
+        """Ends all calls that wait for changes at shutdown, so that they move to other nodes."""
         self._view.host.feeds.close()
         await self._watches.stop()
 
     async def batch(self, request: pb.BatchRequest, context: Context) -> pb.BatchResponse:
-        """Answers every section, each for itself; fails as a whole only before it has begun."""
+        """Serves each section independently. The whole call fails only before any has started."""
         view = self._view
         if not view.partitions:
             raise Unavailable("the cluster is still starting")

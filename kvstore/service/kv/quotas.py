@@ -1,4 +1,4 @@
-"""Memory that callers share: nobody fills it alone."""
+"""Memory quotas that callers share, so that no single caller can exhaust them."""
 
 from __future__ import annotations
 
@@ -15,48 +15,49 @@ from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.service.rpc.handlers import Context, time_left_s
 
 _USUAL_BYTES: Final = 64 << 10
-"""The expected size of an answer per key, before any answer was seen."""
+"""The expected response size per key, before any response has been seen."""
 _VALUES_BYTES: Final = 1 << 20
-"""The expected size of an answer with values that cannot be asked for twice."""
+"""The expected size of a response with values, for a call that cannot be repeated."""
 
 
 class Shares:
-    """So much memory. A caller may have no more of it than is left for others, as in
-    kvstore/replica/admission.py: one that is greedy gets half, two get a third each, and whoever
-    comes next finds as much."""
+    """A memory budget in which no caller may hold more than remains free for others.
+
+    As in kvstore/replica/admission.py, one greedy caller gets half and two get a third each, with
+    as much left for the next.
+    """
 
     __slots__ = ("_of_callers", "bytes", "bytes_max")
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
         self.bytes = 0
-        """The bytes of all callers."""
-        # While they have anything.
+        """The bytes held by all callers."""
+        # Only callers that hold some bytes have an entry.
         self._of_callers: dict[str, int] = {}
 
     def has(self, caller: str) -> bool:
-        """Whether `caller` has any of it."""
+        """Returns whether `caller` holds any bytes."""
         return caller in self._of_callers
 
     def left_for(self, caller: str) -> int:
-        """The bytes that `caller` may still take; below 0 if others came meanwhile."""
+        """Returns how many more bytes `caller` may take; negative if others have taken theirs."""
         return self.bytes_max - self.bytes - self._of_callers.get(caller, 0)
 
     def take(self, caller: str, size: int) -> bool:
-        """Counts `size` bytes more for `caller`; False: there is no room for them. What is there
-        alone always fits."""
+        """Reserves `size` bytes for `caller`, or returns False. An unused budget fits any size."""
         if self.bytes and size > self.left_for(caller):
             return False
         self.add(caller, size)
         return True
 
     def add(self, caller: str, size: int) -> None:
-        """Counts what is there already, whether there is room for it or not."""
+        """Charges `caller` for bytes that are already in use, even beyond its share."""
         self._of_callers[caller] = self._of_callers.get(caller, 0) + size
         self.bytes += size
 
     def leave(self, caller: str, size: int) -> None:
-        """Counts out what was counted in."""
+        """Releases `size` bytes of `caller`."""
         self.bytes -= size
         share = self._of_callers.pop(caller, 0) - size
         if share:
@@ -64,7 +65,7 @@ class Shares:
 
 
 def caller_of(context: Context) -> str:
-    """Whose share a call uses: its user's, or its connection's if the node requires no users."""
+    """Returns whose quota a call uses: its user's, or its connection's if auth is off."""
     caller_context = CALLER_CONTEXT.get()
     user = (
         None
@@ -75,10 +76,10 @@ def caller_of(context: Context) -> str:
 
 
 class Sized(Protocol):
-    """A message of protobuf."""
+    """A protobuf message."""
 
     def ByteSize(self) -> int:  # noqa: N802 - protobuf's name
-        """The size on the wire."""
+        """Returns the size on the wire."""
         ...
 
 
@@ -87,36 +88,37 @@ R = TypeVar("R", bound=Sized)
 
 @dataclass(slots=True)
 class _Place:
-    """One call's part of the room."""
+    """One call's reservation."""
 
     caller: str
     size: int = 0
 
 
 class AnswerRoom:
-    """The room for answers that callers have not taken yet, of all connections together.
+    """The memory quota for responses that callers have not read yet, across all connections.
 
-    What a call has there it gives back when it is over, which is when its answer has left.
+    A call releases its reservation when it ends, which is after its response has been sent.
     """
 
     def __init__(self, bytes_max: int = MESSAGE_BYTES_MAX) -> None:
         self._shares = Shares(bytes_max)
         self._usual = _USUAL_BYTES
-        # By caller, while there are any.
+        # The queue of waiting calls of each caller that has any.
         self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
 
     @property
     def bytes(self) -> int:
-        """The bytes of all answers that are counted now."""
+        """The bytes that are currently reserved."""
         return self._shares.bytes
 
     def take(self, context: Context, size: int) -> bool:
-        """Counts `size` bytes until the call is over; False: there is no room for them. What is
-        there alone always fits."""
+        """Reserves `size` bytes until the call ends, or returns False. An unused quota fits any
+        size.
+        """
         return self._take(context, caller_of(context), size)
 
     def taker(self, context: Context) -> Callable[[int], bool]:
-        """`take` for callbacks, which run outside the call's task and so do not know its user."""
+        """Returns `take` for callbacks, which run outside the call's task and lack its user."""
         return partial(self._take, context, caller_of(context))
 
     def _take(self, context: Context, caller: str, size: int) -> bool:
@@ -133,9 +135,11 @@ class AnswerRoom:
         *,
         keys: int = 1,
     ) -> R:
-        """The answer to a read of so many keys, which begins when there is room for as much as is
-        usual. One that is larger, and finds no room, is let go of and asked for again when there is
-        some. Raises ResourceExhausted."""
+        """Runs the read `answer` once quota for a typical response to `keys` keys is available.
+
+        If the response turns out larger and does not fit, it is dropped, and the read is repeated
+        when there is space. Raises ResourceExhausted.
+        """
         place = self._place(context, caller_of(context))
         expected = min(self._usual * keys, self._shares.bytes_max // 4)
         await self._enter(place, expected, context, is_guess=True)
@@ -155,8 +159,9 @@ class AnswerRoom:
     async def once(
         self, answer: Callable[[Any, float], Awaitable[R]], request: Any, context: Context
     ) -> R:
-        """An answer with values that cannot be asked for again: begins when there is room. Raises
-        ResourceExhausted, and then nothing was done."""
+        """Runs `answer`, which returns values and cannot be repeated, once quota is available.
+        Raises ResourceExhausted only before `answer` has started.
+        """
         place = self._place(context, caller_of(context))
         await self._enter(place, _VALUES_BYTES, context, is_guess=True)
         response = await answer(request, time_left_s(context))
@@ -174,8 +179,9 @@ class AnswerRoom:
     async def _enter(
         self, place: _Place, size: int, context: Context, *, is_guess: bool = False
     ) -> None:
-        """Returns when there is room for `size` bytes, and they are counted. Who only guesses waits
-        behind all others of its caller; who knows has waited before."""
+        """Waits until `size` bytes are free, and reserves them. An estimate queues behind the
+        caller's other calls; an exact size has already waited once, and goes first.
+        """
         if place.caller not in self._waiting and self._fill(place, size, is_guess=is_guess):
             return
         try:
@@ -189,11 +195,12 @@ class AnswerRoom:
                 f" {self._shares.bytes_max}, and no caller may have more than is left for others"
             ) from None
         finally:
-            self._wake(place.caller)  # there may be room for one more
+            self._wake(place.caller)  # there may be space for one more
 
     def _fill(self, place: _Place, size: int, *, is_guess: bool) -> bool:
-        """Whether there was room. A caller that has nothing there begins with any, for a guess: the
-        answer may be smaller."""
+        """Tries to reserve `size` bytes. For a caller that holds nothing, an estimate is reduced to
+        what is free, since the response may be smaller.
+        """
         if is_guess and not self._shares.has(place.caller):
             size = min(size, max(1, self._shares.left_for(place.caller)))
         if not self._shares.take(place.caller, size):
@@ -221,7 +228,7 @@ class AnswerRoom:
                 self._wake(each)
 
     def _wake(self, caller: str) -> None:
-        """Lets the next of a caller's answers try."""
+        """Wakes the next waiting call of `caller`."""
         turns = self._waiting.get(caller)
         while turns:
             turn = turns.popleft()

@@ -19,20 +19,21 @@ _WAIT_TICKS: Final = 20
 
 
 class _Reply:
-    """Receives the answer to one read."""
+    """Receives the result of one read."""
 
     def __init__(self) -> None:
         self.answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
 
     def settle(self, slot: int, answer: Answer) -> None:
-        """See Reply."""
+        """Implements `Reply.settle`: completes the future with the result."""
         if not self.answer.done():
             self.answer.set_result(answer)
 
 
 async def refusals(host: Host, positions: Mapping[GroupId, int]) -> dict[GroupId, FoundEvents]:
-    """The answers for partitions that have not reached their position: GONE with the revision if
-    that is certain, and ELSEWHERE if this node cannot find out."""
+    """Returns a refusal for each partition that has not reached its watch position: GONE, with the
+    revision, if that is certain, and ELSEWHERE if this node cannot find out.
+    """
     here = host.feeds.revisions(positions)
     replies = {group: _Reply() for group, position in positions.items() if position > here[group]}
     for group, reply in replies.items():

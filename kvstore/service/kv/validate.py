@@ -1,7 +1,7 @@
-"""Checks a section before it reaches the host: replicas apply it without further checks.
+"""Validates a section before it reaches the host, because replicas apply it unchecked.
 
-A command is proposed as the client encoded it, and every replica applies it for ever after: what
-breaks a rule or a limit has to be found here, once. Raises InvalidArgument or CodecError.
+A command is proposed as the client encoded it, and stays in the log of every replica. Any broken
+rule or limit must therefore be caught here. All checks raise InvalidArgument or CodecError.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ _DECODERS: Final[dict[int, Callable[[bytes], object]]] = {
 
 
 def check_command(body: bytes, partition: PartitionId, partitions: int, limits: Limits) -> Command:
-    """Everything that must hold of a command before it is proposed. Gives it decoded.
+    """Decodes and fully validates a command before it is proposed.
 
     A large command goes through the same three steps in slices (`batch_waves.py`).
     """
@@ -81,7 +81,7 @@ def command_in(body: bytes, limits: Limits) -> Command:
 
 
 def check_slice(command: Command, partition: PartitionId, partitions: int, limits: Limits) -> bool:
-    """Checks the operations of a command, or of a slice of one; says whether any is timed."""
+    """Checks the operations of a command or a slice, and returns whether any is timed."""
     _check_keys(command.keys, partition, partitions, limits)
     if command.kinds.translate(None, SIMPLE_KINDS):
         return _check_operations(command, partition, partitions, limits)
@@ -117,7 +117,7 @@ def _check_deletes(command: Command) -> None:
 def _check_operations(
     command: Command, partition: PartitionId, partitions: int, limits: Limits
 ) -> bool:
-    """Checks a command that has more than puts and deletes; says whether it begins a lifetime."""
+    """Checks a command that has more than puts and deletes, and returns whether it is timed."""
     if command.kinds.translate(None, CLIENT_KINDS + STEP_KINDS):
         raise InvalidArgument("a command has an operation that clients may not ask for")
     _check_deletes(command)
@@ -181,7 +181,7 @@ def _check_transaction(transaction: Transaction, limits: Limits) -> bool:
 
 
 def _check_change(change: Change, limits: Limits) -> bool:
-    """Says whether it begins a lifetime."""
+    """Checks one change, and returns whether it sets a TTL."""
     if change.action is Action.PUT:
         limits.check_value(change.operand)
     elif change.action is Action.APPEND:
@@ -206,7 +206,7 @@ def _check_change(change: Change, limits: Limits) -> bool:
 
 
 def question_of(kind: int, body: bytes, limits: Limits) -> list[bytes] | Scan:
-    """The question of a section that reads: keys, or a scan."""
+    """Decodes the body of a read section into keys or a scan."""
     if kind == pb.SECTION_KIND_SCAN:
         return decode_scan(body)
     if kind not in (pb.SECTION_KIND_READ, pb.SECTION_KIND_LIFETIMES):
@@ -215,7 +215,7 @@ def question_of(kind: int, body: bytes, limits: Limits) -> list[bytes] | Scan:
 
 
 def keys_in(body: bytes, limits: Limits) -> list[bytes]:
-    """The keys of a section that is a list of them."""
+    """Decodes and checks a section that is a list of keys."""
     keys, end = decode_list(body, 0, SECTION_OPERATIONS_MAX)
     if end != len(body) or not keys:
         raise CodecError("a read is a list of one key or more, and nothing else")
@@ -225,7 +225,7 @@ def keys_in(body: bytes, limits: Limits) -> list[bytes]:
 
 
 def names_in(body: bytes) -> list[bytes]:
-    """The ids of transactions that a section asks about."""
+    """Decodes and checks a section that is a list of transaction ids."""
     names, end = decode_list(body, 0, SECTION_OPERATIONS_MAX)
     if end != len(body) or not names or any(len(each) != ID_BYTES for each in names):
         raise CodecError("a question about transactions is a list of their ids, and nothing else")

@@ -1,4 +1,4 @@
-"""Bounds the calls that wait for changes, so that no user can take all of a node's room."""
+"""Limits the calls that wait for changes, so that no user can take all of a node's capacity."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from kvstore.service.kv.quotas import Shares, Sized, caller_of
 from kvstore.service.rpc.handlers import Context
 
 CALL_BYTES: Final = 16 << 10
-"""A request counts as one more call for each so many bytes: it stays in memory while it waits."""
+"""A waiting request stays in memory, so it counts as one more call for each this many bytes."""
 
 
 class WatchShares:
-    """Counts waiting calls by user, or by connection where the node requires no users."""
+    """Counts waiting calls by user, or by connection if auth is off."""
 
     def __init__(self, calls_max: int, what: str) -> None:
         """`what` names the calls in a refusal, such as "watches are open"."""
@@ -24,7 +24,8 @@ class WatchShares:
 
     @contextmanager
     def waiting(self, request: Sized, context: Context) -> Iterator[None]:
-        """Counts the call during the block; raises ResourceExhausted if its caller has no room."""
+        """Counts the call during the block. Raises ResourceExhausted if its caller is over
+        quota."""
         shares, caller = self._shares, caller_of(context)
         count = 1 + request.ByteSize() // CALL_BYTES
         if count > shares.left_for(caller):

@@ -1,19 +1,19 @@
-"""Decides which nodes may talk to this one: those of its cluster, if their replica ids and data are
-the ones that the cluster knows.
+"""Decides which peers this node accepts: members of its cluster whose replica id and incarnation
+(`life`) are the ones that the cluster knows.
 
-| what the sender says | what becomes of its stream |
+| the sender's handshake shows | its stream is |
 | --- | --- |
-| another cluster, or that this is another replica | refused |
-| a life of the receiver that is not this one | refused; it is this node whose data are not known |
-| a replica that was replaced, whomever it means | refused for good |
-| the data of another process that is being heard | refused: somebody has copied them |
-| another life of one that was not | refused for good |
-| a release that does not know the cluster's feature level | refused |
-| a replica that is not in the map yet | taken: the map of this node is not the newest |
-| else, in the map | taken |
+| another cluster, or another replica as the receiver | refused |
+| another incarnation of the receiver | refused; this node's data are the unknown ones |
+| a replica that was replaced, whatever the receiver | refused permanently |
+| the same data as another live process | refused: the data were copied |
+| an unknown incarnation of a current replica | refused permanently |
+| a release that lacks the cluster's feature level | refused |
+| a replica that is not in the map yet | accepted: this node's map is outdated |
+| any other replica in the map | accepted |
 
-A node without a map knows those that its directory or its settings name, and believes any node of a
-cluster that has begun: it may be the last to hear of it.
+A node without a map accepts the peers named in its data directory or settings. It also trusts any
+node of a cluster that has already formed, since it may be the last to learn of that.
 """
 
 from __future__ import annotations
@@ -38,12 +38,13 @@ class Objection:
 
     sentence: str
     is_final: bool = False
-    """The objection is permanent: the sender has to stop."""
+    """Whether the refusal is permanent, so that the sender must stop."""
 
 
 class Introductions:
-    """What this node says of itself with its rounds, what it makes of what others say, and where
-    they are reached."""
+    """Builds the handshake (`Introduction`) that this node sends with its rounds, checks those of
+    its peers, and learns their addresses from them.
+    """
 
     def __init__(
         self,
@@ -58,8 +59,9 @@ class Introductions:
         is_heard: Callable[[ReplicaId], bool],
         on_unknown: Callable[[str], None],
     ) -> None:
-        """`process` is a random number of this one; `is_heard` says whether a peer was heard of
-        lately; `on_unknown` is told when others know this replica by other data."""
+        """`process` is a random id of this process. `is_heard` returns whether a peer was heard
+        from recently. `on_unknown` is called if peers know this replica by another incarnation.
+        """
         self._me = me
         self._life = life
         self._level = level
@@ -69,28 +71,28 @@ class Introductions:
         self._cluster_id = cluster_id
         self._on_unknown = on_unknown
         self._map: ClusterMap | None = None
-        # Said with every round, and of one map the same each time.
+        # Sent with every round, and cached until the map changes.
         self._own: dict[ReplicaId, Introduction] = {}
         self.version = 0
-        """Rises when a stream that was taken may have to be refused."""
+        """Increases whenever accepted streams must be checked again."""
         nodes = repr(sorted(initial_nodes.items()))
         self._initial = _INITIAL + sha256(nodes.encode()).hexdigest()[:32]
         self.met: Final[dict[ReplicaId, Introduction]] = {me: self.own(me)}
-        """The introductions of this node and of those that it has met."""
+        """The handshakes of this node and of the peers that it has met."""
 
     def follow(self, cluster_map: ClusterMap) -> None:
-        """There is a map, or a newer one."""
+        """Adopts a new cluster map."""
         self._map = cluster_map
         self.renew()
         self.version += 1
 
     def renew(self) -> None:
-        """The introduction of this node may have changed."""
+        """Rebuilds this node's handshake, whose content may have changed."""
         self._own.clear()
         self.met[self._me] = self.own(self._me)
 
     def own(self, to: ReplicaId) -> Introduction:
-        """The introduction of this node to `to`."""
+        """Returns this node's handshake for the peer `to`."""
         cluster = self._cluster_id() or self._initial
         own = self._own.get(to)
         if own is None or own.cluster != cluster:
@@ -106,25 +108,25 @@ class Introductions:
         return own
 
     def meet(self, sender: ReplicaId, said: Introduction) -> None:
-        """A stream of `sender` was taken."""
+        """Records that a stream from `sender` was accepted."""
         self._addresses.hear(sender, said.address)
         before = self.met.get(sender)
         if before is not None and before.process != said.process:
-            self.version += 1  # the one before may only hang, and go on later
+            self.version += 1  # the previous process may only be paused, and resume
         self.met[sender] = said
 
     def objection(self, sender: ReplicaId, to: ReplicaId, said: Introduction) -> Objection | None:
-        """The objection to a peer that says it is `sender` and calls `to`; None: there is none."""
+        """Returns why a stream from `sender` to `to` is refused, or None if it is accepted."""
         known = self._cluster_id()
         has_begun = not said.cluster.startswith(_INITIAL)
-        # A node that knows no cluster yet believes one that does: it may be the last to hear of it.
+        # A node without a cluster id trusts a peer that has one: it may be the last to learn it.
         if said.cluster not in (known, self._initial) and not (has_begun and not known):
             return Objection(
                 f"this node belongs to another cluster than the sender's, {said.cluster}"
             )
         if self._map is not None and self._map.has_replaced(sender):
-            # Also where it means another replica than this one: who lost all it had may know the
-            # nodes only as they were in the beginning, and none of them is there any more.
+            # This holds even if the sender addresses another replica. A wiped node may know only
+            # the founders, all of which may have been replaced.
             return self._objection_to_life(sender, said)
         if to != self._me or sender == self._me or not self._may_be_peer(sender, has_begun):
             has_moved = self._map is not None and self._map.level >= ELASTIC
@@ -140,7 +142,7 @@ class Introductions:
         return self._objection_to_life(sender, said) or self._objection_to_process(sender, said)
 
     def objection_to_this_node(self) -> str | None:
-        """Why the map does not take this node's data for those of its replica; None: it does."""
+        """Returns why the map rejects this node's incarnation, or None if it does not."""
         own = self.own(self._me)
         wrong = self._objection_to_life(self._me, own)
         return None if wrong is None else wrong.sentence

@@ -1,4 +1,4 @@
-"""The peer service: rounds that come in from other nodes."""
+"""The peer service, which receives rounds from other nodes."""
 
 from __future__ import annotations
 
@@ -18,13 +18,12 @@ from kvstore.system.environment import GroupMessage
 
 ROUNDS: Final = Method(pb.Round, pb.RoundsSummary)
 REFUSED_FOR_GOOD: Final = Code.DATA_LOSS
-"""The sender's data are not those by which the cluster knows it, and never will be."""
+"""The status for a sender whose incarnation the cluster has rejected permanently."""
 _REFUSED: Final = Code.FAILED_PRECONDITION
 
 
 class PeerService:
-    """See the module. `meet` is told of each peer that was introduced, and `receive` takes each
-    round."""
+    """Receives streams of rounds. Calls `meet` for each accepted peer, and `receive` per round."""
 
     def __init__(
         self,
@@ -37,11 +36,11 @@ class PeerService:
         self._receive = receive
 
     def handler(self) -> Methods:
-        """The methods for a server."""
+        """Returns the service's methods for a server."""
         return service(PEER, self)
 
     async def rounds(self, _requests: object, context: Context) -> pb.RoundsSummary:
-        """Takes rounds until the sender ends the stream or turns out not to belong here."""
+        """Receives rounds until the sender ends the stream or is refused."""
         introduced: tuple[ReplicaId, Introduction] | None = None
         version = 0
 
@@ -68,8 +67,7 @@ class PeerService:
     def _introduced(
         self, message: pb.Round, before: tuple[ReplicaId, Introduction] | None
     ) -> tuple[ReplicaId, Introduction]:
-        """The sender of `message`, and what it says of itself; raises Refusal if it does not belong
-        here."""
+        """Returns the sender of `message` and its handshake. Raises Refusal if it is rejected."""
         sender, said = ReplicaId(message.sender_replica_id), decode_introduction(message)
         wrong = self._introductions.objection(sender, ReplicaId(message.receiver_replica_id), said)
         if wrong is not None:

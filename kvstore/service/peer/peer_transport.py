@@ -1,7 +1,7 @@
-"""The streams to other nodes: one writer per peer, which sends what gathered while it last wrote.
+"""The streams to other nodes: one writer per peer, which batches what was queued since it last
+wrote.
 
-Raft makes up for what is lost, so a peer that cannot be reached costs nothing but what fits in its
-bounded queue.
+Raft recovers from lost messages, so an unreachable peer costs no more than its bounded queue.
 """
 
 from __future__ import annotations
@@ -29,24 +29,25 @@ from kvstore.system.environment import GroupMessage
 
 _QUEUE_BYTES_MAX: Final = 32 << 20
 _ROUND_BYTES_MAX: Final = 8 << 20
-"""Messages beyond it go into a round of their own, which keeps rounds below gRPC's limit."""
+"""Messages beyond this size go into another round, which keeps rounds below gRPC's limit."""
 _MESSAGE_OVERHEAD_BYTES: Final = 64
 _CONNECT_TIMEOUT_S: Final = 2.0
 _IDLE_S: Final = 5.0
 ANSWER_S: Final = 3.0
-"""A connection that is dead is noticed, too, if nothing tells: see Link.keep_alive."""
+"""The timeout of a keepalive ping, which detects dead connections (`Link.keep_alive`)."""
 _BACKOFF_S_MIN: Final = 0.05
 _BACKOFF_S_MAX: Final = 0.25
-"""A peer that comes back is soon reached; to knock four times a second costs next to nothing."""
+"""Short, so that a returning peer is reached quickly; four attempts a second cost almost
+nothing."""
 
 Introduce = Callable[[ReplicaId], Introduction]
-"""Makes the introduction of this node to a peer."""
+"""Returns this node's handshake for a peer."""
 
 _log = structlog.get_logger(__name__)
 
 
 class PeerStream:
-    """The way to one peer."""
+    """The outgoing stream to one peer, which reconnects automatically."""
 
     def __init__(
         self,
@@ -63,7 +64,7 @@ class PeerStream:
         self._me = me
         self._to = to
         self.ways = ways
-        """Its addresses, to be tried in turn."""
+        """The peer's addresses, to be tried in turn."""
         self._address = ways[0]
         self._introduce = introduce
         self._on_refused = on_refused
@@ -75,12 +76,13 @@ class PeerStream:
         self._link: ClientLink | None = None
         self._stream: MessageStream | None = None
         self._reported: dict[str, str] = {}
-        """Why the peer is not reached, by address."""
+        """The last logged reason why the peer is unreachable, by address."""
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     def send(self, messages: Sequence[GroupMessage]) -> None:
-        """Writes `messages` as a round, or queues them while there is no way or no room; an empty
-        sequence makes an empty round."""
+        """Writes `messages` as a round, or queues them while the link is down or full. An empty
+        sequence sends an empty round.
+        """
         self._has_round = True
         self._queue.extend(messages)
         for message in messages:
@@ -88,7 +90,7 @@ class PeerStream:
         if self._link is not None:
             self._write()
         if self.queued_bytes > _QUEUE_BYTES_MAX:
-            # The peer is too slow or away. Raft starts over from what it acknowledges next.
+            # The peer is too slow or down. Raft resumes from its next acknowledgement.
             self._queue.clear()
             self.queued_bytes = 0
 
@@ -111,7 +113,7 @@ class PeerStream:
             backoff_s = min(2 * backoff_s, _BACKOFF_S_MAX)
 
     async def _use(self, address: str) -> bool:
-        """Carries rounds to `address` while streams there last; whether one did."""
+        """Sends rounds to `address` while streams to it survive. Returns whether any did."""
         dialer = self._dialer = Dialer(
             address,
             connect_timeout_s=_CONNECT_TIMEOUT_S,
@@ -138,8 +140,9 @@ class PeerStream:
         self.queued_bytes = 0
 
     async def _carry(self, link: ClientLink) -> bool:
-        """Writes rounds until the stream breaks; whether it lasted: a peer that refuses it ends it
-        at once."""
+        """Writes rounds until the stream breaks. Returns whether the stream survived for a while: a
+        peer that refuses a stream ends it at once.
+        """
         loop = asyncio.get_running_loop()
         over: asyncio.Future[tuple[Code, str]] = loop.create_future()
 
@@ -166,7 +169,7 @@ class PeerStream:
         return has_lasted
 
     def _write(self) -> None:
-        """Writes what is queued, if there is room for it: in one round, as a rule."""
+        """Writes the queue, usually as one round, as far as the link has capacity."""
         link, stream = self._link, self._stream
         while (
             self._has_round and link is not None and stream is not None and not link.outflow.is_full
@@ -195,7 +198,7 @@ class PeerStream:
         return queue[:count]
 
     def _report(self, reason: str | None) -> None:
-        """Logs a change between reachable and not; not every attempt."""
+        """Logs changes in the peer's reachability, rather than every attempt."""
         address = self._address
         if reason is None:
             if self._reported:
@@ -207,7 +210,7 @@ class PeerStream:
 
 
 class PeerTransport:
-    """See the module; the `Transport` of a real node."""
+    """The `Transport` of a real node: one `PeerStream` for each peer."""
 
     def __init__(
         self,
@@ -218,8 +221,9 @@ class PeerTransport:
         peer_routes: Mapping[str, str] = MappingProxyType({}),
         tls: Credentials | None = None,
     ) -> None:
-        """`peer_routes`: where to connect instead, by the address of the peer that is meant.
-        Without `tls` nothing is encrypted."""
+        """`peer_routes` maps a peer's address to the address to dial instead. Without `tls`,
+        nothing is encrypted.
+        """
         self._peer_routes = peer_routes
         self._make = partial(
             PeerStream, me, introduce=introduce, on_refused=on_refused, random=random, tls=tls
@@ -228,7 +232,7 @@ class PeerTransport:
         self._closing: dict[asyncio.Task[None], None] = {}
 
     def follow(self, ways: Mapping[ReplicaId, Sequence[str]]) -> None:
-        """See PeerLinks."""
+        """Keeps streams to exactly these peers, reopening those whose first address changed."""
         before, self._streams = self._streams, {}
         for replica, known_at in ways.items():
             addresses = [self._peer_routes.get(address, address) for address in known_at]
@@ -245,13 +249,13 @@ class PeerTransport:
                 task.add_done_callback(self._closing.pop)
 
     def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
-        """See Transport. What is for nobody that is known here is lost."""
+        """Sends one round's messages to `to`. Drops them if the peer is unknown."""
         stream = self._streams.get(to)
         if stream is not None:
             stream.send(messages)
 
     def queued_bytes(self, to: ReplicaId) -> int:
-        """The bytes that wait to be written to a peer, roughly."""
+        """Returns roughly how many bytes are queued for a peer."""
         return self._streams[to].queued_bytes
 
     async def close(self) -> None:
@@ -260,7 +264,7 @@ class PeerTransport:
 
 
 def _size(message: GroupMessage) -> int:
-    """Bytes on the wire, roughly."""
+    """Estimates the size of `message` on the wire."""
     body = message[1]
     if isinstance(body, AppendRequest):
         return _MESSAGE_OVERHEAD_BYTES + sum([len(entry.data) + 8 for entry in body.entries])

@@ -1,1 +1,2 @@
-"""The gRPC server of a node: its port, handlers and the limits that callers share."""
+"""The plumbing of a node's gRPC server: RPC dispatch (`handlers.py`) and sockets
+(`listener.py`)."""

@@ -1,8 +1,8 @@
-"""All RPCs of a node share how they are found, how they fail and how long they may take.
+"""What all RPCs of a node share: dispatch by name, error statuses and deadlines.
 
-An RPC is a function that is named like it: `async def get_map(self, request, context)`. It answers,
-or raises an error of kvstore, which becomes a gRPC status. Trailing metadata say whether a write
-may have been applied.
+An RPC is handled by the function of the same name: `async def get_map(self, request, context)`. The
+function returns a response, or raises a KVStoreError, which becomes a gRPC status. Trailing
+metadata say whether a write may have been applied.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from kvstore.net.status import (
 from kvstore.security.caller import Caller
 
 Methods = Mapping[str, Handler]
-"""By their paths."""
+"""Handlers by method path."""
 Metadata = tuple[tuple[str, str], ...]
 
 KV: Final = kv_pb2.DESCRIPTOR.services_by_name["KV"]
@@ -58,7 +58,7 @@ _TIMEOUT_S_MAX: Final = 60.0
 _MARGIN_S_MIN: Final = 0.05
 _TIME_LEFT_S_MIN: Final = 0.001
 
-# The first that fits counts: narrower classes stand before wider ones.
+# The first match wins, so subclasses come before their bases.
 _CODES: Final[tuple[tuple[type[KVStoreError], Code], ...]] = (
     (InvalidArgument, Code.INVALID_ARGUMENT),
     (Unauthenticated, Code.UNAUTHENTICATED),
@@ -83,8 +83,9 @@ _REASONS: Final[Mapping[type[KVStoreError], str]] = {
 
 
 class Context(Protocol):
-    """The call that a handler answers. In a node, that is a ServedCall, which describes each
-    member; simulations have a class of their own."""
+    """The call that a handler serves. A node passes a `ServedCall`, which documents each member;
+    the simulation has its own class.
+    """
 
     @property
     def caller(self) -> Caller: ...  # noqa: D102
@@ -111,7 +112,7 @@ class Context(Protocol):
 
 
 class Refusal(KVStoreError):
-    """Nothing was done, for a reason that has a status of its own."""
+    """A call was refused, without any effect, with a specific gRPC status code."""
 
     def __init__(self, code: Code, sentence: str, metadata: Metadata = ()) -> None:
         super().__init__(sentence)
@@ -120,8 +121,9 @@ class Refusal(KVStoreError):
 
 
 def service(descriptor: ServiceDescriptor, *rooms: object) -> Methods:
-    """The methods of a service, by path. A method is answered by the first of `rooms` that has a
-    function of its name, as Python writes it. A method without one is unimplemented."""
+    """Returns the methods of a service, by path. Each is handled by the first object in `rooms`
+    that has a function of its name in snake case. Other methods are unimplemented.
+    """
     methods: dict[str, Handler] = {}
     for method in descriptor.methods:
         name = python_name(method.name)
@@ -138,13 +140,13 @@ def service(descriptor: ServiceDescriptor, *rooms: object) -> Methods:
 
 
 def with_status(answer: Callable[[Any, Context], Awaitable[Any]]) -> Any:
-    """Wraps `answer`: if it raises an error of kvstore, the call ends with a status."""
+    """Wraps the handler `answer`, so that a KVStoreError ends the call with a gRPC status."""
 
     async def call(request: Any, context: Context) -> Any:
         try:
             return await answer(request, context)
         except CorruptionError:
-            raise  # damage ends the node, and the outcome of the call is unknown
+            raise  # corruption stops the node, and the outcome of the call is unknown
         except KVStoreError as end:
             raise as_status(end) from None
 
@@ -152,13 +154,13 @@ def with_status(answer: Callable[[Any, Context], Awaitable[Any]]) -> Any:
 
 
 def as_status(end: KVStoreError) -> CallFailed:
-    """How a call ends with that error."""
+    """Converts an error to the status with which a call fails."""
     code, metadata = _status_of(end)
     return CallFailed(code, str(end), {OUTCOME_KEY: end.outcome.value, **dict(metadata)})
 
 
 def _status_of(problem: KVStoreError) -> tuple[Code, Metadata]:
-    """The code, and for programs why a write was refused for what is there."""
+    """Returns the status code of `problem`, and metadata with a machine-readable reason."""
     code = next(code for kind, code in _CODES if isinstance(problem, kind))
     match problem:
         case Refusal():
@@ -175,15 +177,15 @@ def _status_of(problem: KVStoreError) -> tuple[Code, Metadata]:
 
 
 def require_cluster(own: str, asked: str) -> None:
-    """Raises Refusal unless a call that is meant for the cluster `asked` is right here. An empty
-    name means any."""
+    """Raises Refusal if the call is meant for a cluster other than `own`. Empty matches any."""
     if asked and asked != own:
         raise Refusal(Code.FAILED_PRECONDITION, f"this node belongs to cluster {own}, not {asked}")
 
 
 def time_left_s(context: Context) -> float:
-    """The seconds left to answer. They end before the caller gives up, so that it learns the
-    outcome. Never 0: a caller without time left has not asked for anything wrong."""
+    """Returns the seconds left to respond, with a margin so that the caller still learns the
+    outcome. Never 0, since an expired deadline is not an invalid argument.
+    """
     left = context.time_remaining()
     if left is None:
         return _TIMEOUT_S_DEFAULT

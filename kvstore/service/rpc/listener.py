@@ -1,12 +1,11 @@
 """The socket that a node listens on, and how connections are accepted.
 
-The event loop's own servers end for good when the system has no descriptor left for a connection.
-This one pauses, and those who wait are accepted later.
+The event loop's own servers stop for good when the process runs out of file descriptors. This
+listener pauses instead, and accepts the waiting connections later.
 
-A node takes as many connections as leave it the files that it needs itself: connections, the commit
-log and the engine share the descriptors that a process may have. A new descriptor has the lowest
-number that is free (POSIX), so the number of a new connection says how many are in use, whoever
-uses them. Nothing has to be counted.
+Connections share the process's descriptors with the commit log and the engine, so the node reserves
+some for files. POSIX gives a new descriptor the lowest free number, so a new connection's number
+shows how many are in use, and nothing has to be counted.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from kvstore.errors import ConfigurationError
 _BACKLOG: Final = 1024
 _PORT_MAX: Final = 65_535
 _ACCEPTS_AT_ONCE: Final = 64
-"""After so many accepted connections, others have their turn on the event loop."""
+"""The listener yields to the event loop after accepting this many connections."""
 _PAUSE_S: Final = 0.5
 _TIMEOUT_S: Final = 5.0
 
@@ -41,8 +40,7 @@ _log = structlog.get_logger(__name__)
 
 
 def bind(listen: str, flag: str = "--listen") -> socket.socket:
-    """A socket that listens on "host:port", which `flag` has set; raises ConfigurationError when it
-    cannot be had."""
+    """Returns a socket that listens on "host:port". Raises ConfigurationError, naming `flag`."""
     host, _, said = listen.rpartition(":")
     host = host.strip("[]")
     try:
@@ -59,13 +57,13 @@ def bind(listen: str, flag: str = "--listen") -> socket.socket:
             f"cannot listen on {listen}: the port is in use or the address is not this"
             f" machine's; end what uses it or choose another with {flag}"
         ) from problem
-    # What is accepted inherits it; the loop itself sets it for some sockets only.
+    # Accepted sockets inherit this option; the event loop sets it only for some sockets.
     listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return listening
 
 
 class Listener:
-    """See the module."""
+    """Accepts connections on a socket, and pauses while descriptors or memory are exhausted."""
 
     def __init__(self, listening: socket.socket) -> None:
         self._socket = listening
@@ -80,7 +78,7 @@ class Listener:
         self._listen()
 
     def close(self) -> None:
-        """Accepts no more, and lets go of the port."""
+        """Stops accepting, and releases the port."""
         if self._pause is not None:
             self._pause.cancel()
         if self._socket.fileno() >= 0:
@@ -98,7 +96,7 @@ class Listener:
             except BlockingIOError:
                 return
             except ConnectionError:
-                continue  # it gave up while it waited
+                continue  # the client gave up while it was queued
             except OSError as problem:
                 self._rest(problem)
                 return
@@ -106,7 +104,7 @@ class Listener:
             self._on_visitor(visitor)
 
     def _rest(self, problem: OSError) -> None:
-        """No descriptor or no memory is left: trying again at once would only take time."""
+        """Pauses accepting: no descriptor or memory is left, so an immediate retry would fail."""
         if not self._is_short:
             _log.warning("no connection can be accepted now", reason=str(problem))
         self._is_short = True
@@ -116,17 +114,17 @@ class Listener:
 
 
 def raise_limit() -> None:
-    """Lets this process have as many files open as the system allows without further rights."""
+    """Raises the soft limit on open files as far as is useful and allowed without privileges."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _FILES_WANTED if hard == resource.RLIM_INFINITY else min(hard, _FILES_WANTED)
     if soft != resource.RLIM_INFINITY and soft < wanted:
-        # Some systems have a lower limit of their own, whatever they say here.
+        # Some systems enforce a lower limit than they report.
         with contextlib.suppress(OSError, ValueError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 def files_max() -> int:
-    """The number of files that a node may open: the current limit of its process."""
+    """Returns how many files the node may open under the current limit of its process."""
     soft, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     return _FILES_WANTED if soft == resource.RLIM_INFINITY else min(soft, _FILES_WANTED)
 
@@ -136,23 +134,25 @@ def _reserved() -> int:
 
 
 def has_room_for_client(descriptor: int) -> bool:
-    """Whether a connection with this descriptor, which is new, may be a client's."""
+    """Returns whether a new connection with this descriptor may be kept for a client."""
     return descriptor < files_max() - _reserved()
 
 
 def has_room_for_peer(descriptor: int) -> bool:
-    """The same for other nodes of the cluster; the last descriptors are for files alone."""
+    """Returns whether a new connection with this descriptor may be kept for a peer. Peers may use
+    half of the reserve; the rest is for files.
+    """
     return descriptor < files_max() - _reserved() // 2
 
 
 class Silent:
-    """Callers that have not said a word yet. The first one shows whether they speak TLS."""
+    """Connections that have sent nothing yet. Their first byte shows whether they use TLS."""
 
     def __init__(self) -> None:
         self._waiting: dict[asyncio.Future[None], None] = {}
 
     async def first_byte(self, visitor: socket.socket) -> bytes:
-        """What the caller says first, which stays to be read; empty where it says nothing soon."""
+        """Peeks at a connection's first byte. Returns empty bytes on timeout or error."""
         loop = asyncio.get_running_loop()
         heard: asyncio.Future[None] = loop.create_future()
         self._waiting[heard] = None
@@ -168,7 +168,7 @@ class Silent:
             del self._waiting[heard]
 
     def close(self) -> None:
-        """Nobody is listened to any more."""
+        """Stops waiting on all connections."""
         for heard in self._waiting:
             _complete(heard)
 
@@ -179,15 +179,16 @@ def _complete(future: asyncio.Future[None]) -> None:
 
 
 class Strangers:
-    """Logs callers that were turned away for how they speak or whom they claim to be: each host
-    once a minute, so that it shows and fills no disk."""
+    """Logs callers rejected for their protocol or certificate, once a minute per host, so that the
+    log cannot fill the disk.
+    """
 
     def __init__(self) -> None:
         self._told: dict[str, None] = {}
         self._since_s = 0.0
 
     def note(self, peer: str, reason: str) -> None:
-        """`peer` was told `reason`, or could not be told."""
+        """Logs that `peer` was rejected for `reason`, unless its host was logged recently."""
         now_s = time.monotonic()
         if now_s - self._since_s > _QUIET_S:
             self._told.clear()
@@ -199,14 +200,14 @@ class Strangers:
 
 
 class Refusals:
-    """Logs that clients are refused: once when it begins, and once when it is over."""
+    """Logs once when the node starts refusing clients, and once when it stops."""
 
     def __init__(self) -> None:
         self._count = 0
         self._end: asyncio.TimerHandle | None = None
 
     def note(self) -> None:
-        """A client has been refused."""
+        """Records that a client was refused."""
         if self._end is None:
             _log.warning(
                 "clients are refused: too many files are open; raise the limit of open files"
@@ -219,7 +220,7 @@ class Refusals:
         self._end = asyncio.get_running_loop().call_later(_QUIET_S, self._over)
 
     def close(self) -> None:
-        """Nobody comes any more."""
+        """Cancels the pending log message."""
         if self._end is not None:
             self._end.cancel()
 
