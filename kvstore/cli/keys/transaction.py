@@ -1,4 +1,4 @@
-"""txn: several operations on any keys, all or none."""
+"""`kvstore txn`: runs several operations on any keys atomically."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _INSTEAD: Final = {
 
 
 def _quoted(names: Iterable[str], incomplete: str) -> list[str]:
-    """Adds the opening quote, which each part needs."""
+    """Returns the completions of `incomplete` among `names`, each with an opening quote."""
     quote = incomplete[:1] if incomplete[:1] in ("'", '"') else "'"
     return [each for name in names if (each := f"{quote}{name}").startswith(incomplete)]
 
@@ -54,7 +54,8 @@ def add_txn(parser: Parser) -> None:
     Quote each condition and each operation as one word. Prints the branch that was done, and a line
     for each of its operations: revision, sum, length, yes or no, or the value. The exit code is 1
     if a condition does not hold, with or without --else. It is fastest if all keys have the same
-    part in braces. Otherwise the line of a put is empty, as its revision is not known yet.
+    hash tag, the part in braces. Otherwise the line of a put is empty, as its revision is not known
+    yet.
 
     conditions:
       exists KEY                      absent KEY
@@ -189,7 +190,7 @@ def _key_of(operation: Operation) -> bytes:
 
 
 def _as_bytes(result: OperationResult) -> bytes:
-    """A result as text; empty for a missing key."""
+    """Formats a result as text; empty for a missing key."""
     if isinstance(result, bool):
         return b"yes" if result else b"no"
     if isinstance(result, Record):

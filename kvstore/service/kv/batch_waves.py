@@ -47,7 +47,7 @@ _PAGE_WEIGHT: Final = 1024
 _SLICE_WEIGHT: Final = 512
 """Other tasks get a turn after this much work: some milliseconds."""
 _SIMPLE_PER_WEIGHT: Final = 8
-"""So many gets, puts or deletes are checked in the time that one other operation takes."""
+"""This many gets, puts or deletes are checked in the time that one other operation takes."""
 _REFUSED_BYTES_PER_WEIGHT: Final = 64
 _RESULT_BYTES_PER_WEIGHT: Final = 2048
 
@@ -55,7 +55,7 @@ _LATE: Final = Answer(Status.UNAVAILABLE, detail="earlier sections of the call t
 
 
 def is_small(call: pb.BatchRequest, size: int) -> bool:
-    """Whether a call of `size` bytes can be entered in one go, whatever its sections hold."""
+    """Returns whether a call of `size` bytes can be submitted at once, whatever it contains."""
     if size > _SMALL_BYTES_MAX:
         return False
     count = len(call.kinds)
@@ -68,7 +68,7 @@ def is_small(call: pb.BatchRequest, size: int) -> bool:
 
 
 class Waves:
-    """Enters the sections of one call, and passes their answers on to its reply."""
+    """Submits the sections of one call in waves, and passes their results on to its reply."""
 
     def __init__(
         self,
@@ -96,7 +96,7 @@ class Waves:
         self._unanswered = 0
         self._answered = asyncio.Event()
         self._no_room: Answer | None = None
-        """Set once the response is full. Later reads are then not even tried."""
+        """Set once the response is full. Later reads are then refused without being run."""
 
     async def enter(self, call: pb.BatchRequest, entered: Callable[[list[Request]], None]) -> None:
         """Checks each section, and answers it or hands it to the host. Calls `entered` with each
@@ -123,7 +123,7 @@ class Waves:
                 await self._pause(len(body) // _REFUSED_BYTES_PER_WEIGHT + 1)
 
     def settle(self, slot: int, answer: Answer) -> None:
-        """Takes the answer of one section."""
+        """Implements `Reply.settle`: forwards the result of one section to the call's reply."""
         self._reply.settle(slot, answer)
         given = self._reply.answers[slot]
         if given is not None and given.status is Status.NO_ROOM:
