@@ -24,7 +24,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "delete": ("keys.writes", "Delete a key."),
     "increment": ("keys.writes", "Add to the number under a key, and print the sum."),
     "append": ("keys.writes", "Add to the end of a value, and print its new length in bytes."),
-    "touch": ("keys.writes", "Give a key a new lifetime, or none, and leave its value as it is."),
+    "touch": ("keys.writes", "Give a key a new TTL, or none, and leave its value as it is."),
     "txn": ("keys.transaction", "Do several operations on any keys: all of them, or none."),
     "scan": ("keys.ranges", "Print keys and values in order."),
     "count": ("keys.ranges", "Count keys."),

@@ -247,7 +247,7 @@ class AsyncReader(Generic[V]):
             if f"section kind {TtlReads.wire} is not known" in str(problem):
                 raise Unavailable(
                     f"key {key!r} is led by a node of an earlier release, which does not say what "
-                    "is left of a lifetime: upgrade the nodes"
+                    "is left of a TTL: upgrade the nodes"
                 ) from problem
             raise
         return 0.0 if found is None else record_of(key, found).expiry_ms / 1000 or None

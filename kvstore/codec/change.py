@@ -222,9 +222,9 @@ def _decode(data: bytes) -> Change:
         (ttl_ms,) = _U64.unpack_from(data, at)
         at += _U64.size
         if not 1 <= ttl_ms <= TTL_MS_MAX:
-            raise ValueError(f"a lifetime of {ttl_ms} ms; the limit is {TTL_MS_MAX}")
+            raise ValueError(f"a TTL of {ttl_ms} ms; the limit is {TTL_MS_MAX}")
         if action is Action.DELETE:
-            raise ValueError("a delete begins no lifetime")
+            raise ValueError("a delete begins no TTL")
     if options & _Option.FENCE:
         (length,) = _U16.unpack_from(data, at)
         name = _take(data, at + _U16.size, length)

@@ -351,10 +351,10 @@ def decode_txn_status(data: bytes) -> TxnStatus:
         kind, index, writes, count = _TXN_STATUS.unpack_from(data)
         intents, keys, end = _places(data, _TXN_STATUS.size, count)
         if end != len(data):
-            raise CodecError("a fate is followed by more bytes")
+            raise CodecError("a status is followed by more bytes")
         return TxnStatus(TxnStatusKind(kind), index, writes, intents, keys)
     except (error, ValueError) as problem:
-        raise CodecError(f"a fate of {len(data)} bytes makes no sense: {problem}") from problem
+        raise CodecError(f"a status of {len(data)} bytes makes no sense: {problem}") from problem
 
 
 def _unpacked(form: Struct, data: bytes, *, whole: bool = False) -> tuple[Any, ...]:

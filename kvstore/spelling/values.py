@@ -58,7 +58,7 @@ def checked_address(text: str) -> str:
     meant = _meant_by(text)
     advice = meant if _is_address(meant) else f"{_HOST_DEFAULT}:{_PORT_DEFAULT}, for example"
     if text.lower().startswith("https:"):
-        advice += "; connections are not encrypted"
+        advice += "; TLS is turned on by its own options"
     raise ValueError(f"{text!r} is not host:port; write {advice}")
 
 

@@ -21,7 +21,7 @@ def test_addresses_are_taken_as_they_are(text: str) -> None:
     [
         ("http://store:7001", "write store:7001"),
         ("HTTP://store:7001/", "write store:7001"),
-        ("https://store:7001", "write store:7001; connections are not encrypted"),
+        ("https://store:7001", "write store:7001; TLS is turned on by its own options"),
         ("grpc://user@store:7001/path?a=1", "write store:7001"),
         ("store:7001/path", "write store:7001"),
         ("http://[::1]:7001", "write [::1]:7001"),

@@ -155,7 +155,7 @@ def _change(action: int, options: dict[str, str]) -> Change:
         found = re.fullmatch("([0-9]{1,9})([smhd]?)", options["ttl"])
         change.ttl_ms = int(found[1]) * _UNITS_MS[found[2]] if found else 0
         if not 0 < change.ttl_ms <= 365 * _UNITS_MS["d"]:
-            raise NotDone("the usual way reads this lifetime")
+            raise NotDone("the usual way reads this TTL")
     return change
 
 

@@ -203,7 +203,7 @@ class TtlReader:
                 left_s = await self._client.ttl(key)
             except Unavailable as problem:
                 await self._client.get_record(key)  # raises unless only TTLs are unavailable
-                say(f"the file has no lifetimes of partition {partition}: {problem}")
+                say(f"the file has no TTLs of partition {partition}: {problem}")
                 self._zero_s[partition] = None
                 break
             now = await self._client.get_record(key)

@@ -95,7 +95,7 @@ def check_slice(command: Command, partition: PartitionId, partitions: int, limit
 def check_timed(command: Command, timed: bool) -> None:
     """Checks that the flag of `command` says whether any of its operations is timed."""
     if timed is not command.is_timed:
-        begins = "begins a lifetime" if timed else "begins no lifetime"
+        begins = "begins a TTL" if timed else "begins no TTL"
         raise InvalidArgument(f"timed is {command.is_timed}, and the command {begins}")
 
 

@@ -74,7 +74,7 @@ async def test_nodes_of_an_earlier_release_give_a_file_without_ttls(
         expirer = KeyExpirer(kv, 1)
         for _ in range(2):
             assert await expirer.living(b"left/a", record) == (b"1", 0)
-    said = "kvstore: the file has no lifetimes of partition 0: upgrade the nodes\n"
+    said = "kvstore: the file has no TTLs of partition 0: upgrade the nodes\n"
     assert capsys.readouterr().err == said
 
 

@@ -84,14 +84,14 @@ TAKEN = {
     "a delete": encode_command(b"\2", [KEY], [b""]),
     "a stamp": encode_command(b"\2", [KEY], [b""], RequestId(b"c" * 16, 7, 5, 3)),
     "a put over a value": change(replace(ANYWHERE, if_value=bytes(1000))),
-    "a lifetime": change(SOON),
+    "a TTL": change(SOON),
     "an increment": change(Change(Action.INCREMENT, increment_operand(1, 0))),
     "an append": change(Change(Action.APPEND, append_operand(1000, bytes(1000)))),
     "the longest lock name": change(fenced(bytes(100), 1)),
     "the largest token": change(fenced(b"l", 2**63 - 1)),
     "a get in a transaction": transaction(operations(GET, KEY)),
     "a transaction known by a key compared": transaction(comparisons=[value(b"x")]),
-    "a lifetime in a transaction": transaction(
+    "a TTL in a transaction": transaction(
         otherwise=operations(CHANGE, KEY, encode_change(SOON)), timed=True
     ),
     "all kinds": encode_command(
@@ -137,19 +137,19 @@ REFUSED = {
     ),
     "a put that says it is timed": (
         encode_command(b"\1", [KEY], [b""], timed=True),
-        "begins no lifetime",
+        "begins no TTL",
     ),
     "a change that says it is timed": (
         encode_command(bytes((CHANGE,)), [KEY], [encode_change(ANYWHERE)], timed=True),
-        "begins no lifetime",
+        "begins no TTL",
     ),
-    "a lifetime that is not said": (
+    "a TTL that is not said": (
         encode_command(bytes((CHANGE,)), [KEY], [encode_change(SOON)]),
-        "timed is False, and the command begins a lifetime",
+        "timed is False, and the command begins a TTL",
     ),
-    "a lifetime in a transaction that is not said": (
+    "a TTL in a transaction that is not said": (
         transaction(operations(CHANGE, KEY, encode_change(SOON))),
-        "begins a lifetime",
+        "begins a TTL",
     ),
     "a large value that is put by a change": (
         change(Change(Action.PUT, TOO_LARGE)),
@@ -211,9 +211,7 @@ MALFORMED = {
     "a version of one byte": transaction(
         comparisons=[Comparison(KEY, Subject.VERSION, Relation.EQUAL, b"\1")]
     ),
-    "a lifetime of no time": encode_command(
-        bytes((CHANGE,)), [KEY], [b"\5\x08" + bytes(8)], timed=True
-    ),
+    "a TTL of no time": encode_command(bytes((CHANGE,)), [KEY], [b"\5\x08" + bytes(8)], timed=True),
 }
 
 
