@@ -13,7 +13,7 @@ from kvstore.client.admin.hot_keys import HotKey
 from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
 from kvstore.cluster.ids import NodeId
 from kvstore.codec.text import to_cell
-from kvstore.dashboard.chronicle import Event
+from kvstore.dashboard.event_log import Event
 from kvstore.dashboard.moments import KINDS, Moment, NodeMoment
 from kvstore.dashboard.observer import View
 from kvstore.dashboard.security import security_of

@@ -16,9 +16,9 @@ from kvstore.client.admin.explanation import explain
 from kvstore.client.admin.hot_keys import HotBy, HotKey
 from kvstore.dashboard.changes import change
 from kvstore.dashboard.guards import stranger, unentitled
-from kvstore.dashboard.lookout import Poller
 from kvstore.dashboard.observer import Observer
 from kvstore.dashboard.picture import hot_keys_in, picture_of, rows_of
+from kvstore.dashboard.poller import Poller
 from kvstore.dashboard.web import (
     HEAD_BYTES_MAX,
     Request,

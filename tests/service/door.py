@@ -59,7 +59,7 @@ async def link_of(dialer: Dialer) -> ClientLink:
     return dialer.link
 
 
-async def caller_context(door: Door) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def visit(door: Door) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     return await asyncio.open_connection("127.0.0.1", door.port)
 
 

@@ -22,7 +22,7 @@ from kvstore.net.status import CallFailed
 from kvstore.service import server
 from kvstore.service.rpc.listener import bind
 from tests.http2.support import SETTINGS, frames_of, path, until
-from tests.service.door import Door, caller_context, ends, link_of
+from tests.service.door import Door, ends, link_of, visit
 
 SERVING = health_pb2.HealthCheckResponse.SERVING
 NOT_SERVING = health_pb2.HealthCheckResponse.NOT_SERVING
@@ -103,7 +103,7 @@ async def test_reflection_ends_when_nothing_more_is_asked(door: Door) -> None:
 
 
 async def test_a_client_may_ask_often_whether_the_node_is_there(door: Door) -> None:
-    reader, writer = await caller_context(door)
+    reader, writer = await visit(door)
     writer.write(OPENING)
     heard = b""
     for number in range(8):
@@ -122,7 +122,7 @@ async def test_a_client_that_vanished_does_not_stay(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(server, "_IDLE_S", 0.1)
     monkeypatch.setattr(server, "_ANSWER_S", 0.1)
     async with Door() as door:
-        reader, writer = await caller_context(door)
+        reader, writer = await visit(door)
         writer.write(OPENING)  # and no answer to a ping
         assert FrameType.PING in [kind for kind, *_ in frames_of(await ends(reader))]
         writer.close()
@@ -133,7 +133,7 @@ async def test_a_visitor_that_says_nothing_is_sent_away(
 ) -> None:
     monkeypatch.setattr(serving, "_HANDSHAKE_S", 0.05)
     for said in (b"", OPENING[:10], OPENING[:-1]):
-        reader, writer = await caller_context(door)
+        reader, writer = await visit(door)
         writer.write(said)
         assert b"nothing was said" in await ends(reader)
         writer.close()
@@ -155,7 +155,7 @@ async def test_who_has_said_what_it_takes_may_rest(
 
 
 async def test_a_visitor_may_say_its_first_bytes_one_by_one(door: Door) -> None:
-    reader, writer = await caller_context(door)
+    reader, writer = await visit(door)
     for at in range(len(OPENING)):
         writer.write(OPENING[at : at + 1])
         await writer.drain()
@@ -194,7 +194,7 @@ async def test_a_visitor_may_say_its_first_bytes_one_by_one(door: Door) -> None:
     ],
 )
 async def test_what_nobody_here_speaks_ends(door: Door, said: bytes) -> None:
-    reader, writer = await caller_context(door)
+    reader, writer = await visit(door)
     writer.write(said)
     kinds = [kind for kind, *_ in frames_of(await ends(reader))]
     assert kinds[-1] == FrameType.GOAWAY
@@ -204,7 +204,7 @@ async def test_what_nobody_here_speaks_ends(door: Door, said: bytes) -> None:
 
 async def test_visitors_that_leave_at_once_leave_nothing(door: Door) -> None:
     for _ in range(20):
-        _reader, writer = await caller_context(door)
+        _reader, writer = await visit(door)
         writer.write(OPENING)
         await writer.drain()
         writer.transport.abort()
@@ -258,13 +258,13 @@ async def test_stopping_lets_calls_finish_and_ends_all_connections() -> None:
         direct = link.unary(path("Wait"), b"direct", 60, bytes)
         foreign = asyncio.ensure_future(channel.unary_unary(path("Wait"))(b"foreign", timeout=60))
         await until(lambda: door.service.running == 2)
-        reader, silent = await caller_context(door)
+        reader, silent = await visit(door)
         await until(lambda: len(door.server.links) == 3)
         stopping = asyncio.create_task(door.server.stop(60))
         await until(lambda: not link.is_open)
         assert b"the node is stopping" in await ends(reader)
         with pytest.raises(OSError, match=r"."):
-            await caller_context(door)
+            await visit(door)
         door.service.go.set()
         assert await direct == b"direct"
         assert await foreign == b"foreign"

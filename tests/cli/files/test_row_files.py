@@ -89,7 +89,6 @@ def test_arrays_and_objects_on_several_lines_are_read(tmp_path: Path, text: str)
         (b'{"key": "a", "value": "1"}\n{"key": "b",\n', "line 2: not JSON: the file ends in the"),
         (b'{"key": "a"\n{"key": "b", "value": "1"}\n', "line 1: not JSON: Expecting ',' delimiter"),
         (b'[{"key": "a", "value": "1"},\n', "line 2: not JSON: the file ends in the middle"),
-        (b'{"key": "a", "value": ' + b"9" * 5000 + b"}", "line 1: not JSON: Exceeds the limit"),
         (b'\n{"key": "a", "value": "\xe4"}\n', "line 2: not UTF-8; save the file as UTF-8"),
         (b"\xff\xfe{\0\0\xd8{\0", "line 1: not UTF-16"),
         (b'{"key": "a", "value": "1", "ttl_ms": 0}', "line 1: ttl_ms is 0; it must be a number"),

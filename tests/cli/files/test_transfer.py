@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvstore import AsyncClient, Client, LocalCluster
-from kvstore.cli.files.transfer import KeyExpirer
+from kvstore.cli.files.transfer import TtlReader
 from kvstore.errors import Unavailable
 from tests.conftest import Command
 
@@ -50,14 +50,14 @@ async def test_an_export_writes_what_a_key_is_by_now(cluster: LocalCluster) -> N
         record = await kv.get_record("left/a")
         assert record is not None
         partitions = (await kv.cluster_map()).settings.partitions
-        found = await KeyExpirer(kv, partitions).living(b"left/a", record)
+        found = await TtlReader(kv, partitions).living(b"left/a", record)
         assert found is not None
         assert found[0] == b"1"
         assert HOUR_MS - 120_000 < found[1] <= HOUR_MS
         await kv.put("left/a", "2")
-        assert await KeyExpirer(kv, partitions).living(b"left/a", record) == (b"2", 0)
+        assert await TtlReader(kv, partitions).living(b"left/a", record) == (b"2", 0)
         await kv.delete("left/a")
-        assert await KeyExpirer(kv, partitions).living(b"left/a", record) is None
+        assert await TtlReader(kv, partitions).living(b"left/a", record) is None
 
 
 async def test_nodes_of_an_earlier_release_give_a_file_without_ttls(
@@ -71,9 +71,9 @@ async def test_nodes_of_an_earlier_release_give_a_file_without_ttls(
         await kv.put("left/a", "1", ttl=HOUR_MS / 1000)
         record = await kv.get_record("left/a")
         assert record is not None
-        expirer = KeyExpirer(kv, 1)
+        ttls = TtlReader(kv, 1)
         for _ in range(2):
-            assert await expirer.living(b"left/a", record) == (b"1", 0)
+            assert await ttls.living(b"left/a", record) == (b"1", 0)
     said = "kvstore: the file has no TTLs of partition 0: upgrade the nodes\n"
     assert capsys.readouterr().err == said
 

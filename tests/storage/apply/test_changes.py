@@ -165,11 +165,11 @@ def with_value(value: bytes | None) -> Partition:
     ],
 )
 def test_a_put_is_done_only_where_its_conditions_hold(
-    there: bytes | None, conditions: dict[str, Any], intents: bool
+    there: bytes | None, conditions: dict[str, Any], holds: bool
 ) -> None:
     partition = with_value(there)
     answer = partition.answer(change(K, Action.PUT, b"new", **conditions))
-    if intents:
+    if holds:
         assert (answer.status, partition.value()) == (STATUS.DONE, b"new")
     else:
         present = 0 if there is None else 2
@@ -298,7 +298,7 @@ def test_a_comparison_of_numbers_holds_as_numbers_do(subject: Subject, number: i
         partition.do(put(b"other", b""))
     partition.do(put(K, b"v"))
     for operand in (0, 1, 2, 3, 256, 257, 258, 1 << 40):
-        for relation, intents in (
+        for relation, holds in (
             (Relation.EQUAL, number == operand),
             (Relation.NOT_EQUAL, number != operand),
             (Relation.LESS, number < operand),
@@ -306,7 +306,7 @@ def test_a_comparison_of_numbers_holds_as_numbers_do(subject: Subject, number: i
         ):
             comparison = Comparison(K, subject, relation, number_operand(operand))
             answer = partition.decide(transaction([comparison], []))
-            assert answer.branch is (Branch.THEN if intents else Branch.ELSE), comparison
+            assert answer.branch is (Branch.THEN if holds else Branch.ELSE), comparison
 
 
 ABSENT = Comparison(K, Subject.VERSION, Relation.EQUAL, number_operand(0))

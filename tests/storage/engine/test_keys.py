@@ -39,8 +39,8 @@ def test_the_numbers_of_records_and_sections_are_forever() -> None:
         "EXPIRY": 5,
         "EVENTS": 6,
         "FENCES": 7,
-        "HOLDS": 8,
-        "FATES": 9,
+        "INTENTS": 8,
+        "TXN_STATUSES": 9,
     }
 
 

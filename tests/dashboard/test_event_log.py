@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from kvstore.client.admin.status import ClusterStatus
-from kvstore.dashboard.chronicle import EventLog
+from kvstore.dashboard.event_log import EventLog
 from kvstore.dashboard.observer import View
 from tests.dashboard.clusters import cluster_of
 

@@ -9,8 +9,8 @@ import pytest
 
 from kvstore.client import AsyncClient
 from kvstore.dashboard import poller
-from kvstore.dashboard.lookout import Poller
 from kvstore.dashboard.observer import Observer
+from kvstore.dashboard.poller import Poller
 from tests.client.fake_cluster import until
 from tests.dashboard.canned import Canned
 from tests.dashboard.clusters import cluster_of

@@ -7,7 +7,7 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from kvstore.dashboard.chronicle import EventLog
+from kvstore.dashboard.event_log import EventLog
 from kvstore.dashboard.observer import Observer, View
 from kvstore.dashboard.verdict import Mood, verdict_on
 
