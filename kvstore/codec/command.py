@@ -104,7 +104,8 @@ SIMPLE_KINDS: Final = bytes((OperationKind.PUT, OperationKind.DELETE))
 """The client operations that do not depend on the current value."""
 HEAD_KINDS: Final = SIMPLE_KINDS + bytes((OperationKind.EXPIRE,))
 """The operations that need only the header of the record that they replace."""
-_BLIND_KINDS: Final = bytes((OperationKind.PUT,))
+BLIND_KINDS: Final = bytes((OperationKind.PUT,))
+"""Operations whose result does not depend on whether the key exists."""
 _LEADER_KINDS: Final = bytes(
     (OperationKind.EXPIRE, OperationKind.YIELD, OperationKind.DROP_RESULTS, OperationKind.POSTPONE)
 )
@@ -212,7 +213,7 @@ def is_timed(command: bytes) -> bool:
 def looks_at_keys(command: bytes) -> bool:
     """Returns whether the effect or result of the valid `command` depends on its keys' contents."""
     (count,) = _COUNT.unpack_from(command, _COUNT_AT)
-    return bool(command[_HEADER.size : _HEADER.size + count].translate(None, _BLIND_KINDS))
+    return bool(command[_HEADER.size : _HEADER.size + count].translate(None, BLIND_KINDS))
 
 
 def with_clock(command: bytes, clock_ms: int) -> bytes:

@@ -121,6 +121,12 @@ class Partition:
             return self._write(*operation)
         return getattr(self, f"_{type(operation).__name__.lower()}")(*operation)
 
+    def expire_all(self, keys):
+        """Removes those of `keys` whose TTL is over."""
+        for key in keys:
+            if key in self.records and self.records[key].expiry_ms:
+                self._expire(key, self.records[key].expiry_ms)
+
     def is_in_the_way(self, operation):
         """Whether a client that does not know holds has to send `operation` again."""
         keys = keys_in(operation) if isinstance(operation, Part) else {operation.key}

@@ -17,7 +17,7 @@ from typing import Final, Protocol
 from kvstore.cluster.ids import Index
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.command import HEAD_KINDS, Command, decode_command
+from kvstore.codec.command import BLIND_KINDS, HEAD_KINDS, Command, decode_command
 from kvstore.codec.record import HEADER, HEADER_BYTES, RECORD_FORMAT
 from kvstore.codec.results import CommandOutcome, encode_refusal
 from kvstore.codec.scrub import is_mark
@@ -190,8 +190,21 @@ def _plan(work: RoundWork) -> list[_Part]:
                 ) from problem
             commands.append(command)
             is_simple = is_simple and not command.kinds.translate(None, HEAD_KINDS)
+        is_simple = is_simple and not _may_delete_expired_key(state, commands)
         parts.append(_Part(state, entries, commands, is_simple))
     return parts
+
+
+def _may_delete_expired_key(state: PartitionState, commands: list[Command | None]) -> bool:
+    """Returns whether a key may have to expire before a delete, which the fast path cannot do."""
+    clock_ms, looks = state.clock_ms, False
+    for command in commands:
+        if command is not None:
+            clock_ms = max(clock_ms, command.clock_ms)
+            looks = looks or (
+                command.rules > 0 and bool(command.kinds.translate(None, BLIND_KINDS))
+            )
+    return looks and state.expiries.may_be_due(clock_ms)
 
 
 def _load_heads(engine: Engine, parts: list[_Part], heads: HeadCache) -> None:

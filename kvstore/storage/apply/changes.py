@@ -22,6 +22,7 @@ from kvstore.codec.change import (
     encode_answer,
 )
 from kvstore.codec.command import (
+    BLIND_KINDS,
     BODY_AT,
     HEAD_KINDS,
     STEP_KINDS,
@@ -38,7 +39,7 @@ from kvstore.codec.record import (
     record_origin,
 )
 from kvstore.codec.results import REVISIONS_AT, encode_results, has_extras
-from kvstore.codec.steps import StepAnswer, StepStatus, encode_step_answer
+from kvstore.codec.steps import StepAnswer, StepStatus, encode_step_answer, keys_of
 from kvstore.codec.transaction import (
     Branch,
     Operations,
@@ -76,6 +77,8 @@ class PartitionChanges:
         "_budget",
         "_decoded",
         "_fences",
+        "_has_expired",
+        "_has_set_ttl",
         "_history",
         "_index",
         "_intents",
@@ -100,6 +103,10 @@ class PartitionChanges:
         self._steps = Steps(state.intents, state.txn_statuses, self._journal, self._attempt)
         self._index = Index(0)
         self._rules = 0
+        self._has_expired = False
+        """The current command began by removing expired keys."""
+        self._has_set_ttl = False
+        """A key was given a TTL in this round, which the expiry index does not know yet."""
         self._budget = 0
         self._is_prepared = False
         """Whether the current operations were checked by a prepare, and so hold their keys."""
@@ -117,6 +124,10 @@ class PartitionChanges:
             self.clock_ms = max(self.clock_ms, command.clock_ms)
         self._budget = WORK_BYTES_MAX
         self._journal.clear()
+        before = self.revision
+        if command.rules and command.kinds.translate(None, BLIND_KINDS):
+            self._expire_named_keys(command)
+        self._has_expired = self.revision != before
         operations = Operations(command.kinds, command.keys, command.arguments)
         revisions, extras, _ = self._do_all(operations)
         self.work_bytes += WORK_BYTES_MAX - self._budget
@@ -130,7 +141,8 @@ class PartitionChanges:
         takes the fast path for it.
         """
         keeps_previous = self._history.head is not None and self._history.head.previous
-        if keeps_previous or has_extras(result) or command.kinds.translate(None, HEAD_KINDS):
+        is_simple = not self._has_expired and not command.kinds.translate(None, HEAD_KINDS)
+        if keeps_previous or has_extras(result) or not is_simple:
             return self._journal.encoded(keeps_previous=keeps_previous)
         return events_of_command(result[REVISIONS_AT:], data[BODY_AT:])
 
@@ -229,6 +241,7 @@ class PartitionChanges:
         version, created = (0, self.revision) if stored is None else record_origin(stored)
         record = encode_record(value, version + 1, created, self.revision, expiry_ms)
         self._records.set(key, record)
+        self._has_set_ttl = self._has_set_ttl or expiry_ms > 0
         self._journal.note(self.revision, OperationKind.PUT, key, value, stored)
 
     def _delete(self, key: bytes, kind: OperationKind = OperationKind.DELETE) -> None:
@@ -237,6 +250,21 @@ class PartitionChanges:
             self.revision += 1
             self._records.set(key, None)
             self._journal.note(self.revision, kind, key, b"", stored)
+
+    def _expire_named_keys(self, command: Command) -> None:
+        """Removes the expired keys of `command`, which readers may have found absent already.
+
+        The leader has proposed that for the TTLs that it knew. But an entry that was still under
+        way, such as a resolve, may have set a TTL that is over by now.
+        """
+        if not self._has_set_ttl and not self._state.expiries.may_be_due(self.clock_ms):
+            return
+        keys = keys_of(command)
+        self._records.fetch(keys)
+        for key in keys:
+            expiry_ms = _expiry_of(self._records.get(key))
+            if 0 < expiry_ms <= self.clock_ms:
+                self._expire(key, expiry_ms)
 
     def _expire(self, key: bytes, expiry_ms: int) -> None:
         """Removes `key` if it has expired, unless its TTL has changed or an intent holds it."""

@@ -17,6 +17,7 @@ from kvstore.codec.command import (
     RULES,
     OperationKind,
     RequestId,
+    decode_command,
     encode_command,
     with_clock,
     with_rules,
@@ -24,7 +25,7 @@ from kvstore.codec.command import (
 from kvstore.codec.history import HistoryOrder, encode_order
 from kvstore.codec.record import decode_record
 from kvstore.codec.results import CommandOutcome, decode_results
-from kvstore.codec.steps import StepStatus, decode_step_answer
+from kvstore.codec.steps import StepStatus, decode_step_answer, keys_of
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.state.partition_state import PartitionState
 from tests.storage import model
@@ -80,6 +81,8 @@ class Twins:
         if not knows_intents and any(map(self.model.is_in_the_way, drawn)):
             assert found.outcome is CommandOutcome.WINDOW_FULL
             return
+        if self.model.rules and set(parts.kinds) != {OperationKind.PUT}:
+            self.model.expire_all(keys_of(decode_command(data)))
         for place, operation in enumerate(drawn):
             extra = found.extras and found.extras[place]
             self._compare(operation, found.revisions[place], extra)

@@ -20,7 +20,16 @@ from kvstore.codec.transaction import Operations, Transaction
 from kvstore.storage.apply import changes
 from kvstore.storage.apply import two_phase as steps
 from kvstore.storage.state.intents import TxnStatuses
-from tests.storage.apply.test_changes import K, Step, change, get, operations, put
+from tests.storage.apply.test_changes import (
+    K,
+    Step,
+    change,
+    delete,
+    get,
+    increment,
+    operations,
+    put,
+)
 from tests.storage.apply.test_two_phase import Participant, T, U
 from tests.storage.commands import apply_commands
 
@@ -117,6 +126,26 @@ def test_a_fenced_write_that_finds_no_key_fences_its_partition(
     else:
         old.do(write)
     assert old.status(fenced(b"absent", 1)) == [former]
+
+
+@pytest.mark.parametrize(("is_marked", "value"), [(True, b"1"), (False, b"28")])
+def test_a_write_does_not_find_a_key_that_expired_before_its_resolve(
+    old: Participant, is_marked: bool, value: bytes
+) -> None:
+    old.marks_rules = is_marked
+    number = old.prepare(change(K, Action.PUT, b"27", ttl_ms=20), clock_ms=1000).number
+    old.do(put(b"other", b"v"), clock_ms=2000)
+    old.resolve(number, 1)
+    assert old.state.living_many([K]) == [None]
+    old.do(increment(K, 1))
+    assert old.value() == value
+
+
+def test_a_delete_does_not_find_an_expired_key(new: Participant) -> None:
+    new.do(change(K, Action.PUT, b"v", ttl_ms=20), clock_ms=1000)
+    new.do(put(b"other", b"v"), clock_ms=2000)
+    assert list(new.do(delete(K)).revisions) == [0]
+    assert new.record() is None
 
 
 def test_a_client_of_0_1_0_repeats_a_fenced_write_that_has_to_wait(new: Participant) -> None:
