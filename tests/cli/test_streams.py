@@ -65,9 +65,11 @@ def test_a_write_whose_result_cannot_be_printed_is_said_to_be_done(
         finished = shell(f"$KVSTORE {command} > /dev/full")
         assert kv.get(key) == value
     assert finished.returncode == 8
-    assert finished.stderr == (
+    *progress, last = finished.stderr.splitlines()
+    assert all(" records" in line for line in progress), "a slow run reports its progress"
+    assert last == (
         "kvstore: done, but the result could not be written to standard output: No space left on "
-        "device\n"
+        "device"
     )
 
 

@@ -119,18 +119,24 @@ async def test_many_answers_may_end_with_an_error(channel: Channel) -> None:
 
 
 async def test_many_answers_come_no_faster_than_the_caller_reads(
-    channel: Channel, service: Service, links: list[ServerLink]
+    service: Service, links: list[ServerLink]
 ) -> None:
-    slow = channel.unary_stream(path("Endless"))(b"", timeout=60)
-    assert len(await slow.read()) == 1 << 20
-    (call,) = links[0].streams.values()
-    await until(lambda: call.unsent)
-    for _ in range(100):
-        assert await unary(channel, "Echo", b"others go on") == b"others go on"
-    assert service.written < 30
-    assert len(await slow.read()) == 1 << 20
-    slow.cancel()
-    await until(lambda: not links[0].tasks)
+    # Otherwise grpcio widens its window by the round-trip time, which grows on a busy machine.
+    fixed_window = [*OPTIONS, ("grpc.http2.bdp_probe", 0)]
+    async with (
+        direct_server(service, links) as address,
+        grpc.aio.insecure_channel(address, options=fixed_window) as channel,
+    ):
+        slow = channel.unary_stream(path("Endless"))(b"", timeout=60)
+        assert len(await slow.read()) == 1 << 20
+        (call,) = links[0].streams.values()
+        await until(lambda: call.unsent)
+        for _ in range(100):
+            assert await unary(channel, "Echo", b"others go on") == b"others go on"
+        assert service.written < 30
+        assert len(await slow.read()) == 1 << 20
+        slow.cancel()
+        await until(lambda: not links[0].tasks)
 
 
 @pytest.mark.parametrize("way", [grpc.Compression.Gzip, grpc.Compression.Deflate])

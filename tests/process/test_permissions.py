@@ -406,7 +406,7 @@ async def test_clients_are_served_while_one_node_after_another_begins_to_ask(
         async def use(client: Client) -> int:
             """Reads its own writes, without a single error."""
             writes = 0
-            while not done.is_set():
+            while not done.is_set() or writes <= 10:
                 writes += 1
                 await client.put(f"app/{writes}", str(writes))
                 assert await client.get(f"app/{writes}") == str(writes).encode()

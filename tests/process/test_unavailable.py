@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterator
 from typing import cast
 
@@ -88,9 +87,8 @@ def outcome_of(error: grpc.aio.AioRpcError) -> str | None:
 async def test_every_partition_answers_unavailable_before_the_deadline(
     minority: LocalCluster, write: bool
 ) -> None:
-    started = time.monotonic()
+    """A response after the deadline would reach the caller as DEADLINE_EXCEEDED."""
     errors = await asyncio.gather(*(refusal(minority, key, write) for key in KEYS))
-    assert time.monotonic() - started < DEADLINE_S
     assert {error.code() for error in errors} == {grpc.StatusCode.UNAVAILABLE}
     assert {outcome_of(error) for error in errors} == {"definite"}
 
