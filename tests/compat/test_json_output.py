@@ -125,7 +125,9 @@ def test_no_field_is_gone(
 ) -> None:
     def run(words: list[str]) -> bytes:
         finished = command(*words)
-        assert finished.code == 0, (words, finished.err)
+        # Exit code 1 says that the cluster has not settled yet; the fields are the same.
+        codes = (0, 1) if words[:2] == ["rebalance", "status"] else (0,)
+        assert finished.code in codes, (words, finished.err)
         return finished.out
 
     monkeypatch.chdir(tmp_path)

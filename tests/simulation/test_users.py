@@ -9,7 +9,7 @@ import pytest
 from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.security.access import Access
 from kvstore.security.login import TOKEN_HEADER, USER_HEADER
-from kvstore.service.auth.caller_context import Visit
+from kvstore.service.auth.caller_context import CallerContext
 from kvstore.service.auth.interceptor import AuthInterceptor
 from kvstore.service.rpc.handlers import Context
 
@@ -18,13 +18,13 @@ Plant = Callable[[pytest.MonkeyPatch], None]
 
 def a_connection_keeps_the_rights_of_its_beginning(patch: pytest.MonkeyPatch) -> None:
     """etcd#7789 and others: what was found out at the first call holds for all later ones."""
-    look_up = AuthInterceptor._visit_of
+    look_up = AuthInterceptor._caller_context_of
 
-    def visit_of(keeper: AuthInterceptor, context: Context) -> Visit:
+    def caller_context_of(keeper: AuthInterceptor, context: Context) -> CallerContext:
         shown = context.headers.get(TOKEN_HEADER), context.headers.get(USER_HEADER)
         return context.visits.get(shown) or look_up(keeper, context)
 
-    patch.setattr(AuthInterceptor, "_visit_of", visit_of)
+    patch.setattr(AuthInterceptor, "_caller_context_of", caller_context_of)
 
 
 def a_revoked_token_still_counts(patch: pytest.MonkeyPatch) -> None:
