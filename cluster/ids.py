@@ -15,9 +15,9 @@ incarnation that voted before."""
 MemberId = NewType("MemberId", int)
 """Identifies one period of a node's membership in a group: `stay * 2**32 + replica id`.
 
-The member epoch (`stay`) is the epoch of the map that added the member; it is 0 for all members
-known to release 0.1.0. A node that leaves a group and returns is a new member, so its old votes and
-late acknowledgements do not count.
+The member epoch is the epoch of the map that added the member; it is 0 for all
+members known to release 0.1.0. A node that leaves a group and returns is a new member, so its old
+votes and late acknowledgements do not count.
 """
 
 GroupId = NewType("GroupId", int)
@@ -38,9 +38,10 @@ REPLICA_MAX: Final = (1 << _REPLICA_BITS) - 1
 MEMBER_MAX: Final = (1 << 64) - 1
 
 
-def member_of(replica: ReplicaId, stay: int) -> MemberId:
-    """Returns the member id of `replica` with member epoch `stay` (0 for an original member)."""
-    return MemberId(stay << _REPLICA_BITS | replica)
+def member_of(replica: ReplicaId, member_epoch: int) -> MemberId:
+    """Returns the member id of `replica` with member epoch `member_epoch` (0 for an original
+    member)."""
+    return MemberId(member_epoch << _REPLICA_BITS | replica)
 
 
 def replica_of(member: MemberId) -> ReplicaId:
@@ -48,7 +49,7 @@ def replica_of(member: MemberId) -> ReplicaId:
     return ReplicaId(member & REPLICA_MAX)
 
 
-def stay_of(member: MemberId) -> int:
+def member_epoch_of(member: MemberId) -> int:
     """Returns the epoch of the map that added `member` to its group, or 0 for an original
     member."""
     return member >> _REPLICA_BITS

@@ -179,8 +179,8 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module  # noqa: PLC0415 - keeps CLI startup fast
 
-    homes = (home for home, names in _HOMES.items() if name in names.split())
-    value = getattr(import_module(next(homes, "kvstore.errors")), name)
+    modules = (module for module, names in _HOMES.items() if name in names.split())
+    value = getattr(import_module(next(modules, "kvstore.errors")), name)
     globals()[name] = value
     return value
 

@@ -23,7 +23,7 @@ KVStoreError
 ├── HistoryGone            the changes that a watch needs are gone      exit 3
 ├── ClientClosed           the client was closed
 ├── ConfigurationError     the node cannot start as configured          exit 2
-├── LifeOver               the node's data was lost or replaced         exit 70
+├── IncarnationEnded               the node's data was lost or replaced         exit 70
 └── CorruptionError        bytes on disk are not what was written       exit 2
 ```
 
@@ -47,10 +47,10 @@ __all__ = [
     "DeadlineExceeded",
     "Fenced",
     "HistoryGone",
+    "IncarnationEnded",
     "InvalidArgument",
     "InvariantViolation",
     "KVStoreError",
-    "LifeOver",
     "LockLost",
     "LockTimeout",
     "NotANumber",
@@ -231,8 +231,8 @@ class ConfigurationError(KVStoreError):
     """The node cannot start as configured. The message says why, and what to do."""
 
 
-class LifeOver(KVStoreError):
-    """The node's incarnation (`life`) has ended for good: its data was lost or replaced.
+class IncarnationEnded(KVStoreError):
+    """The node's incarnation has ended for good: its data was lost or replaced.
 
     The cluster will never accept the node's current data as that incarnation. The message says what
     to do.

@@ -43,9 +43,10 @@ class NodeInfo:
     node_id: NodeId
     address: str
     """The node's listening address, as "host:port"."""
-    life: int = 0
-    """The node's incarnation (`life`): the random token of its data directory, or 0 if not recorded
-    yet. Data from another incarnation never belongs to this replica, whatever id it claims."""
+    incarnation: int = 0
+    """The node's incarnation: the random token of its data directory, or 0 if not
+    recorded yet. Data from another incarnation never belongs to this replica, whatever id it
+    claims."""
     zone: str = ""
     """The node's failure domain, such as a rack. If empty, the node is a zone of its own."""
     weight: int = 1
@@ -53,9 +54,14 @@ class NodeInfo:
     is_draining: bool = False
     """Whether all replicas are to be moved off the node."""
 
+    @property
+    def life(self) -> int:
+        """The name of `incarnation` in releases before 0.3.0."""
+        return self.incarnation
+
     def __post_init__(self) -> None:
         _check_number("replica", self.replica, 1, REPLICA_MAX)
-        _check_number("life", self.life, 0, _U64_MAX)
+        _check_number("life", self.incarnation, 0, _U64_MAX)
         _check_number("weight", self.weight, 1, WEIGHT_MAX)
         _check_name("node_id", self.node_id)
         _check_name("address", self.address)

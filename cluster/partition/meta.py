@@ -28,7 +28,7 @@ from kvstore.cluster.partition.node_changes import (
     AddNode,
     DescribeNode,
     RecordAddresses,
-    RecordLives,
+    RecordIncarnations,
     RemoveNode,
     ReplaceReplica,
     SetDraining,
@@ -36,7 +36,7 @@ from kvstore.cluster.partition.node_changes import (
     describe_node,
     last_copy,
     record_addresses,
-    record_lives,
+    record_incarnations,
     remove_node,
     replace_replica,
     set_draining,
@@ -56,7 +56,7 @@ __all__ = [
     "PauseBalance",
     "RaiseLevel",
     "RecordAddresses",
-    "RecordLives",
+    "RecordIncarnations",
     "RemoveNode",
     "ReplaceReplica",
     "SetDraining",
@@ -107,7 +107,7 @@ class PauseBalance:
 MetaCommand = (
     BootstrapCluster
     | SetPreferredLeaders
-    | RecordLives
+    | RecordIncarnations
     | ReplaceReplica
     | RaiseLevel
     | RecordAddresses
@@ -196,14 +196,14 @@ def _pause_balance(state: ClusterMap, command: PauseBalance) -> MetaResult:
     return changed(state, is_paused=command.is_paused)
 
 
-_AT_ANY_LEVEL: Final = (SetPreferredLeaders, RecordLives, ReplaceReplica, RaiseLevel)
+_AT_ANY_LEVEL: Final = (SetPreferredLeaders, RecordIncarnations, ReplaceReplica, RaiseLevel)
 """The commands that release 0.1.0 knows, plus RaiseLevel, which enables the others."""
 _APPLY: Final[Mapping[type[MetaCommand], Callable[[ClusterMap, Any], MetaResult]]] = {
     SetPreferredLeaders: _set_preferred_leaders,
     RaiseLevel: _raise_level,
     SetMetaVoters: _set_meta_voters,
     PauseBalance: _pause_balance,
-    RecordLives: record_lives,
+    RecordIncarnations: record_incarnations,
     RecordAddresses: record_addresses,
     AddNode: add_node,
     DescribeNode: describe_node,

@@ -11,10 +11,10 @@ from kvstore.cluster.partition.map import ClusterMap, NodeInfo, PartitionInfo
 
 
 @dataclass(frozen=True, slots=True)
-class RecordLives:
-    """Permanently records the incarnation (`life`) of each given replica."""
+class RecordIncarnations:
+    """Permanently records the incarnation of each given replica."""
 
-    lives: Mapping[ReplicaId, int]
+    incarnations: Mapping[ReplicaId, int]
     """The incarnation of each replica. Never 0."""
 
 
@@ -34,8 +34,8 @@ class AddNode:
 
     node_id: NodeId
     address: str
-    life: int
-    """The incarnation (`life`) of the new node. Never 0."""
+    incarnation: int
+    """The incarnation of the new node. Never 0."""
     zone: str
     weight: int
 
@@ -75,21 +75,24 @@ class ReplaceReplica:
     node_id: NodeId
     replica: ReplicaId
     """The replica to replace."""
-    life: int
-    """The incarnation (`life`) of the new replica. Never 0."""
+    incarnation: int
+    """The incarnation of the new replica. Never 0."""
 
 
-def record_lives(state: ClusterMap, command: RecordLives) -> MetaResult:
-    """Applies `RecordLives`. Refuses to change an incarnation that is already recorded."""
-    for replica, life in sorted(command.lives.items()):
+def record_incarnations(state: ClusterMap, command: RecordIncarnations) -> MetaResult:
+    """Applies `RecordIncarnations`. Refuses to change an incarnation that is already recorded."""
+    for replica, incarnation in sorted(command.incarnations.items()):
         node = state.replica(replica)
         if node is None:
             return refused(state, f"replica {replica} does not belong to the cluster")
-        if life == 0 or node.life not in (0, life):
+        if incarnation == 0 or node.incarnation not in (0, incarnation):
             return refused(state, f"replica {replica} is known by other data")
     return _with_nodes(
         state,
-        [replace(node, life=command.lives.get(node.replica, node.life)) for node in state.nodes],
+        [
+            replace(node, incarnation=command.incarnations.get(node.replica, node.incarnation))
+            for node in state.nodes
+        ],
     )
 
 
@@ -110,19 +113,19 @@ def record_addresses(state: ClusterMap, command: RecordAddresses) -> MetaResult:
 def add_node(state: ClusterMap, command: AddNode) -> MetaResult:
     """Applies `AddNode`: assigns the next replica id, leaving the meta group's voters unchanged."""
     for node in state.nodes:
-        if command.life == node.life != 0:
+        if command.incarnation == node.incarnation != 0:
             if command.node_id == node.node_id:
                 return unchanged(state, f"node {node.node_id} belongs to the cluster already")
             return refused(state, f"node {node.node_id} has these data")
     if state.node(command.node_id) is not None:
         return refused(state, f"another node is called {command.node_id}")
-    if command.life == 0:
+    if command.incarnation == 0:
         return refused(state, f"node {command.node_id} does not say which data it has")
     newcomer = NodeInfo(
         replica=state.next_replica,
         node_id=command.node_id,
         address=command.address,
-        life=command.life,
+        incarnation=command.incarnation,
         zone=command.zone,
         weight=command.weight,
     )
@@ -213,9 +216,9 @@ def replace_replica(state: ClusterMap, command: ReplaceReplica) -> MetaResult:
     old = state.node(command.node_id)
     if old is None:
         return refused(state, f"the cluster has no node {command.node_id}")
-    if old.life == command.life:
+    if old.incarnation == command.incarnation:
         return unchanged(state, "its place was given to it already")
-    if old.replica != command.replica or command.life == 0:
+    if old.replica != command.replica or command.incarnation == 0:
         return refused(state, f"node {command.node_id} is replica {old.replica} by now")
     reason = last_copy(state, old.replica)
     if reason:
@@ -224,7 +227,10 @@ def replace_replica(state: ClusterMap, command: ReplaceReplica) -> MetaResult:
     others = [node for node in state.nodes if node is not old]
     return changed(
         state,
-        nodes=(*others, replace(old, replica=new, life=command.life)),  # the highest id so far
+        nodes=(
+            *others,
+            replace(old, replica=new, incarnation=command.incarnation),
+        ),  # the highest id so far
         partitions=tuple(_with_new(info, old.replica, new) for info in state.partitions),
         next_replica=ReplicaId(new + 1),
         meta_voters=tuple(

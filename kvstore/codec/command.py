@@ -141,7 +141,7 @@ class Command:
     kinds: bytes
     keys: list[bytes]
     arguments: list[bytes]
-    stamp: RequestId | None = None
+    request_id: RequestId | None = None
     is_timed: bool = False
     clock_ms: int = 0
     """The partition's clock when its leader proposed the command, or 0 if it is not timed."""
@@ -155,7 +155,7 @@ class Command:
         kinds: bytes,
         keys: list[bytes],
         arguments: list[bytes],
-        stamp: RequestId | None = None,
+        request_id: RequestId | None = None,
         is_timed: bool = False,
         clock_ms: int = 0,
         knows_intents: bool = False,
@@ -164,7 +164,7 @@ class Command:
         self.kinds = kinds
         self.keys = keys
         self.arguments = arguments
-        self.stamp = stamp
+        self.request_id = request_id
         self.is_timed = is_timed
         self.clock_ms = clock_ms
         self.knows_intents = knows_intents
@@ -175,18 +175,18 @@ def encode_command(
     kinds: bytes,
     keys: Sequence[bytes],
     arguments: Sequence[bytes],
-    stamp: RequestId | None = None,
+    request_id: RequestId | None = None,
     *,
     timed: bool = False,
     knows_intents: bool = False,
 ) -> bytes:
     """Encodes a command from the parallel sequences `kinds`, `keys` and `arguments`.
 
-    `stamp` is the request id. Set `timed` if any operation needs the leader's clock. Nodes of
+    `request_id` is the request id. Set `timed` if any operation needs the leader's clock. Nodes of
     feature level 0 cannot read a command with `knows_intents`.
     """
     flags = _TIMED * timed | _KNOWS_INTENTS * knows_intents
-    if stamp is None:
+    if request_id is None:
         header = _HEADER.pack(COMMAND_FORMAT, flags, 0, len(kinds), _NO_CLIENT, 0, 0, 0, 0)
     else:
         header = _HEADER.pack(
@@ -194,10 +194,10 @@ def encode_command(
             flags,
             0,
             len(kinds),
-            stamp.client,
-            stamp.sequence,
-            stamp.lowest,
-            stamp.opened_after,
+            request_id.client,
+            request_id.sequence,
+            request_id.lowest,
+            request_id.opened_after,
             0,
         )
     return b"".join((header, kinds, encode_list(keys), encode_list(arguments)))
@@ -247,11 +247,11 @@ def decode_command(data: bytes, operations_max: int = ABSENT) -> Command:
     if client != _NO_CLIENT:
         if not 1 <= lowest <= sequence:
             raise CodecError(f"sequence {sequence} does not go with lowest {lowest}")
-        stamp = RequestId(client, sequence, lowest, opened_after)
+        request_id = RequestId(client, sequence, lowest, opened_after)
     elif sequence or lowest or opened_after:
         raise CodecError("a command without a client has a sequence")
     else:
-        stamp = None
+        request_id = None
     start = _HEADER.size
     kinds = data[start : start + count]
     keys, position = decode_list(data, start + count, operations_max)
@@ -261,4 +261,4 @@ def decode_command(data: bytes, operations_max: int = ABSENT) -> Command:
     if kinds.translate(None, _KINDS) and kinds != ORDER:
         raise CodecError("a command has an operation that is not known here")
     timed, knows_intents = bool(flags & _TIMED), bool(flags & _KNOWS_INTENTS)
-    return Command(kinds, keys, arguments, stamp, timed, clock_ms, knows_intents, rules)
+    return Command(kinds, keys, arguments, request_id, timed, clock_ms, knows_intents, rules)

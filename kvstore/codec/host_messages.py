@@ -48,9 +48,10 @@ class LeadershipRequest:
     to: MemberId
     numbers: list[int]
     """ROW integers for each group, concatenated."""
-    stays: dict[int, tuple[MemberId, MemberId]] = field(default_factory=dict)
+    member_epochs: dict[int, tuple[MemberId, MemberId]] = field(default_factory=dict)
     """The member ids of sender and receiver, by row position in `numbers`, for groups in which
-    either has a nonzero member epoch (`stay`). Elsewhere their ids are those of the meta group."""
+    either has a nonzero member epoch. Elsewhere their ids are those of the meta
+    group."""
 
 
 @dataclass(slots=True)
@@ -60,7 +61,7 @@ class LeadershipResponse:
     sender: MemberId
     to: MemberId
     numbers: list[int]
-    stays: dict[int, tuple[MemberId, MemberId]] = field(default_factory=dict)
+    member_epochs: dict[int, tuple[MemberId, MemberId]] = field(default_factory=dict)
     """The member ids for rows with a nonzero member epoch. The sender is the responding member."""
 
 

@@ -51,7 +51,7 @@ from kvstore.cluster.partition.meta import (
     PauseBalance,
     RaiseLevel,
     RecordAddresses,
-    RecordLives,
+    RecordIncarnations,
     RemoveNode,
     ReplaceReplica,
     SetDraining,
@@ -89,7 +89,7 @@ def encode_meta_command(command: MetaCommand) -> bytes:
     kind = _KINDS[type(command)]
     fields["kind"] = kind
     for name in _COMMANDS[kind][1]:
-        value = getattr(command, name)
+        value = getattr(command, _ATTRIBUTES.get(name, name))
         fields[name] = _pairs(name, value) if isinstance(value, Mapping) else value
     return dump_json(fields)
 
@@ -104,7 +104,9 @@ def decode_meta_command(data: bytes) -> MetaCommand:
         command = BootstrapCluster(_map(fields.nested("map")))
     elif kind in _COMMANDS:
         make, readers = _COMMANDS[kind]
-        command = make(**{name: read(fields, name) for name, read in readers.items()})
+        command = make(
+            **{_ATTRIBUTES.get(name, name): read(fields, name) for name, read in readers.items()}
+        )
     else:
         raise CodecError(f"command.kind {kind!r} is not known here")
     fields.end()
@@ -134,7 +136,7 @@ def _node_fields(node: NodeInfo, has_level: bool) -> dict[str, object]:
         "replica": node.replica,
         "node_id": node.node_id,
         "address": node.address,
-        "life": node.life,
+        "life": node.incarnation,
     }
     if has_level:
         fields |= {"zone": node.zone, "weight": node.weight, "is_draining": node.is_draining}
@@ -176,7 +178,7 @@ def _node(fields: JsonFields, has_level: bool) -> NodeInfo:
         replica=ReplicaId(fields.number("replica")),
         node_id=NodeId(fields.text("node_id")),
         address=fields.text("address"),
-        life=fields.number("life"),
+        incarnation=fields.number("life"),
         zone=fields.text("zone") if has_level else "",
         weight=fields.number("weight") if has_level else 1,
         is_draining=has_level and fields.flag("is_draining"),
@@ -273,6 +275,8 @@ _Reader = Callable[[JsonFields, str], Any]
 _NUMBER: Final[_Reader] = JsonFields.number
 _TEXT: Final[_Reader] = JsonFields.text
 _FLAG: Final[_Reader] = JsonFields.flag
+_ATTRIBUTES: Final = {"life": "incarnation", "lives": "incarnations"}
+"""The attribute of a command for each JSON field that has another name."""
 _PAIRS: Final[Mapping[str, tuple[str, str, _Reader]]] = {
     "leaders": ("partition", "replica", _NUMBER),
     "lives": ("replica", "life", _NUMBER),
@@ -281,7 +285,7 @@ _PAIRS: Final[Mapping[str, tuple[str, str, _Reader]]] = {
 """For each command field that is a mapping: the JSON names of key and value, and the reader."""
 _COMMANDS: Final[Mapping[str, tuple[Callable[..., MetaCommand], Mapping[str, _Reader]]]] = {
     "set_preferred_leaders": (SetPreferredLeaders, {"leaders": _by_number}),
-    "record_lives": (RecordLives, {"lives": _by_number}),
+    "record_lives": (RecordIncarnations, {"lives": _by_number}),
     "replace_replica": (
         ReplaceReplica,
         {"node_id": _TEXT, "replica": _NUMBER, "life": _NUMBER},

@@ -34,8 +34,8 @@ WIDE_SCAN_FORMAT: Final = 2
 _KEYS_ONLY: Final = 1
 _REVERSE: Final = 2
 _COUNT: Final = 4
-_QUESTION: Final = Struct("<BBII")
-_WIDE_QUESTION: Final = Struct("<BBIIBQ")
+_REQUEST: Final = Struct("<BBII")
+_WIDE_REQUEST: Final = Struct("<BBIIBQ")
 _PAGE: Final = Struct("<BB")
 _WIDE_PAGE: Final = Struct("<BBQQ")
 
@@ -102,18 +102,18 @@ def encode_scan(scan: Scan) -> bytes:
     )
     if flags & ~_KEYS_ONLY or scan.view_action or scan.view:
         action, view = scan.view_action, scan.view
-        header = _WIDE_QUESTION.pack(
+        header = _WIDE_REQUEST.pack(
             WIDE_SCAN_FORMAT, flags, scan.limit, scan.bytes_max, action, view
         )
     else:
-        header = _QUESTION.pack(SCAN_FORMAT, flags, scan.limit, scan.bytes_max)
+        header = _REQUEST.pack(SCAN_FORMAT, flags, scan.limit, scan.bytes_max)
     return header + encode_optional_list((scan.start, scan.end))
 
 
 def decode_scan(data: bytes) -> Scan:
     """Decodes a scan request. Raises CodecError if `data` is malformed."""
     is_wide = data[:1] == bytes((WIDE_SCAN_FORMAT,))
-    header = _WIDE_QUESTION if is_wide else _QUESTION
+    header = _WIDE_REQUEST if is_wide else _REQUEST
     if len(data) < header.size or not (is_wide or data[0] == SCAN_FORMAT):
         formats = f"{SCAN_FORMAT} or {WIDE_SCAN_FORMAT}"
         raise CodecError(f"{len(data)} bytes are not a scan of format {formats}")

@@ -60,20 +60,20 @@ class Prepare:
     id: bytes
     timeout_ms: int
     """The time after which others may abort the transaction."""
-    home: bytes
-    """A key in the primary partition (`home`), which decides the transaction."""
+    primary: bytes
+    """A key in the primary partition, which decides the transaction."""
     transaction: Transaction
 
     def __init__(
         self,
         id: bytes,
         timeout_ms: int,
-        home: bytes,
+        primary: bytes,
         transaction: Transaction,
     ) -> None:
         self.id = id
         self.timeout_ms = timeout_ms
-        self.home = home
+        self.primary = primary
         self.transaction = transaction
 
 
@@ -225,13 +225,14 @@ class Holder:
     name: bytes
     """The transaction's public name (`shown_name`), which cannot be used to end it."""
     since_ms: int
-    home: int
-    """The primary partition (`home`). Not a key, since the reader may lack access to its keys."""
+    primary: int
+    """The primary partition. Not a key, since the reader may lack access to its
+    keys."""
 
 
 def encode_holder(holder: Holder) -> bytes:
     """Encodes `holder` as the result of a read."""
-    return _HOLDER.pack(holder.name, max(0, holder.since_ms), holder.home)
+    return _HOLDER.pack(holder.name, max(0, holder.since_ms), holder.primary)
 
 
 def decode_holder(data: bytes) -> Holder:
@@ -244,8 +245,8 @@ def decode_holder(data: bytes) -> Holder:
 
 def encode_prepare(step: Prepare) -> bytes:
     """Encodes the argument of a PREPARE operation."""
-    head = _PREPARE.pack(STEP_FORMAT, step.id, step.timeout_ms, len(step.home))
-    return b"".join((head, step.home, encode_transaction(step.transaction)))
+    head = _PREPARE.pack(STEP_FORMAT, step.id, step.timeout_ms, len(step.primary))
+    return b"".join((head, step.primary, encode_transaction(step.transaction)))
 
 
 def decode_prepare(data: bytes) -> Prepare:

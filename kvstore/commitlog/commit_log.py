@@ -12,7 +12,7 @@ from kvstore.commitlog.log_format import (
     Record,
     frame_bytes,
 )
-from kvstore.commitlog.log_reader import Visit
+from kvstore.commitlog.log_reader import RecordVisitor
 from kvstore.commitlog.log_writer import SegmentWriter
 from kvstore.commitlog.options import CommitLogOptions
 from kvstore.commitlog.recovery import Cut, Recovered, RecoveryReport, recover
@@ -37,8 +37,8 @@ __all__ = [
     "Cut",
     "Position",
     "Record",
+    "RecordVisitor",
     "RecoveryReport",
-    "Visit",
 ]
 
 
@@ -85,7 +85,7 @@ class CommitLog:
         files: FileSystem,
         folder: str,
         options: CommitLogOptions,
-        visit: Visit,
+        visit: RecordVisitor,
         *,
         must_exist: bool = False,
     ) -> CommitLog:

@@ -29,7 +29,7 @@ from kvstore.commitlog.log_format import (
 )
 from kvstore.system.environment import File
 
-Visit = Callable[[Record, Position], None]
+RecordVisitor = Callable[[Record, Position], None]
 
 _U64: Final = Struct("<Q")
 _CHUNK_BYTES: Final = 1 << 20
@@ -77,7 +77,7 @@ class SegmentReader:
         self._buffer = b""
         self._base = 0
 
-    def walk(self, visit: Visit, until: int | None) -> Walk:
+    def walk(self, visit: RecordVisitor, until: int | None) -> Walk:
         """Passes the records of complete batches to `visit`, in order.
 
         Stops at the first unreadable batch or seal, or before batch number `until`, which is the

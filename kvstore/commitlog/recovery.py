@@ -13,7 +13,7 @@ from kvstore.commitlog.log_format import (
     SegmentHeader,
     decode_segment_header,
 )
-from kvstore.commitlog.log_reader import SegmentReader, Tail, Visit, Walk
+from kvstore.commitlog.log_reader import RecordVisitor, SegmentReader, Tail, Walk
 from kvstore.commitlog.sync_mark import MARK_NAME
 from kvstore.errors import CorruptionError
 from kvstore.system.environment import FileSystem
@@ -55,7 +55,9 @@ class Recovered:
     report: RecoveryReport
 
 
-def recover(files: FileSystem, folder: str, visit: Visit, synced: int = 0) -> Recovered | None:
+def recover(
+    files: FileSystem, folder: str, visit: RecordVisitor, synced: int = 0
+) -> Recovered | None:
     """Passes all records in `folder` to `visit` in write order. Returns None if there is no log.
 
     `synced` is the last batch known to have been synced (sync_mark.py). Changes nothing on disk.
@@ -98,7 +100,7 @@ def read_segment(
     path: str,
     header: SegmentHeader,
     successor: SegmentHeader | None,
-    visit: Visit,
+    visit: RecordVisitor,
     synced: int,
 ) -> ReadSegment:
     """Passes the records of one segment to `visit`, and classifies the segment's end.

@@ -12,7 +12,7 @@ from enum import StrEnum, unique
 
 from kvstore.commitlog.file_names import is_spare_name, segment_name, segment_of_name
 from kvstore.commitlog.log_format import Position, SegmentHeader
-from kvstore.commitlog.log_reader import Visit
+from kvstore.commitlog.log_reader import RecordVisitor
 from kvstore.commitlog.recovery import read_header, read_segment
 from kvstore.commitlog.segment_files import SegmentFiles, size_of
 from kvstore.commitlog.sync_mark import read_mark
@@ -85,7 +85,7 @@ class LogSurveyor:
         self._headers: dict[int, SegmentHeader] = {}
         self._survey = LogSurvey()
 
-    def survey(self, visit: Visit) -> LogSurvey:
+    def survey(self, visit: RecordVisitor) -> LogSurvey:
         """Passes all readable records to `visit` in write order, and returns the survey.
 
         Raises ConfigurationError for a newer format, and OSError if the disk fails.
@@ -124,7 +124,7 @@ class LogSurveyor:
         """Closes all files."""
         self._readers.close()
 
-    def _read(self, number: int, visit: Visit, *, is_last: bool, synced: int) -> None:
+    def _read(self, number: int, visit: RecordVisitor, *, is_last: bool, synced: int) -> None:
         header, path = self._headers[number], self._readers.path(number)
         successor = self._headers.get(number + 1)
         found = read_segment(self._files, path, header, successor, visit, synced if is_last else 0)

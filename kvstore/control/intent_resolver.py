@@ -1,6 +1,6 @@
 """Cleans up after multi-partition transactions, for example when their client has died.
 
-The leader of a partition asks the primary partition (`home`) of each lingering intent for the
+The leader of a partition asks the primary partition of each lingering intent for the
 transaction's status, and resolves the intent accordingly. If the transaction is still undecided
 after its timeout, the primary is told to abort it. The leader of a primary partition deletes a
 transaction's status once no partition needs it.
@@ -116,7 +116,7 @@ class IntentResolver:
         intent_reads, place = self._host.intent_reads, (replica.group, intent.step.id)
         requests = intent_reads.take(*place)
         while True:
-            refusal, done_at = await self._ask_home(replica, intent)
+            refusal, done_at = await self._ask_primary(replica, intent)
             with self._host.guard:
                 if refusal is None:
                     intent_reads.settle(replica, intent, requests, done_at)
@@ -127,18 +127,18 @@ class IntentResolver:
                 del self._asked[place]
                 return
 
-    async def _ask_home(self, replica: Replica, intent: Intent) -> tuple[Answer | None, Index]:
+    async def _ask_primary(self, replica: Replica, intent: Intent) -> tuple[Answer | None, Index]:
         """Checks the transaction's status, and proposes to resolve `intent` if it is decided.
 
         Returns a refusal if reads cannot be served now. Otherwise returns None and the index of the
         resolving entry, which is 0 if the transaction has not committed.
         """
-        name, home = intent.step.id, intent.step.home
+        name, primary = intent.step.id, intent.step.primary
         try:
-            (txn_status,) = await txn_statuses_of(self._client, home, [name], _ASK_S)
+            (txn_status,) = await txn_statuses_of(self._client, primary, [name], _ASK_S)
             age_ms = self._host.clock_ms(replica) - intent.clock_ms if replica.is_leader else 0
             if txn_status is None and age_ms >= min(intent.step.timeout_ms, INTENT_MS_MAX):
-                txn_status = await abort(self._client, home, name, _ASK_S)
+                txn_status = await abort(self._client, primary, name, _ASK_S)
         except KVStoreError as problem:
             detail = f"a transaction holds the key, and its home does not answer: {problem}"
             return Answer(Status.UNAVAILABLE, detail=detail), Index(0)

@@ -1,7 +1,7 @@
 """Records what nodes report about themselves in the cluster map. Runs on the meta leader.
 
-The map gets each node's incarnation (`life`) and address, and a higher feature level once all nodes
-support it.
+The map gets each node's incarnation and address, and a higher feature level once
+all nodes support it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,12 @@ from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.levels import ELASTIC, LEVEL, may_rise
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.cluster.partition.meta import MetaCommand, RaiseLevel, RecordAddresses, RecordLives
+from kvstore.cluster.partition.meta import (
+    MetaCommand,
+    RaiseLevel,
+    RecordAddresses,
+    RecordIncarnations,
+)
 from kvstore.control.leader_balancer import applied_map
 from kvstore.net.wire.peer import Introduction
 from kvstore.replica.host import Host
@@ -48,13 +53,13 @@ class NodeRecorder:
 
     def _missing(self, cluster_map: ClusterMap) -> Sequence[MetaCommand]:
         """Returns the next commands needed to bring the map up to date."""
-        lives = {
-            replica: said.life
+        incarnations = {
+            replica: said.incarnation
             for replica, said in sorted(self._met.items())
-            if (node := cluster_map.replica(replica)) is not None and not node.life
+            if (node := cluster_map.replica(replica)) is not None and not node.incarnation
         }
-        if lives:
-            return [RecordLives(lives)]
+        if incarnations:
+            return [RecordIncarnations(incarnations)]
         heard = {
             replica: said
             for replica, said in sorted(self._met.items())

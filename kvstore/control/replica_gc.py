@@ -1,4 +1,5 @@
-"""Deletes a replica's data when this node's member epoch (`stay`) ends, even across crashes.
+"""Deletes a replica's data when this node's member epoch ends, even across
+crashes.
 
 ```
  replica closed ──▶ "left" in the log ──▶ keys deleted, engine flushed ──▶ a new epoch may begin
@@ -16,7 +17,7 @@ from functools import partial
 
 from kvstore.cluster.ids import GroupId
 from kvstore.replica.host import Host
-from kvstore.replica.log.log_records import Stay, stay_records
+from kvstore.replica.log.log_records import MemberEpoch, member_epoch_records
 from kvstore.replica.log.log_store import LogStore
 from kvstore.replica.replica import Replica
 from kvstore.storage.engine.engine import Engine
@@ -52,7 +53,7 @@ class ReplicaGC:
         self._under_way[group] = replica.log
         self._host.remove_replica(replica)
         pipeline = self._host.pipeline
-        left = stay_records(group, Stay(replica.me, has_left=True))
+        left = member_epoch_records(group, MemberEpoch(replica.me, has_left=True))
         pipeline.add_records(left, partial(self.go_on, group))
         pipeline.flush()
 

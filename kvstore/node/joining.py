@@ -31,9 +31,11 @@ async def join_cluster(settings: NodeSettings, directory: DataDirectory, seams: 
         raise ConfigurationError(
             f"join names only {own}, where this node itself is: name a node of the cluster"
         )
-    newcomer = Newcomer(directory.node_id, directory.life, own, settings.zone, settings.weight)
+    newcomer = Newcomer(
+        directory.node_id, directory.incarnation, own, settings.zone, settings.weight
+    )
     place = await ask_to_join(newcomer, endpoints, seams.open_channel, seams.random)
-    directory.begin_life(place.cluster_id, place.replica, place.members, place.level)
+    directory.begin_incarnation(place.cluster_id, place.replica, place.members, place.level)
     _log.info("joined the cluster", cluster=place.cluster_id, replica=place.replica)
 
 

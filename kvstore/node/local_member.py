@@ -17,13 +17,13 @@ from kvstore.cluster.ids import MemberId, NodeId, ReplicaId, member_of
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.placement import natural_order
-from kvstore.errors import ConfigurationError, LifeOver
+from kvstore.errors import ConfigurationError, IncarnationEnded
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.datadir.rebuilds import check_rebuilds
 from kvstore.node.joining import join_cluster
 from kvstore.node.seams import Seams
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.service.admin.rejoin import Question, ask_for_place
+from kvstore.service.admin.rejoin import RejoinQuery, ask_for_place
 
 _log: Final = structlog.get_logger("kvstore.node")
 
@@ -63,8 +63,8 @@ async def find_local_member(
     if directory.damage is not None:
         await _replace_damaged(settings, directory, seams)
     elif settings.rejoin and directory.cluster_id is None:
-        question = Question(directory.node_id, None, 0, directory.life, seams.level)
-        await _begin_life(settings, directory, seams, question, "its data are lost")
+        query = RejoinQuery(directory.node_id, None, 0, directory.incarnation, seams.level)
+        await _begin_incarnation(settings, directory, seams, query, "its data are lost")
     elif settings.rejoin:
         _log.info("rejoin is without effect: this node has its data")
     elif settings.join:
@@ -106,7 +106,7 @@ def record_cluster(
     directory.record_cluster(cluster_map.level, peers.difference(settings.other_addresses))
 
 
-def life_over(reason: str, directory: DataDirectory, folder: Path) -> LifeOver:
+def incarnation_ended(reason: str, directory: DataDirectory, folder: Path) -> IncarnationEnded:
     """Returns the error for a node that its peers know by another incarnation than `folder` has."""
     if directory.cluster_id is None:
         advice = f"this node's data in {folder} were lost. Start it with --rejoin"
@@ -114,7 +114,7 @@ def life_over(reason: str, directory: DataDirectory, folder: Path) -> LifeOver:
     else:
         advice = f"the data in {folder} are of no more use. Empty it, and start with --rejoin"
         advice += " to take its place anew, or with --join if the node was removed"
-    return LifeOver(f"{reason}: {advice}")
+    return IncarnationEnded(f"{reason}: {advice}")
 
 
 async def _replace_damaged(settings: NodeSettings, directory: DataDirectory, seams: Seams) -> None:
@@ -128,33 +128,37 @@ async def _replace_damaged(settings: NodeSettings, directory: DataDirectory, sea
         damage=damage.reason,
         replica=directory.replica_id,
     )
-    question = Question(
-        directory.node_id, directory.replica_id, directory.life, damage.next_life, seams.level
+    query = RejoinQuery(
+        directory.node_id,
+        directory.replica_id,
+        directory.incarnation,
+        damage.next_incarnation,
+        seams.level,
     )
-    await _begin_life(settings, directory, seams, question, damage.reason)
+    await _begin_incarnation(settings, directory, seams, query, damage.reason)
 
 
-async def _begin_life(
+async def _begin_incarnation(
     settings: NodeSettings,
     directory: DataDirectory,
     seams: Seams,
-    question: Question,
+    query: RejoinQuery,
     reason: str,
 ) -> None:
     known = dict.fromkeys((*settings.other_addresses, *directory.peers))
     endpoints = [address for address in known if address != settings.advertised_address]
     try:
-        place = await ask_for_place(question, endpoints, seams.open_channel, seams.random)
+        place = await ask_for_place(query, endpoints, seams.open_channel, seams.random)
     except ConfigurationError as refusal:
         raise ConfigurationError(
             f"node {settings.node_id} cannot use the data in {settings.data_dir} ({reason}), and"
             f" {refusal}. Look closer with `kvstore inspect {settings.data_dir}`"
         ) from None
-    directory.begin_life(place.cluster_id, place.replica, place.members, place.level)
+    directory.begin_incarnation(place.cluster_id, place.replica, place.members, place.level)
     _log.warning(
         "a new life begins",
         cluster=place.cluster_id,
         replica=place.replica,
-        in_place_of=question.replica,
+        in_place_of=query.replica,
         rebuilds=directory.rebuilds,
     )

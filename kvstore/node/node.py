@@ -28,9 +28,14 @@ from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.metrics.sources import Sources
 from kvstore.node.datadir.rebuilds import RebuildWatch
 from kvstore.node.inheritance import Inheritance
-from kvstore.node.local_member import LocalMember, find_local_member, life_over, record_cluster
+from kvstore.node.local_member import (
+    LocalMember,
+    find_local_member,
+    incarnation_ended,
+    record_cluster,
+)
 from kvstore.node.older_peers import OlderPeers
-from kvstore.node.peers import KeptLives, Peers
+from kvstore.node.peers import KeptIncarnations, Peers
 from kvstore.node.policies import first_map, raft_config, scrub_policy
 from kvstore.node.replica_manager import ReplicaManager
 from kvstore.node.seams import Seams
@@ -161,21 +166,23 @@ class Node:
         contacts = PeerContacts(self._local_member.me, (), self._raft.election_ticks_min)
         self._peers = Peers(
             local_member=self._local_member,
-            life=self._directory.life,
+            incarnation=self._directory.incarnation,
             level=self._seams.level,
             initial_nodes=self._settings.initial_nodes,
             cluster_id=lambda: self._directory.cluster_id or "",
             contacts=contacts,
             open_links=self._seams.open_peer_links,
             random=self._random,
-            on_life_over=self._on_life_over,
+            on_incarnation_ended=self._on_incarnation_ended,
         )
         self._async_cleanup.push_async_callback(self._peers.close)
         self.host = self._make_host(contacts)
         self._replica_manager = ReplicaManager(
             self.host, self._local_member, self._storage.maker, self._storage.engine
         )
-        self._kept_lives = KeptLives(self._storage.engine.flush, self._flush_worker, self.host.fail)
+        self._kept_incarnations = KeptIncarnations(
+            self._storage.engine.flush, self._flush_worker, self.host.fail
+        )
         self._leader_balancer = LeaderBalancer(self.host, self._local_member.me, self._first_map)
         self._moves = Moves(
             self.host,
@@ -331,14 +338,14 @@ class Node:
         )
 
     def _first_map(self) -> ClusterMap:
-        lives = {replica: said.life for replica, said in self._peers.met.items()}
-        return first_map(self._settings, self._random, lives)
+        incarnations = {replica: said.incarnation for replica, said in self._peers.met.items()}
+        return first_map(self._settings, self._random, incarnations)
 
     # Callbacks from the host
 
-    def _on_life_over(self, reason: str) -> None:
+    def _on_incarnation_ended(self, reason: str) -> None:
         """Fails the node, because its peers know this replica by another incarnation."""
-        self.host.fail(life_over(reason, self._directory, self._settings.data_dir))
+        self.host.fail(incarnation_ended(reason, self._directory, self._settings.data_dir))
 
     def _on_map(self) -> None:
         """Follows a new cluster map, and opens the replicas that it assigns to this node."""
@@ -347,10 +354,10 @@ class Node:
             return
         wrong = self._peers.follow_map(cluster_map)
         if wrong is not None:
-            self._on_life_over(wrong)
+            self._on_incarnation_ended(wrong)
             return
         self._compare_settings(cluster_map)
-        self._kept_lives.follow_map(cluster_map)
+        self._kept_incarnations.follow_map(cluster_map)
         self._directory.record_identity(cluster_map.cluster_id, self._local_member.me)
         record_cluster(self._settings, self._directory, cluster_map)
         to_replay = self._replica_manager.follow(cluster_map)

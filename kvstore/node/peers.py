@@ -32,31 +32,34 @@ class Peers:
         self,
         *,
         local_member: LocalMember,
-        life: int,
+        incarnation: int,
         level: int,
         initial_nodes: Mapping[str, str],
         cluster_id: Callable[[], str],
         contacts: PeerContacts,
         open_links: OpenPeerLinks,
         random: Random,
-        on_life_over: Callable[[str], None],
+        on_incarnation_ended: Callable[[str], None],
     ) -> None:
-        """`on_life_over` gets the reason if peers know this replica by another incarnation."""
+        """`on_incarnation_ended` gets the reason if peers know this replica by another
+        incarnation."""
         self._me = local_member.me
         self._contacts = contacts
         self._book = AddressBook(local_member.me, local_member.addresses, initial_nodes)
         self._introductions = Introductions(
             me=local_member.me,
-            life=life,
+            incarnation=incarnation,
             level=level,
             process=random.getrandbits(64),
             addresses=self._book,
             initial_nodes=initial_nodes,
             cluster_id=cluster_id,
             is_heard=contacts.is_heard,
-            on_unknown=on_life_over,
+            on_unknown=on_incarnation_ended,
         )
-        self._links = open_links(local_member.me, self._introductions.own, on_life_over, random)
+        self._links = open_links(
+            local_member.me, self._introductions.own, on_incarnation_ended, random
+        )
 
     @property
     def links(self) -> PeerLinks:
@@ -134,8 +137,8 @@ class Peers:
         await self._links.close()
 
 
-class KeptLives:
-    """Makes the incarnations (`life`) in the cluster map durable as soon as they change.
+class KeptIncarnations:
+    """Makes the incarnations in the cluster map durable as soon as they change.
 
     After a crash, and until the node reaches a majority again, nothing else tells a wiped peer from
     an intact one.
@@ -148,13 +151,13 @@ class KeptLives:
         self._flush = flush
         self._flush_worker = flush_worker
         self._fail = fail
-        self._lives: dict[ReplicaId, int] = {}
+        self._incarnations: dict[ReplicaId, int] = {}
 
     def follow_map(self, cluster_map: ClusterMap) -> None:
         """Flushes the engine, which stores the map, if an incarnation has changed."""
-        lives = {node.replica: node.life for node in cluster_map.nodes}
-        if lives != self._lives:
-            self._lives = lives
+        incarnations = {node.replica: node.incarnation for node in cluster_map.nodes}
+        if incarnations != self._incarnations:
+            self._incarnations = incarnations
             self._flush_worker.submit(self._flush, self._on_flushed)
 
     def _on_flushed(self, outcome: BaseException | None) -> None:
@@ -162,5 +165,7 @@ class KeptLives:
         if isinstance(outcome, BaseException) and not isinstance(outcome, ResourceExhausted):
             self._fail(outcome)
         elif outcome is None:
-            known = sorted(replica for replica, life in self._lives.items() if life)
+            known = sorted(
+                replica for replica, incarnation in self._incarnations.items() if incarnation
+            )
             _log.info("lives are on stable storage", replicas=known)

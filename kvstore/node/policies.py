@@ -55,8 +55,10 @@ def scrub_policy(settings: NodeSettings) -> ScrubPolicy:
     )
 
 
-def first_map(settings: NodeSettings, random: Random, lives: Mapping[ReplicaId, int]) -> ClusterMap:
-    """Returns the first map of a new cluster. `lives` has the incarnations known so far."""
+def first_map(
+    settings: NodeSettings, random: Random, incarnations: Mapping[ReplicaId, int]
+) -> ClusterMap:
+    """Returns the first map of a new cluster. `incarnations` has the incarnations known so far."""
     limits = settings.limits
     first = initial_map(
         uuid.UUID(int=random.getrandbits(128), version=4).hex,
@@ -69,5 +71,7 @@ def first_map(settings: NodeSettings, random: Random, lives: Mapping[ReplicaId, 
         ),
         hash64,
     )
-    nodes = tuple(replace(node, life=lives.get(node.replica, 0)) for node in first.nodes)
+    nodes = tuple(
+        replace(node, incarnation=incarnations.get(node.replica, 0)) for node in first.nodes
+    )
     return replace(first, nodes=nodes)

@@ -2,7 +2,7 @@
 
 A node holds a partition while it is a member of the group, or is leaving it. After that, the
 replica is closed and deleted (`control/replica_gc.py`). If the node returns to the group, its new
-member epoch (`stay`) starts empty, and only after all data of the previous one are gone.
+member epoch starts empty, and only after all data of the previous one are gone.
 
 After a restart, the map may be older than a group's state on disk. The disk then takes precedence
 until the meta group has caught up.
@@ -17,15 +17,15 @@ from kvstore.cluster.ids import (
     GroupId,
     MemberId,
     group_of,
+    member_epoch_of,
     partition_of,
     replica_of,
-    stay_of,
 )
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.control.replica_gc import ReplicaGC, has_state
 from kvstore.node.local_member import LocalMember
 from kvstore.replica.host import Host
-from kvstore.replica.log.log_records import Stay, stay_records
+from kvstore.replica.log.log_records import MemberEpoch, member_epoch_records
 from kvstore.replica.recovery import RecoveredLogs, ReplicaMaker
 from kvstore.storage.engine.engine import Engine
 
@@ -63,14 +63,14 @@ class ReplicaManager:
             if group in self._host.replicas or self._replica_gc.is_under_way(group):
                 continue
             founders = cluster_map.partitions[partition_of(group)].founders
-            begun = self._recovered.stay(group, self._local_member.me)
+            begun = self._recovered.member_epoch(group, self._local_member.me)
             replica = self._maker.make(
                 group, member, self._local_member.begins_with(founders, member)
             )
             to_replay += replica.core.last_index - replica.core.applied
-            if stay_of(member) and begun != Stay(member):
+            if member_epoch_of(member) and begun != MemberEpoch(member):
                 # The log is ordered, so this precedes everything that the replica will write.
-                records = stay_records(group, Stay(member))
+                records = member_epoch_records(group, MemberEpoch(member))
                 self._host.pipeline.add_records(records, lambda: None)
             self._host.add_replica(replica)
         return to_replay
@@ -105,13 +105,13 @@ class ReplicaManager:
             holders = cluster_map.partitions[partition].holders
             wanted[group_of(partition)] = next(each for each in holders if replica_of(each) == me)
         for group, member in wanted.items():
-            last = self._recovered.stay(group, me)
+            last = self._recovered.member_epoch(group, me)
             if last is None:
                 if member is not None:
                     yield group, member
             elif not last.has_left:
                 # The member on disk is current or removed, unless the map predates it.
-                if stay_of(last.member) <= cluster_map.epoch:
+                if member_epoch_of(last.member) <= cluster_map.epoch:
                     yield group, last.member
             elif self._is_clean(group) and member is not None and member > last.member:
                 yield group, member

@@ -16,11 +16,11 @@ from kvstore.commitlog.commit_log import CommitLog, Position, Record
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.replica.log.log_records import (
     Bounds,
+    MemberEpoch,
     RecordKind,
-    Stay,
     decode_bounds,
     decode_hard_state,
-    decode_stay,
+    decode_member_epoch,
 )
 from kvstore.replica.log.log_store import LogStore
 from kvstore.replica.replica import Replica
@@ -42,7 +42,7 @@ class RecoveredLogs:
     def __init__(self) -> None:
         self._logs: dict[GroupId, LogStore] = {}
         self._hard_states: dict[GroupId, HardState] = {}
-        self._stays: dict[GroupId, Stay] = {}
+        self._member_epochs: dict[GroupId, MemberEpoch] = {}
 
     def visit(self, record: Record, position: Position) -> None:
         """Replays one record. Records must arrive in the order in which they were written.
@@ -51,8 +51,8 @@ class RecoveredLogs:
         newer release wrote it.
         """
         group = GroupId(record.group)
-        if record.kind == RecordKind.STAY:
-            self._begin_stay(group, decode_stay(record.payload))
+        if record.kind == RecordKind.MEMBER_EPOCH:
+            self._begin_member_epoch(group, decode_member_epoch(record.payload))
         elif not record.payload:
             pass  # an empty record left by the end of a member epoch
         elif record.kind == RecordKind.ENTRIES:
@@ -67,25 +67,27 @@ class RecoveredLogs:
                 " know: it was written by a newer one"
             )
 
-    def _begin_stay(self, group: GroupId, stay: Stay) -> None:
-        """Discards the group's earlier records when a member epoch (`stay`) begins or ends.
+    def _begin_member_epoch(self, group: GroupId, member_epoch: MemberEpoch) -> None:
+        """Discards the group's earlier records when a member epoch begins or ends.
 
         A repeat of the current epoch's record changes nothing.
         """
-        if stay != self._stays.get(group):
-            self._stays[group] = stay
+        if member_epoch != self._member_epochs.get(group):
+            self._member_epochs[group] = member_epoch
             self._logs.pop(group, None)
             self._hard_states.pop(group, None)
 
     @property
     def groups(self) -> list[GroupId]:
         """The groups with records that `take` has not returned, including groups this node left."""
-        return sorted(self._logs.keys() | self._hard_states.keys() | self._stays.keys())
+        return sorted(self._logs.keys() | self._hard_states.keys() | self._member_epochs.keys())
 
-    def stay(self, group: GroupId, me: ReplicaId) -> Stay | None:
+    def member_epoch(self, group: GroupId, me: ReplicaId) -> MemberEpoch | None:
         """Returns the last member epoch of this node (`me`) in `group`; None without records."""
         is_known = group in self._logs or group in self._hard_states
-        return self._stays.get(group) or (Stay(member_of(me, 0)) if is_known else None)
+        return self._member_epochs.get(group) or (
+            MemberEpoch(member_of(me, 0)) if is_known else None
+        )
 
     def take(self, group: GroupId) -> tuple[LogStore, HardState]:
         """Removes and returns the log and hard state of `group`, which may be empty.
@@ -98,7 +100,7 @@ class RecoveredLogs:
         except CorruptionError as problem:
             raise CorruptionError(f"group {group}: {problem}") from None
         del self._logs[group]
-        self._stays.pop(group, None)
+        self._member_epochs.pop(group, None)
         return log, self._hard_states.pop(group, HardState())
 
     @property

@@ -147,10 +147,10 @@ class ReadRequest(Request):
 
     __slots__ = ("excuses", "is_atomic", "keys", "scan", "user", "view", "wants_ttls")
 
-    def __init__(self, reply: Reply, slot: int, question: list[bytes] | Scan) -> None:
+    def __init__(self, reply: Reply, slot: int, query: list[bytes] | Scan) -> None:
         super().__init__(reply, slot)
-        self.keys: list[bytes] = question if isinstance(question, list) else []
-        self.scan: Scan | None = question if isinstance(question, Scan) else None
+        self.keys: list[bytes] = query if isinstance(query, list) else []
+        self.scan: Scan | None = query if isinstance(query, Scan) else None
         self.is_atomic = self.scan is not None
         """Whether all keys must be read at one point in time, rather than each at its own."""
         self.user = ""
@@ -194,9 +194,9 @@ class SessionRead(ReadRequest):
     __slots__ = ("min_index",)
 
     def __init__(
-        self, reply: Reply, slot: int, question: list[bytes] | Scan, min_index: Index
+        self, reply: Reply, slot: int, query: list[bytes] | Scan, min_index: Index
     ) -> None:
-        super().__init__(reply, slot, question)
+        super().__init__(reply, slot, query)
         self.min_index: Final = min_index
 
 
@@ -206,9 +206,9 @@ class StaleRead(ReadRequest):
     __slots__ = ("age_ms", "came_s", "max_staleness_s", "min_index")
 
     def __init__(
-        self, reply: Reply, slot: int, question: list[bytes] | Scan, max_staleness_s: float
+        self, reply: Reply, slot: int, query: list[bytes] | Scan, max_staleness_s: float
     ) -> None:
-        super().__init__(reply, slot, question)
+        super().__init__(reply, slot, query)
         self.max_staleness_s: Final = max_staleness_s
         self.came_s = 0.0
         """The arrival time, on this node's clock."""

@@ -58,7 +58,7 @@ class Credentials:
         self._check = check
         self._retry_at_s = 0.0
         self._version_min: VersionMin = version_min
-        self._stamp = _stamp(files)
+        self._signature = _signature(files)
         self._calling, self._serving = self._load()
         self.loads = 1
         """How many times the files were loaded successfully."""
@@ -77,10 +77,12 @@ class Credentials:
 
     def refresh(self) -> None:
         """Reloads the files if they have changed, or if a retry is due."""
-        stamp = _stamp(self.files)
-        if stamp == self._stamp and not (self.problem and time.monotonic() >= self._retry_at_s):
+        signature = _signature(self.files)
+        if signature == self._signature and not (
+            self.problem and time.monotonic() >= self._retry_at_s
+        ):
             return
-        self._stamp = stamp
+        self._signature = signature
         try:
             self._calling, self._serving = self._load()
         except ConfigurationError as problem:
@@ -98,12 +100,12 @@ class Credentials:
         return contexts
 
 
-def _stamp(files: Tls) -> _FileVersions:
+def _signature(files: Tls) -> _FileVersions:
     """Returns a fingerprint that changes when any of the files is replaced or written."""
-    return tuple(_stamps(files))
+    return tuple(_signatures(files))
 
 
-def _stamps(files: Tls) -> Iterator[tuple[int, ...]]:
+def _signatures(files: Tls) -> Iterator[tuple[int, ...]]:
     for path in (files.ca, files.cert, files.key):
         try:
             found = os.stat(path) if path is not None else None

@@ -43,16 +43,16 @@ async def confirm_leadership(
     view: NodeView,
     group: GroupId,
     within_s: float,
-    question: Scan | None = None,
+    query: Scan | None = None,
     action: Callable[[], None] | None = None,
 ) -> None:
     """Returns when this node has applied everything that `group` had committed before the call.
 
-    With a scan as `question`, also waits for cross-partition transactions that have written in its
+    With a scan as `query`, also waits for cross-partition transactions that have written in its
     range. `action` runs on exactly the state that serves the read. Raises Unavailable.
     """
     confirmation = _Confirmation(action)
-    request = ReadRequest(confirmation, 0, [] if question is None else question)
+    request = ReadRequest(confirmation, 0, [] if query is None else query)
     view.host.read(group, request, int(within_s * 1000 / view.tick_ms))
     try:
         await confirmation.done

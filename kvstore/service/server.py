@@ -232,8 +232,8 @@ class ReflectionService:
         """Responds to each request on the stream."""
 
         async def questions() -> AsyncIterator[Any]:
-            while (question := await context.read()) is not None:
-                yield question
+            while (query := await context.read()) is not None:
+                yield query
                 await asyncio.sleep(0)  # one frame can carry thousands of requests
 
         # This import loads all of gRPC, so it is done on demand and off the event loop.

@@ -92,7 +92,7 @@ class FakePartition(FakeState):
     def write(self, body: bytes) -> bytes:
         command = decode_command(body)
         self.index += 1
-        return self.sessions.apply(command.stamp, self.index, lambda: self.apply(command))
+        return self.sessions.apply(command.request_id, self.index, lambda: self.apply(command))
 
     def read(self, body: bytes) -> bytes:
         keys, _ = decode_list(body)

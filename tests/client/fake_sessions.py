@@ -28,29 +28,30 @@ class FakeSessions:
     repeated: int = 0
     """How often a result was given again."""
 
-    def apply(self, stamp: RequestId | None, index: int, do: Callable[[], bytes]) -> bytes:
-        """The result of the command of `stamp` at `index`; calls `do` at most once for a stamp."""
-        if stamp is None:
+    def apply(self, request_id: RequestId | None, index: int, do: Callable[[], bytes]) -> bytes:
+        """The result of the command of `request_id` at `index`; calls `do` at most once for a
+        stamp."""
+        if request_id is None:
             return do()
-        session = self.by_client.get(stamp.client)
+        session = self.by_client.get(request_id.client)
         if session is None:
-            if stamp.opened_after < self.forgotten_at:
+            if request_id.opened_after < self.forgotten_at:
                 return encode_refusal(CommandOutcome.SESSION_UNKNOWN, index)
-            session = self.by_client[stamp.client] = FakeSession()
+            session = self.by_client[request_id.client] = FakeSession()
         session.active_at = index
-        session.lowest = max(session.lowest, stamp.lowest)
+        session.lowest = max(session.lowest, request_id.lowest)
         for sequence in [each for each in session.results if each < session.lowest]:
             del session.results[sequence]
-        if stamp.sequence < session.lowest:
+        if request_id.sequence < session.lowest:
             return encode_refusal(CommandOutcome.FORGOTTEN, index)
-        known = session.results.get(stamp.sequence)
+        known = session.results.get(request_id.sequence)
         if known is not None:
             self.repeated += 1
             return known
-        if stamp.sequence >= session.lowest + WINDOW:
+        if request_id.sequence >= session.lowest + WINDOW:
             return encode_refusal(CommandOutcome.WINDOW_FULL, index)
-        self.applied.append(stamp)
-        result = session.results[stamp.sequence] = do()
+        self.applied.append(request_id)
+        result = session.results[request_id.sequence] = do()
         return result
 
     def forget(self) -> None:

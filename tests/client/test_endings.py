@@ -109,13 +109,13 @@ async def test_the_answer_to_a_cancelled_caller_is_ignored(cluster: FakeCluster)
         node = cluster.nodes[1]
         node.always = fake.hang
         gone = asyncio.create_task(kv.put("{t}gone", "1"))
-        stays = asyncio.create_task(kv.put("{t}stays", "2"))
+        member_epochs = asyncio.create_task(kv.put("{t}stays", "2"))
         await until(lambda: len(node.calls) == 1)
         gone.cancel()
         node.release.set()
         with pytest.raises(asyncio.CancelledError):
             await gone
-        assert await stays == 2
+        assert await member_epochs == 2
 
 
 # --- the end

@@ -90,7 +90,7 @@ SAMPLES = [
     steps.encode_txn_status(steps.TxnStatus(steps.TxnStatusKind.COMMITTED, 1, 2, [3], [b"k"])),
     steps.encode_holder(steps.Holder(ID, 1, 2)),
     steps.encode_step_answer(steps.StepAnswer(steps.StepStatus.HELD, rest=b"key")),
-    *(meta.SMALL_BYTES, meta.LEVELLED_BYTES, meta.LEADERS_BYTES, meta.LIVES_BYTES),
+    *(meta.SMALL_BYTES, meta.LEVELLED_BYTES, meta.LEADERS_BYTES, meta.INCARNATIONS_BYTES),
     *(data for _command, data in meta.LATER_COMMANDS),
     *(access.ACCESS_BYTES, access.encode_access_change(access.CHANGE)),
 ]

@@ -36,12 +36,12 @@ client_ids = st.binary(min_size=16, max_size=16).filter(any)
 
 
 @st.composite
-def some_stamps(draw: st.DrawFn) -> RequestId:
+def some_request_ids(draw: st.DrawFn) -> RequestId:
     sequence = draw(st.integers(1, 2**64 - 1))
     return RequestId(draw(client_ids), sequence, draw(st.integers(1, sequence)), draw(u64s))
 
 
-stamps = st.none() | some_stamps()
+request_ids = st.none() | some_request_ids()
 
 OPERATIONS = bytes.fromhex(
     "01 02"  # put, delete
@@ -62,14 +62,14 @@ COMMAND = Command(b"\1\2", [b"a", b"bc"], [b"vaw", b""])
 
 def encoded(
     ops: list[tuple[OperationKind, bytes, bytes]],
-    stamp: RequestId | None = None,
+    request_id: RequestId | None = None,
     timed: bool = False,
 ) -> bytes:
     return encode_command(
         bytes(kind for kind, _, _ in ops),
         [key for _, key, _ in ops],
         [arg for _, _, arg in ops],
-        stamp,
+        request_id,
         timed=timed,
     )
 
@@ -90,11 +90,11 @@ def test_the_bytes_of_a_command_with_a_stamp_and_a_clock_are_as_documented() -> 
         )
         + OPERATIONS
     )
-    stamp = RequestId(client, 7, 5, 9)
-    command = encoded([(PUT, b"a", b"vaw"), (DELETE, b"bc", b"")], stamp, timed=True)
+    request_id = RequestId(client, 7, 5, 9)
+    command = encoded([(PUT, b"a", b"vaw"), (DELETE, b"bc", b"")], request_id, timed=True)
     assert with_clock(command, 10_000_000_000_000) == golden
     assert decode_command(golden) == Command(
-        COMMAND.kinds, COMMAND.keys, COMMAND.arguments, stamp, True, 10_000_000_000_000
+        COMMAND.kinds, COMMAND.keys, COMMAND.arguments, request_id, True, 10_000_000_000_000
     )
 
 
@@ -134,17 +134,17 @@ def test_what_is_no_timed_command_is_not_taken_for_one(data: bytes) -> None:
     assert not is_timed(data)
 
 
-@given(operations, stamps, st.booleans(), u64s)
+@given(operations, request_ids, st.booleans(), u64s)
 def test_a_command_comes_back(
     ops: list[tuple[OperationKind, bytes, bytes]],
-    stamp: RequestId | None,
+    request_id: RequestId | None,
     timed: bool,
     clock_ms: int,
 ) -> None:
-    data = encoded(ops, stamp, timed)
+    data = encoded(ops, request_id, timed)
     command = decode_command(data)
     assert list(zip(command.kinds, command.keys, command.arguments, strict=True)) == ops
-    assert (command.stamp, command.is_timed, command.clock_ms) == (stamp, timed, 0)
+    assert (command.request_id, command.is_timed, command.clock_ms) == (request_id, timed, 0)
     assert is_timed(data) is timed
     if timed:
         proposed = with_clock(data, clock_ms)
@@ -152,12 +152,12 @@ def test_a_command_comes_back(
         assert with_clock(proposed, 0) == data
 
 
-@given(operations, stamps)
+@given(operations, request_ids)
 def test_every_truncation_and_any_more_byte_is_refused(
-    ops: list[tuple[OperationKind, bytes, bytes]], stamp: RequestId | None
+    ops: list[tuple[OperationKind, bytes, bytes]], request_id: RequestId | None
 ) -> None:
-    assert_every_truncation_is_refused(decode_command, encoded(ops, stamp))
-    assert_more_bytes_are_refused(decode_command, encoded(ops, stamp))
+    assert_every_truncation_is_refused(decode_command, encoded(ops, request_id))
+    assert_more_bytes_are_refused(decode_command, encoded(ops, request_id))
 
 
 @given(st.data())
@@ -204,9 +204,9 @@ def test_what_is_not_known_is_refused(golden: bytes, at: int, byte: int) -> None
 
 @pytest.mark.parametrize(("sequence", "lowest"), [(0, 0), (1, 0), (0, 1), (5, 6)])
 def test_a_sequence_that_its_lowest_does_not_fit_is_refused(sequence: int, lowest: int) -> None:
-    stamp = RequestId(bytes(range(16)), sequence, lowest, 0)
+    request_id = RequestId(bytes(range(16)), sequence, lowest, 0)
     with pytest.raises(CodecError, match=f"sequence {sequence} does not go with lowest {lowest}"):
-        decode_command(encoded([], stamp))
+        decode_command(encoded([], request_id))
 
 
 def test_lists_of_different_length_are_refused() -> None:

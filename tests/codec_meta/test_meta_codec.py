@@ -24,7 +24,7 @@ from kvstore.cluster.partition.meta import (
     PauseBalance,
     RaiseLevel,
     RecordAddresses,
-    RecordLives,
+    RecordIncarnations,
     RemoveNode,
     ReplaceReplica,
     SetDraining,
@@ -33,7 +33,14 @@ from kvstore.cluster.partition.meta import (
 )
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.meta import decode_map, decode_meta_command, encode_map, encode_meta_command
-from tests.partition.maps import later_commands, lives, maps, node_ids, partition_ids, replica_ids
+from tests.partition.maps import (
+    incarnations,
+    later_commands,
+    maps,
+    node_ids,
+    partition_ids,
+    replica_ids,
+)
 
 SMALL = ClusterMap(
     cluster_id="c-1",
@@ -96,8 +103,8 @@ LEADERS_BYTES = (
     b'{"format":1,"kind":"set_preferred_leaders","leaders":['
     b'{"partition":9,"replica":2},{"partition":10,"replica":1}]}'
 )
-LIVES = RecordLives({ReplicaId(10): 7, ReplicaId(9): (1 << 64) - 1})
-LIVES_BYTES = (
+INCARNATIONS = RecordIncarnations({ReplicaId(10): 7, ReplicaId(9): (1 << 64) - 1})
+INCARNATIONS_BYTES = (
     b'{"format":1,"kind":"record_lives","lives":['
     b'{"life":18446744073709551615,"replica":9},{"life":7,"replica":10}]}'
 )
@@ -150,8 +157,8 @@ LATER_COMMANDS: list[tuple[MetaCommand, bytes]] = [
 commands: st.SearchStrategy[MetaCommand] = st.one_of(
     st.builds(BootstrapCluster, maps),
     later_commands,
-    st.builds(RecordLives, st.dictionaries(replica_ids, lives)),
-    st.builds(ReplaceReplica, node_ids, replica_ids, lives),
+    st.builds(RecordIncarnations, st.dictionaries(replica_ids, incarnations)),
+    st.builds(ReplaceReplica, node_ids, replica_ids, incarnations),
     st.builds(SetPreferredLeaders, st.dictionaries(partition_ids, replica_ids)),
 )
 
@@ -162,7 +169,11 @@ def test_the_bytes_stay_as_they_are() -> None:
     assert encode_meta_command(BootstrapCluster(SMALL)) == bootstrap
     assert decode_map(SMALL_BYTES) == SMALL
     assert decode_meta_command(bootstrap) == BootstrapCluster(SMALL)
-    for command, data in ((LEADERS, LEADERS_BYTES), (LIVES, LIVES_BYTES), (REPLACE, REPLACE_BYTES)):
+    for command, data in (
+        (LEADERS, LEADERS_BYTES),
+        (INCARNATIONS, INCARNATIONS_BYTES),
+        (REPLACE, REPLACE_BYTES),
+    ):
         assert encode_meta_command(command) == data
         assert decode_meta_command(data) == command
 

@@ -174,18 +174,18 @@ def take(files: MemoryFileSystem, log: CommitLog, model: Model, step: Step) -> N
 
 @settings(max_examples=100)
 @given(
-    lives=st.lists(st.tuples(STEPS, END, st.integers(0, 60)), min_size=1, max_size=6),
+    incarnations=st.lists(st.tuples(STEPS, END, st.integers(0, 60)), min_size=1, max_size=6),
     seed=st.integers(0, 1 << 32),
 )
-@example(lives=[([[10], [10], [10]], "power", 60)] * 6, seed=1)
-@example(lives=[([[300], 0, [300], "prepare"] * 3, "power", 40)] * 6, seed=2)
+@example(incarnations=[([[10], [10], [10]], "power", 60)] * 6, seed=1)
+@example(incarnations=[([[300], 0, [300], "prepare"] * 3, "power", 40)] * 6, seed=2)
 def test_whatever_happens_the_log_keeps_its_promise(
-    lives: list[tuple[list[Step], str, int]], seed: int
+    incarnations: list[tuple[list[Step], str, int]], seed: int
 ) -> None:
     random = Random(seed)
     files = MemoryFileSystem()
     model = Model()
-    for steps, end, operations in lives:
+    for steps, end, operations in incarnations:
         # The power goes in the middle of something: a start, an append, or not before the end.
         with contextlib.suppress(OSError, CommitLogFailed):
             if end == "power":

@@ -57,7 +57,7 @@ async def test_a_transaction_is_aborted_in_time_whatever_it_asks_for(
     async def txn_statuses_of(*_: Any) -> list[None]:
         return [None]
 
-    async def abort(_client: Any, _home: bytes, name: bytes, _time_s: float) -> None:
+    async def abort(_client: Any, _primary: bytes, name: bytes, _time_s: float) -> None:
         aborted.append(name)
 
     monkeypatch.setattr(open_transactions, "txn_statuses_of", txn_statuses_of)
@@ -66,5 +66,5 @@ async def test_a_transaction_is_aborted_in_time_whatever_it_asks_for(
     keeper._client, keeper._host = None, SimpleNamespace(clock_ms=lambda _replica: age_ms)
     part = Transaction([], Operations(), Operations())
     intent = Intent(1, 0, Prepare(b"T" * 16, 3_600_000, b"home", part), claims_of(part))
-    await keeper._ask_home(SimpleNamespace(is_leader=True), intent)
+    await keeper._ask_primary(SimpleNamespace(is_leader=True), intent)
     assert aborted == aborts

@@ -30,7 +30,7 @@ from kvstore.control.replica_gc import has_state
 from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.log.log_records import RecordKind, decode_stay
+from kvstore.replica.log.log_records import RecordKind, decode_member_epoch
 from kvstore.replica.requests import Status
 from kvstore.storage.engine.keys import replica_prefix
 from kvstore.system.environment import GroupMessage
@@ -157,13 +157,13 @@ def test_a_partition_moves_and_whoever_left_keeps_nothing_of_it(world: Moving) -
     world.move(old, new)
     assert set(world.info.replicas) == {*world.members_ids} - {old}
     assert world.info.leaving == ()
-    assert stay_of(world.member(new)) > 0
+    assert member_epoch_of(world.member(new)) > 0
     world.check_all(b"first ")
     world.put_all(b"second ")
     world.check_all(b"second ")
 
 
-def stay_of(member: MemberId) -> int:
+def member_epoch_of(member: MemberId) -> int:
     return member >> 32
 
 
@@ -182,7 +182,7 @@ def test_a_node_that_comes_back_is_another_member_and_begins_with_nothing(world:
     world.move(old, new)
     world.put_all(b"second ")
     world.move(new, old)
-    assert world.member(old) == member_of(old, stay_of(world.member(old))) != first
+    assert world.member(old) == member_of(old, member_epoch_of(world.member(old))) != first
     assert world.members[old].host.replicas[GROUP].me == world.member(old)
     world.check_all(b"second ")
 
@@ -288,10 +288,10 @@ def test_the_log_lets_go_of_a_group_that_was_left_also_after_a_restart(world: Mo
     world.start(old, crashed.files, crashed.engine)
     member = world.members[old]
     world.until(world.is_tidy)
-    record = member.commit_log.latest(GROUP, RecordKind.STAY)
+    record = member.commit_log.latest(GROUP, RecordKind.MEMBER_EPOCH)
     assert record is not None
-    assert decode_stay(record).member == left
-    assert decode_stay(record).has_left
+    assert decode_member_epoch(record).member == left
+    assert decode_member_epoch(record).has_left
     assert member.commit_log.latest(GROUP, RecordKind.HARD_STATE) is None
     assert member.replica_manager.first_unclaimed_segment is None
 

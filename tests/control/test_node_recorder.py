@@ -10,7 +10,7 @@ from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.cluster.partition.meta import MetaCommand, RaiseLevel, RecordLives
+from kvstore.cluster.partition.meta import MetaCommand, RaiseLevel, RecordIncarnations
 from kvstore.control.node_recorder import NodeRecorder
 from kvstore.net.wire.peer import Introduction
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
@@ -42,8 +42,8 @@ class Counted(World):
         host.propose_meta = noted  # type: ignore[method-assign]
         self.censuses[me] = NodeRecorder(host, self.met)
 
-    def says(self, replica: ReplicaId, life: int = 0, level: int = 0) -> None:
-        self.met[replica] = Introduction("c", life, 0, f"n{replica}:7001", level)
+    def says(self, replica: ReplicaId, incarnation: int = 0, level: int = 0) -> None:
+        self.met[replica] = Introduction("c", incarnation, 0, f"n{replica}:7001", level)
 
     def count(self, ticks: int = A_WHILE_TICKS) -> None:
         for _ in range(ticks):
@@ -62,13 +62,13 @@ class Counted(World):
     def maps(self) -> list[ClusterMap]:
         return [node.host.meta.map for node in self.nodes if node.host.meta.map is not None]
 
-    def lives(self) -> dict[ReplicaId, int]:
+    def incarnations(self) -> dict[ReplicaId, int]:
         """As every node's map has them."""
-        (lives,) = {
-            tuple((node.replica, node.life) for node in each.nodes if node.life)
+        (incarnations,) = {
+            tuple((node.replica, node.incarnation) for node in each.nodes if node.incarnation)
             for each in self.maps
         }
-        return dict(lives)
+        return dict(incarnations)
 
     def level(self) -> int:
         """As every node's map has it."""
@@ -85,39 +85,39 @@ def world() -> Counted:
     return world
 
 
-def test_the_map_comes_to_have_the_lives_that_were_met(world: Counted) -> None:
-    world.says(ONE, life=11)
-    world.says(THREE, life=33)
+def test_the_map_comes_to_have_the_incarnations_that_were_met(world: Counted) -> None:
+    world.says(ONE, incarnation=11)
+    world.says(THREE, incarnation=33)
     world.count()
-    assert world.lives() == {1: 11, 3: 33}
-    assert world.proposed == [RecordLives({ONE: 11, THREE: 33})], "in one command, and once"
+    assert world.incarnations() == {1: 11, 3: 33}
+    assert world.proposed == [RecordIncarnations({ONE: 11, THREE: 33})], "in one command, and once"
 
 
-def test_a_life_that_is_in_the_map_stays(world: Counted) -> None:
-    world.says(ONE, life=11)
+def test_a_incarnation_that_is_in_the_map_stays(world: Counted) -> None:
+    world.says(ONE, incarnation=11)
     world.count()
-    world.says(ONE, life=99)
-    world.says(TWO, life=22)
+    world.says(ONE, incarnation=99)
+    world.says(TWO, incarnation=22)
     world.count()
-    assert world.lives() == {1: 11, 2: 22}
-    assert world.proposed[1:] == [RecordLives({TWO: 22})]
+    assert world.incarnations() == {1: 11, 2: 22}
+    assert world.proposed[1:] == [RecordIncarnations({TWO: 22})]
 
 
 def test_whoever_is_not_in_the_map_is_not_recorded(world: Counted) -> None:
-    world.says(ReplicaId(9), life=99, level=LEVEL)
+    world.says(ReplicaId(9), incarnation=99, level=LEVEL)
     world.count()
     assert world.proposed == []
 
 
 def test_the_level_rises_when_the_last_node_knows_the_next(world: Counted) -> None:
     for replica in (ONE, TWO, THREE):
-        world.says(replica, life=1, level=0)
+        world.says(replica, incarnation=1, level=0)
     world.count()
-    world.says(ONE, life=1, level=LEVEL)
-    world.says(TWO, life=1, level=LEVEL)
+    world.says(ONE, incarnation=1, level=LEVEL)
+    world.says(TWO, incarnation=1, level=LEVEL)
     world.count()
     assert world.level() == 0
-    world.says(THREE, life=1, level=LEVEL)
+    world.says(THREE, incarnation=1, level=LEVEL)
     world.count()
     assert world.level() == LEVEL
     assert world.proposed[1:] == [RaiseLevel(level) for level in range(1, LEVEL + 1)]
@@ -126,13 +126,13 @@ def test_the_level_rises_when_the_last_node_knows_the_next(world: Counted) -> No
 def test_the_level_waits_for_a_silent_node(world: Counted) -> None:
     """Its old release may be on the way back to it."""
     for replica in (ONE, TWO, THREE):
-        world.says(replica, life=1)
+        world.says(replica, incarnation=1)
     world.count()
     silent = next(me for me in world.members if me != world.leader.replica_id)
     world.isolate(silent)
     world.tick(RAFT.election_ticks_max)
     for replica in (ONE, TWO, THREE):
-        world.says(replica, life=1, level=LEVEL)
+        world.says(replica, incarnation=1, level=LEVEL)
     world.count()
     assert world.level() == 0
     world.heal()
@@ -142,7 +142,7 @@ def test_the_level_waits_for_a_silent_node(world: Counted) -> None:
 
 def test_the_map_comes_to_have_the_addresses_that_nodes_say(world: Counted) -> None:
     for replica in (ONE, TWO, THREE):
-        world.says(replica, life=1, level=LEVEL)
+        world.says(replica, incarnation=1, level=LEVEL)
     world.met[TWO] = replace(world.met[TWO], address="")  # it has not found out yet
     world.met[THREE] = replace(world.met[THREE], address="new:1")
     world.count()
@@ -155,15 +155,15 @@ def test_the_map_comes_to_have_the_addresses_that_nodes_say(world: Counted) -> N
 def test_nothing_is_proposed_while_the_last_command_is_under_way(world: Counted) -> None:
     for worker in (member.worker for member in world.nodes):
         worker.is_holding = True  # nothing is persisted, so nothing is committed
-    world.says(ONE, life=11)
+    world.says(ONE, incarnation=11)
     world.count()
-    world.says(TWO, life=22)
+    world.says(TWO, incarnation=22)
     world.count()
-    assert world.proposed == [RecordLives({ONE: 11})]
+    assert world.proposed == [RecordIncarnations({ONE: 11})]
 
 
 def test_only_the_leader_of_the_meta_group_records(world: Counted) -> None:
-    world.says(ONE, life=11)
+    world.says(ONE, incarnation=11)
     del world.censuses[world.leader.replica_id]
     for _ in range(A_WHILE_TICKS):
         world.tick()
@@ -180,10 +180,10 @@ def test_what_is_refused_is_asked_for_again(world: Counted) -> None:
         raise ProposalRefused("leadership is being handed over")
 
     host.propose_meta = refuse  # type: ignore[method-assign]
-    world.says(ONE, life=11)
+    world.says(ONE, incarnation=11)
     world.count()
-    assert world.lives() == {}
+    assert world.incarnations() == {}
     assert not host.is_stopped
     host.propose_meta = propose_meta  # type: ignore[method-assign]
     world.count()
-    assert world.lives() == {1: 11}
+    assert world.incarnations() == {1: 11}

@@ -17,7 +17,12 @@ from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import Code
 from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.local_member import LocalMember, find_local_member, life_over, record_cluster
+from kvstore.node.local_member import (
+    LocalMember,
+    find_local_member,
+    incarnation_ended,
+    record_cluster,
+)
 from kvstore.node.seams import Seams
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
@@ -125,7 +130,7 @@ async def test_who_joined_is_who_the_cluster_made_it_among_those_it_was_told() -
     """The settings say only with whom the cluster began."""
     start = Start()
     directory = start.open()
-    directory.begin_life("the cluster", ReplicaId(4), MEMBERS)
+    directory.begin_incarnation("the cluster", ReplicaId(4), MEMBERS)
     directory.close()
     assert await start.local_member() == LocalMember(
         ReplicaId(4), ids(1, 2, 3), MEMBERS, has_data=True
@@ -154,13 +159,15 @@ async def test_who_lost_its_data_takes_the_place_that_the_others_give_it() -> No
     start = Start(rejoin=True)
     start.answers(place)
     directory = start.open()
-    life = directory.life
+    incarnation = directory.incarnation
     local_member = await start.stands(directory)
     assert local_member == LocalMember(ReplicaId(4), ids(1, 2, 3), MEMBERS, has_data=False)
-    assert directory.life == life, "the one that it asked for"
+    assert directory.incarnation == incarnation, "the one that it asked for"
     ((asked, request),) = start.others.asked
     assert asked != start.settings.advertised_address, "it does not ask itself"
-    assert request == pb.RejoinRequest(node_id=N2, replica_id=0, life=0, new_life=life, level=LEVEL)
+    assert request == pb.RejoinRequest(
+        node_id=N2, replica_id=0, life=0, new_life=incarnation, level=LEVEL
+    )
 
 
 async def test_a_new_place_is_on_stable_storage_before_it_is_taken() -> None:
@@ -176,21 +183,25 @@ async def test_a_new_place_is_on_stable_storage_before_it_is_taken() -> None:
 # Damaged data
 
 
-async def test_who_has_damaged_data_gives_them_up_for_a_new_life() -> None:
+async def test_who_has_damaged_data_gives_them_up_for_a_new_incarnation() -> None:
     start = Start()
     start.took_part_as(2, damage=DAMAGE)
     start.files.make_folder(f"{PATH}/log")
     start.answers(place)
     directory = start.open()
-    life, damage = directory.life, directory.damage
+    incarnation, damage = directory.incarnation, directory.damage
     assert damage is not None
     local_member = await start.stands(directory)
     assert local_member == LocalMember(ReplicaId(4), ids(1, 2, 3), MEMBERS, has_data=False)
     ((_, request),) = start.others.asked
     assert request == pb.RejoinRequest(
-        node_id=N2, replica_id=2, life=life, new_life=damage.next_life, level=LEVEL
+        node_id=N2,
+        replica_id=2,
+        life=incarnation,
+        new_life=damage.next_incarnation,
+        level=LEVEL,
     )
-    assert directory.life == damage.next_life
+    assert directory.incarnation == damage.next_incarnation
     assert directory.damage is None
     assert not start.files.exists(f"{PATH}/log"), "set aside"
     assert start.files.exists(f"{PATH}/set-aside/log")
@@ -230,7 +241,7 @@ async def test_damage_comes_before_what_the_settings_say_of_the_replica() -> Non
     assert request.replica_id == 3
 
 
-async def test_a_start_that_is_broken_off_asks_for_the_same_life_again() -> None:
+async def test_a_start_that_is_broken_off_asks_for_the_same_incarnation_again() -> None:
     """Else the cluster would give one node two places."""
     start = Start()
     start.took_part_as(2, damage=DAMAGE)
@@ -251,9 +262,9 @@ async def test_a_start_that_is_broken_off_asks_for_the_same_life_again() -> None
             await broken_off
     start.answers(place)
     await start.local_member()
-    lives = {(request.life, request.new_life) for _, request in start.others.asked}
+    incarnations = {(request.life, request.new_life) for _, request in start.others.asked}
     assert len(start.others.asked) >= 3
-    assert len(lives) == 1
+    assert len(incarnations) == 1
 
 
 @pytest.mark.parametrize("nodes", ["n1=a,n2=b", "n2=b"])
@@ -263,14 +274,14 @@ async def test_a_refusal_leaves_all_as_it_was_and_says_where_to_look(nodes: str)
     start.files.make_folder(f"{PATH}/log")
     start.answers(fails(Code.FAILED_PRECONDITION, "what is here may be the last copy"))
     directory = start.open()
-    damage, life = directory.damage, directory.life
+    damage, incarnation = directory.damage, directory.incarnation
     with pytest.raises(ConfigurationError) as failure:
         await start.stands(directory)
     said = str(failure.value)
     assert said.startswith(f"node n2 cannot use the data in {PATH} ({DAMAGE}), and ")
     assert "may be the last copy" in said
     assert said.endswith(f"Look closer with `kvstore inspect {PATH}`")
-    assert (directory.damage, directory.life) == (damage, life)
+    assert (directory.damage, directory.incarnation) == (damage, incarnation)
     assert start.files.exists(f"{PATH}/log")
     assert start.others.is_open == 0
     assert bool(start.others.asked) == ("n1" in nodes), "it never asks itself"
@@ -293,9 +304,9 @@ async def test_a_refusal_leaves_all_as_it_was_and_says_where_to_look(nodes: str)
         ),
     ],
 )
-def test_a_life_that_is_over_says_how_to_begin_another(took_part: bool, advice: str) -> None:
+def test_a_incarnation_that_is_over_says_how_to_begin_another(took_part: bool, advice: str) -> None:
     start = Start()
     if took_part:
         start.took_part_as(2)
-    over = life_over("replica 2 is known by other data", start.open(), Path(PATH))
+    over = incarnation_ended("replica 2 is known by other data", start.open(), Path(PATH))
     assert str(over) == f"replica 2 is known by other data: {advice}"

@@ -67,7 +67,7 @@ def applied(state: ClusterMap, *commands: MetaCommand) -> ClusterMap:
 
 partition_ids = st.integers(-1, 70).map(PartitionId)
 replica_ids = st.integers(0, 10).map(ReplicaId)
-lives = st.integers(0, (1 << 64) - 1)
+incarnations = st.integers(0, (1 << 64) - 1)
 node_ids = st.integers(1, 10).map(lambda number: NodeId(f"n{number}"))
 node_counts = st.integers(1, 9)
 partition_counts = st.integers(1, 64)
@@ -86,7 +86,9 @@ addresses = st.sampled_from(["h1:7400", "h2:7400"])
 later_commands: st.SearchStrategy[MetaCommand] = st.one_of(
     st.builds(RaiseLevel, st.integers(0, 3)),
     st.builds(RecordAddresses, st.dictionaries(replica_ids, addresses, max_size=2)),
-    st.builds(AddNode, node_ids, addresses, lives, st.sampled_from(["", "a"]), st.integers(0, 2)),
+    st.builds(
+        AddNode, node_ids, addresses, incarnations, st.sampled_from(["", "a"]), st.integers(0, 2)
+    ),
     st.builds(DescribeNode, replica_ids, st.sampled_from(["", "a"]), st.integers(0, 2)),
     st.builds(SetDraining, node_ids, st.booleans()),
     st.builds(RemoveNode, node_ids, replica_ids),

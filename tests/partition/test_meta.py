@@ -17,7 +17,7 @@ from kvstore.cluster.partition.meta import (
     Move,
     PauseBalance,
     RaiseLevel,
-    RecordLives,
+    RecordIncarnations,
     ReplaceReplica,
     SetMetaVoters,
     SetPreferredLeaders,
@@ -40,7 +40,7 @@ commands: st.SearchStrategy[MetaCommand] = st.one_of(
     st.builds(BootstrapCluster, maps),
     st.builds(BootstrapCluster, maps.map(lambda cluster_map: replace(cluster_map, epoch=2))),
     st.builds(SetPreferredLeaders, st.dictionaries(partition_ids, replica_ids, max_size=3)),
-    st.builds(RecordLives, st.dictionaries(replica_ids, st.integers(0, 3), max_size=2)),
+    st.builds(RecordIncarnations, st.dictionaries(replica_ids, st.integers(0, 3), max_size=2)),
     st.builds(ReplaceReplica, node_ids, replica_ids, st.integers(0, 9)),
 )
 
@@ -218,21 +218,21 @@ N2 = NodeId("n2")
 TWO = ReplicaId(2)
 
 
-def test_lives_are_recorded_once_and_for_good() -> None:
-    state = applied(map_of(3, 4), RecordLives({TWO: 22}))
-    assert [node.life for node in state.nodes] == [0, 22, 0]
-    assert apply(state, RecordLives({TWO: 22})).effect is Effect.UNCHANGED
-    for lives in ({TWO: 23}, {ReplicaId(9): 1}, {ReplicaId(3): 0}):
-        refused = apply(state, RecordLives({ReplicaId(1): 11, **lives}))
+def test_incarnations_are_recorded_once_and_for_good() -> None:
+    state = applied(map_of(3, 4), RecordIncarnations({TWO: 22}))
+    assert [node.incarnation for node in state.nodes] == [0, 22, 0]
+    assert apply(state, RecordIncarnations({TWO: 22})).effect is Effect.UNCHANGED
+    for incarnations in ({TWO: 23}, {ReplicaId(9): 1}, {ReplicaId(3): 0}):
+        refused = apply(state, RecordIncarnations({ReplicaId(1): 11, **incarnations}))
         assert (refused.state, refused.effect) == (state, Effect.REFUSED)
-    state = applied(state, RecordLives({ReplicaId(1): 11, TWO: 22}))
-    assert [node.life for node in state.nodes] == [11, 22, 0]
+    state = applied(state, RecordIncarnations({ReplicaId(1): 11, TWO: 22}))
+    assert [node.incarnation for node in state.nodes] == [11, 22, 0]
 
 
-def test_a_new_life_takes_the_place_of_the_old_one_under_a_new_id() -> None:
+def test_a_new_incarnation_takes_the_place_of_the_old_one_under_a_new_id() -> None:
     before = map_of(3, 16)
     after = applied(before, ReplaceReplica(N2, TWO, 44))
-    assert [(node.replica, node.node_id, node.life) for node in after.nodes] == [
+    assert [(node.replica, node.node_id, node.incarnation) for node in after.nodes] == [
         (1, "n1", 0),
         (3, "n3", 0),
         (4, "n2", 44),
@@ -249,10 +249,10 @@ def test_a_new_life_takes_the_place_of_the_old_one_under_a_new_id() -> None:
 def test_no_id_is_ever_given_twice() -> None:
     state = map_of(3, 1)
     given = [1, 2, 3]
-    for life in range(100, 110):
+    for incarnation in range(100, 110):
         node = state.node(N2)
         assert node is not None
-        state = applied(state, ReplaceReplica(N2, node.replica, life))
+        state = applied(state, ReplaceReplica(N2, node.replica, incarnation))
         given.append(state.nodes[-1].replica)
     assert given == list(range(1, 14))
 
@@ -285,8 +285,8 @@ def test_the_last_copy_is_not_given_up(nodes: int, replication_factor: int, reas
     assert reason in result.reason
 
 
-@pytest.mark.parametrize("command", [RecordLives({TWO: 1}), ReplaceReplica(N2, TWO, 1)])
-def test_before_the_cluster_begins_there_are_no_lives(command: MetaCommand) -> None:
+@pytest.mark.parametrize("command", [RecordIncarnations({TWO: 1}), ReplaceReplica(N2, TWO, 1)])
+def test_before_the_cluster_begins_there_are_no_incarnations(command: MetaCommand) -> None:
     assert apply(None, command).effect is Effect.REFUSED
 
 

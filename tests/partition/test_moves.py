@@ -185,7 +185,7 @@ def test_leaders_are_spread_again_by_the_moves_to_a_new_node() -> None:
 # A node loses its data while a partition moves
 
 
-def test_the_target_of_a_move_begins_a_new_life_and_still_comes() -> None:
+def test_the_target_of_a_move_begins_a_new_incarnation_and_still_comes() -> None:
     moving = applied(BEGUN, move(3, 1), ReplaceReplica(NodeId("n1"), ReplicaId(1), 99))
     assert parts(moving) == ({4, 2, 5}, (3,), 5)
     assert parts(applied(moving, cancel(5))) == ({4, 2, 3}, (5,), 3)

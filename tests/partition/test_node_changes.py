@@ -15,7 +15,7 @@ from kvstore.cluster.partition.meta import (
     MetaCommand,
     Move,
     RecordAddresses,
-    RecordLives,
+    RecordIncarnations,
     RemoveNode,
     ReplaceReplica,
     SetDraining,
@@ -40,7 +40,7 @@ def test_a_node_joins_once_holds_nothing_and_learns() -> None:
     state = applied(levelled(map_of(3, 4)), JOIN)
     node = state.node(N4)
     assert node is not None
-    assert (node.replica, node.zone, node.weight, node.life) == (4, "a", 2, 44)
+    assert (node.replica, node.zone, node.weight, node.incarnation) == (4, "a", 2, 44)
     assert (state.partitions_of(FOUR), state.next_replica) == ((), 5)
     assert (state.members, state.voters) == ((1, 2, 3, 4), (1, 2, 3))
     assert apply(state, JOIN).effect is Effect.UNCHANGED
@@ -57,11 +57,11 @@ def test_the_zone_and_the_weight_of_a_node_may_change() -> None:
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"life": 45}, "another node is called n4"),
+        ({"incarnation": 45}, "another node is called n4"),
         ({"node_id": NodeId("n5")}, "node n4 has these data"),
-        ({"node_id": NodeId("n5"), "life": 0}, "does not say which data"),
-        ({"node_id": NodeId(""), "life": 5}, "node_id is ''"),
-        ({"node_id": NodeId("n5"), "life": 5, "weight": 0}, "weight is 0"),
+        ({"node_id": NodeId("n5"), "incarnation": 0}, "does not say which data"),
+        ({"node_id": NodeId(""), "incarnation": 5}, "node_id is ''"),
+        ({"node_id": NodeId("n5"), "incarnation": 5, "weight": 0}, "weight is 0"),
     ],
 )
 def test_who_cannot_join_is_told_why(changes: dict[str, object], reason: str) -> None:
@@ -123,7 +123,7 @@ def test_two_nodes_swap_their_addresses() -> None:
     assert "address is ''" in refusal(state, RecordAddresses({ReplicaId(1): ""}))
 
 
-def test_a_new_life_takes_over_the_vote_in_the_meta_group() -> None:
+def test_a_new_incarnation_takes_over_the_vote_in_the_meta_group() -> None:
     state = applied(levelled(map_of(3, 4)), JOIN, ReplaceReplica(NodeId("n2"), ReplicaId(2), 99))
     assert state.voters == (1, 3, 5)
     learner = applied(levelled(map_of(3, 4)), JOIN, ReplaceReplica(N4, FOUR, 99))
@@ -132,7 +132,7 @@ def test_a_new_life_takes_over_the_vote_in_the_meta_group() -> None:
 
 def test_a_learner_of_the_meta_group_is_not_needed_for_its_majority() -> None:
     """It may begin a new life where the only voter could not."""
-    alone = applied(levelled(map_of(1, 4, 1)), JOIN, RecordLives({ReplicaId(1): 11}))
+    alone = applied(levelled(map_of(1, 4, 1)), JOIN, RecordIncarnations({ReplicaId(1): 11}))
     assert applied(alone, ReplaceReplica(N4, ReplicaId(2), 99)).nodes[-1].replica == 3
     assert "no majority" in refusal(alone, ReplaceReplica(NodeId("n1"), ReplicaId(1), 99))
     assert alone.replicas_of(PartitionId(0)) == (1,)

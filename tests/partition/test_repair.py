@@ -96,7 +96,7 @@ def test_a_dead_replica_is_replaced_in_a_group_of_full_size() -> None:
     assert cluster.leader_of(group) is not None
 
 
-def test_a_new_life_that_dies_before_it_has_caught_up_is_replaced() -> None:
+def test_a_new_incarnation_that_dies_before_it_has_caught_up_is_replaced() -> None:
     cluster = settled(elastic(5, 20))
     new = cluster.wipe(TWO)
     cluster.fail(new, silent_s=DEAD_S)

@@ -110,7 +110,7 @@ def test_commands_that_need_nodes_say_so_on_windows(arguments: tuple[str, ...]) 
     assert len(finished.stderr.splitlines()) == 1
 
 
-def test_a_local_cluster_lives_without_what_only_linux_has(tmp_path: Path) -> None:
+def test_a_local_cluster_incarnations_without_what_only_linux_has(tmp_path: Path) -> None:
     at = ("--data-dir", str(tmp_path / "cluster"))
     up = ("local", "up", "--nodes", "3", "--partitions", "2", "--base-port", "0")
     there = ("--timeout", "20", "--endpoints", kvstore_at("macos", *up, *at).strip())

@@ -171,7 +171,7 @@ async def test_who_holds_a_key_tells_no_other_keys(own_cluster: Guarded) -> None
         await dispatcher.write(OperationKind.PREPARE, b"app/1", encode_prepare(step), deadline_s)
         holder = await holder_of(alice, b"app/1")
         assert holder is not None
-        assert holder.home == dispatcher.partition_of(b"secret/home")
+        assert holder.primary == dispatcher.partition_of(b"secret/home")
         assert holder.name != step.id
         await denied(holder_of(alice, b"web/1"))
 

@@ -40,7 +40,7 @@ async def until(condition: Callable[[], bool], within_s: float = 60.0) -> None:
             await asyncio.sleep(0.1)
 
 
-async def all_lives_are_recorded(cluster: LocalCluster) -> None:
+async def all_incarnations_are_recorded(cluster: LocalCluster) -> None:
     """On stable storage everywhere: before, nobody can be refused (docs/running-nodes.md)."""
     said = re.compile(r"lives are on stable storage.*\[1, 2, 3\]")
     await until(lambda: all(said.search(cluster.logs(node)) for node in cluster.node_ids))
@@ -55,7 +55,7 @@ async def serves_without(cluster: LocalCluster, away: str, load: Workload) -> No
 
 async def test_a_wiped_node_is_refused_and_takes_its_place_anew_under_load(tmp_path: Path) -> None:
     with LocalCluster(data_dir=tmp_path / "cluster") as cluster:
-        await all_lives_are_recorded(cluster)
+        await all_incarnations_are_recorded(cluster)
         async with AsyncClient(cluster.endpoints) as client:
             load = Workload(client, REGISTERS, pause_s=PAUSE_S)
             load.start()
@@ -146,7 +146,7 @@ async def test_a_damaged_node_rebuilds_itself_and_nothing_is_lost(
     tmp_path: Path, damage: Callable[[Path], None]
 ) -> None:
     with LocalCluster(data_dir=tmp_path / "cluster") as cluster:
-        await all_lives_are_recorded(cluster)
+        await all_incarnations_are_recorded(cluster)
         async with AsyncClient(cluster.endpoints) as client:
             filler = {b"filler/%03d" % number: bytes(FILLER_BYTES) for number in range(50)}
             for key, value in filler.items():
@@ -211,7 +211,7 @@ async def test_the_last_copy_is_not_touched(tmp_path: Path) -> None:
 async def test_a_node_whose_disk_rots_again_and_again_stays_out(tmp_path: Path) -> None:
     settings = {"rebuilds_max": 1}
     with LocalCluster(data_dir=tmp_path / "cluster", settings=settings) as cluster:
-        await all_lives_are_recorded(cluster)
+        await all_incarnations_are_recorded(cluster)
         async with AsyncClient(cluster.endpoints) as client:
             data = data_of(cluster, "n2")
             cluster.kill("n2")

@@ -118,7 +118,7 @@ class Cluster:
         """The replica and all its data are gone for good."""
         member = self.graves[replica] = self.members.pop(replica)
         member.raft = None
-        member.life += 1
+        member.incarnation += 1
 
     def crash(self, replica: ReplicaId) -> None:
         """Loses what is not on disk, except that some of it may have got there unseen."""
@@ -128,7 +128,7 @@ class Cluster:
         for _ in range(self.random.randint(0, len(member.pending))):
             member.disk.write(member.pending.popleft())
         member.raft = None
-        member.life += 1
+        member.incarnation += 1
 
     def flush(self, replica: ReplicaId, applied: int) -> None:
         """The state as of `applied` reaches the disk."""
@@ -169,10 +169,10 @@ class Cluster:
         reaches it before anything else does."""
         member = self.members[replica]
         member.paused_until = max(member.paused_until, self.now + TICK * ticks)
-        life = member.life
+        incarnation = member.incarnation
 
         def ask() -> None:
-            if member.life == life and member.raft is not None:
+            if member.incarnation == incarnation and member.raft is not None:
                 self.read(replica)
 
         self._sequence += 1
@@ -217,10 +217,10 @@ class Cluster:
         member.pending.append(bundle)
         due = self.now + self.random.randint(0, self.faults.persist_max)
         member.persist_due = due = max(member.persist_due, due)
-        life = member.life
+        incarnation = member.incarnation
 
         def persisted() -> None:
-            if member.life != life or member.raft is None:
+            if member.incarnation != incarnation or member.raft is None:
                 return
             sent: list[Message] = []
             while member.pending and member.pending[0].number <= bundle.number:
@@ -237,10 +237,10 @@ class Cluster:
     def _apply_later(self, member: Member, index: Index) -> None:
         due = self.now + self.random.randint(0, self.faults.apply_max)
         member.apply_due = due = max(member.apply_due, due)
-        life = member.life
+        incarnation = member.incarnation
 
         def applied() -> None:
-            if member.life == life and member.raft is not None:
+            if member.incarnation == incarnation and member.raft is not None:
                 member.raft.on_applied(index)
                 self._pump(member)
 
@@ -282,12 +282,12 @@ class Cluster:
 
     def _send_snapshot(self, sender: Member, request: SnapshotRequest) -> None:
         """What the host does with it: streams the state, in its own time, and says if it failed."""
-        life = sender.life
+        incarnation = sender.incarnation
 
         def arrive() -> None:
             arrived = request
             raft = sender.raft
-            if sender.life != life or raft is None:
+            if sender.incarnation != incarnation or raft is None:
                 raft = None  # the stream may have ended just before the sender did
             elif self.random.random() < 0.3 and not raft.status().is_installing:
                 arrived = replace(request, snapshot=self._state_of(sender, raft))
@@ -386,10 +386,10 @@ class Cluster:
         read_round = raft.begin_read_round()
         if not read_round:
             return
-        term, life = raft.term, member.life
+        term, incarnation = raft.term, member.incarnation
 
         def take(peer: ReplicaId) -> None:
-            if member.life == life and member.raft is not None:
+            if member.incarnation == incarnation and member.raft is not None:
                 member.raft.on_confirmed(peer, term, read_round)
                 self._pump(member)
 

@@ -54,7 +54,7 @@ class Member:
         self.base = base
         self.raft: Raft | None = None
         self.disk = Disk()
-        self.life = 0
+        self.incarnation = 0
         self.storage = MemoryLogStorage()
         self.pending: deque[Ready] = deque()
         self.last_seen: Entry | None = None
@@ -92,7 +92,7 @@ class Member:
         self.handed_out = disk.applied
         self.led_term = Term(0)
         self.persist_due = self.apply_due = 0
-        self.life += 1
+        self.incarnation += 1
 
     def take(self, bundle: Ready) -> None:
         """What a host does with a bundle at once: the log shows it."""

@@ -54,10 +54,12 @@ class Reigns:
     def see_cluster(self, cluster: Cluster) -> None:
         """One tick of a whole group passed."""
         members = cluster.members.values()
-        lives = tuple((member.replica, member.life, member.paused_until) for member in members)
+        incarnations = tuple(
+            (member.replica, member.incarnation, member.paused_until) for member in members
+        )
         leader = cluster.leader if cluster.leaders else None
         if leader is None:
-            self.see(None, (lives, frozenset(cluster.cuts)), is_served=True)
+            self.see(None, (incarnations, frozenset(cluster.cuts)), is_served=True)
             return
         me = cluster.leader_id()
 
@@ -70,6 +72,6 @@ class Reigns:
 
         self.see(
             (me, leader.term),
-            (lives, frozenset(cluster.cuts), leader.configuration),
+            (incarnations, frozenset(cluster.cuts), leader.configuration),
             is_served=cluster.faults.are_mild and is_majority(leader.configuration, answers),
         )

@@ -93,7 +93,7 @@ class Participant(World):
         self.run()
         return answers
 
-    def home_answers(self, name, *, committed):
+    def primary_answers(self, name, *, committed):
         """Does what the leader does when the home of `name` has answered."""
         intent = self.asked.pop(name)
         done_at = Index(0)

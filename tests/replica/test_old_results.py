@@ -26,8 +26,8 @@ LARGE = b"v" * LARGE_BYTES
 def swap(client: int, sequence: int, value: bytes) -> bytes:
     """A put that returns the previous value, and releases the client's earlier results."""
     change = encode_change(Change(Action.PUT, value, returns_previous=True))
-    stamp = RequestId(client.to_bytes(16), sequence, sequence, 0)
-    return encode_command(bytes([OperationKind.CHANGE]), [b"key"], [change], stamp)
+    request_id = RequestId(client.to_bytes(16), sequence, sequence, 0)
+    return encode_command(bytes([OperationKind.CHANGE]), [b"key"], [change], request_id)
 
 
 def is_forgotten(result: bytes) -> bool:

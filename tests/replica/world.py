@@ -124,17 +124,21 @@ class HeldWorker:
 class MovedLocalMember(LocalMember):
     """Of a node in a world whose groups begin with members that came by a move."""
 
-    stays: Mapping[ReplicaId, int]
+    member_epochs: Mapping[ReplicaId, int]
 
     def begins_with(
         self, founders: Collection[ReplicaId], me: MemberId | None = None
     ) -> frozenset[MemberId]:
-        if me is None or me not in {member_of(each, stay) for each, stay in self._stays(founders)}:
+        if me is None or me not in {
+            member_of(each, member_epoch) for each, member_epoch in self._member_epochs(founders)
+        }:
             return LocalMember.begins_with(self, founders, me)
-        return frozenset(member_of(each, stay) for each, stay in self._stays(founders))
+        return frozenset(
+            member_of(each, member_epoch) for each, member_epoch in self._member_epochs(founders)
+        )
 
-    def _stays(self, founders: Collection[ReplicaId]) -> list[tuple[ReplicaId, int]]:
-        return [(each, self.stays.get(each, 0)) for each in founders]
+    def _member_epochs(self, founders: Collection[ReplicaId]) -> list[tuple[ReplicaId, int]]:
+        return [(each, self.member_epochs.get(each, 0)) for each in founders]
 
 
 @dataclass
@@ -200,7 +204,9 @@ class Member:
             space=SpaceWatch(world.disk_reserve_bytes, f"the disk of n{me}"),
             hooks=HostHooks(self._call_soon, world.clock_of(me), self._on_map, self._on_failure),
         )
-        local_member = MovedLocalMember(me, frozenset(world.members_ids), {}, False, world.stays)
+        local_member = MovedLocalMember(
+            me, frozenset(world.members_ids), {}, False, world.member_epochs
+        )
         self.replica_manager = ReplicaManager(self.host, local_member, self.maker, engine)
         self.leader_balancer = LeaderBalancer(self.host, me, world.first_map)
         self.compactor = Compactor(
@@ -271,7 +277,7 @@ class World:
     scrub: ScrubPolicy = field(default_factory=ScrubPolicy)
     history: HistoryLimits = field(default_factory=HistoryLimits)
     disk_reserve_bytes: int = 1 << 12
-    stays: Mapping[ReplicaId, int] = field(default_factory=dict)
+    member_epochs: Mapping[ReplicaId, int] = field(default_factory=dict)
     """Of nodes that came to all partitions by a move, which are of level 1 then. The first node is
     preferred as leader."""
     balancers_rest: bool = False
@@ -296,11 +302,15 @@ class World:
             ClusterSettings(self.partitions, min(3, self.size), 4096, 1 << 20),
             xxh3_64_intdigest,
         )
-        return first if not self.stays else replace(first, level=1, partitions=self._moved(first))
+        return (
+            first
+            if not self.member_epochs
+            else replace(first, level=1, partitions=self._moved(first))
+        )
 
     def _moved(self, first: ClusterMap) -> tuple[PartitionInfo, ...]:
         def member(me: ReplicaId) -> MemberId:
-            return member_of(me, self.stays.get(me, 0))
+            return member_of(me, self.member_epochs.get(me, 0))
 
         return tuple(
             replace(info, members=tuple(map(member, sorted(info.replicas))))

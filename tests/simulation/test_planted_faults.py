@@ -114,10 +114,10 @@ def test_an_error_that_nobody_handles_is_found(monkeypatch: pytest.MonkeyPatch) 
 @pytest.fixture
 def damaged_follower(monkeypatch: pytest.MonkeyPatch) -> None:
     """When all is well again, a value of a follower changes in silence."""
-    lives = Run._see_that_it_lives
+    incarnations = Run._see_that_it_lives
 
     def then_damaged(run: Run, healthy: list[str]) -> None:
-        lives(run, healthy)
+        incarnations(run, healthy)
         for name in healthy:
             node = run.cluster.machines[name]
             for group, replica in node.host.replicas.items():

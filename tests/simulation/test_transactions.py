@@ -17,7 +17,7 @@ Plant = Callable[[pytest.MonkeyPatch], None]
 FOUND_BY = ("transactions read one moment", "what clients saw")
 
 
-def reads_do_not_ask_the_home(patch: pytest.MonkeyPatch) -> None:
+def reads_do_not_ask_the_primary(patch: pytest.MonkeyPatch) -> None:
     """A committed transaction is not seen where its part is still to be done."""
     patch.setattr(IntentReads, "defers", lambda *_: False)
 
@@ -48,7 +48,7 @@ def busy_with_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("busy_with_transactions")
 @pytest.mark.parametrize(
-    ("plant", "seed"), [(reads_do_not_ask_the_home, 13), (an_aborted_transaction_commits, 127)]
+    ("plant", "seed"), [(reads_do_not_ask_the_primary, 13), (an_aborted_transaction_commits, 127)]
 )
 def test_a_mistake_is_found(plant: Plant, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """`seed` finds it now. Where the load has changed since, one of those that follow does."""

@@ -128,7 +128,7 @@ MESSAGES: st.SearchStrategy[PeerMessage] = st.one_of(
 )
 
 
-STAY = st.integers(0, (1 << 32) - 1)
+MEMBER_EPOCH = st.integers(0, (1 << 32) - 1)
 
 
 @st.composite
@@ -138,10 +138,13 @@ def moved(draw: st.DrawFn) -> PeerMessage:
     if isinstance(message, LeadershipRequest | LeadershipResponse):
         for at in range(0, len(message.numbers), ROW):
             if draw(FLAG):
-                members = member_of(ME, draw(STAY)), member_of(PEER, draw(STAY))
+                members = member_of(ME, draw(MEMBER_EPOCH)), member_of(PEER, draw(MEMBER_EPOCH))
                 message.stays[at] = members
     else:
-        message.sender, message.to = member_of(ME, draw(STAY)), member_of(PEER, draw(STAY))
+        message.sender, message.to = (
+            member_of(ME, draw(MEMBER_EPOCH)),
+            member_of(PEER, draw(MEMBER_EPOCH)),
+        )
     return message
 
 
@@ -258,11 +261,11 @@ def test_traced_entries_travel_where_nodes_of_f8b6424_pass_over_them() -> None:
 MOVED = AppendResponse(member_of(ME, 7), PEER, Term(3), True, Index(5))
 
 
-@pytest.mark.parametrize("stays", [[0, 1], [1, 7, 0], [0, 7, 0, 1]])
-def test_stays_that_belong_to_no_message_are_refused(stays: list[int]) -> None:
+@pytest.mark.parametrize("member_epochs", [[0, 1], [1, 7, 0], [0, 7, 0, 1]])
+def test_member_epochs_that_belong_to_no_message_are_refused(member_epochs: list[int]) -> None:
     received = encode_round(ME, PEER, SAID, [(GroupId(1), MOVED)])
     del received.common.stays[:]
-    received.common.stays.extend(stays)
+    received.common.stays.extend(member_epochs)
     with pytest.raises(CodecError, match="do not fit to 1 messages"):
         decode_round(received)
 

@@ -23,12 +23,12 @@ from kvstore.node.datadir.directory_layout import ENGINE_FOLDER, LOCK_NAME, LOG_
 from kvstore.node.datadir.identity import FORMAT_NEWEST, IDENTITY_NAME, Identity, read_identity
 from kvstore.replica.log.log_records import (
     Bounds,
+    MemberEpoch,
     RecordKind,
-    Stay,
     decode_bounds,
     decode_entries,
     decode_hard_state,
-    decode_stay,
+    decode_member_epoch,
 )
 from kvstore.replica.log.log_store import LogStore
 from kvstore.storage.engine.engine import Engine
@@ -53,15 +53,16 @@ class GroupSurvey:
     """How many records there are of each kind that this release does not know."""
     applied_index: int | None = None
     """The last index that the engine has applied; None if unknown."""
-    stay: Stay | None = None
-    """The last member epoch (`stay`) in the log; None if the node is a founder of the group."""
+    member_epoch: MemberEpoch | None = None
+    """The last member epoch in the log; None if the node is a founder of the
+    group."""
 
-    def begin_stay(self, stay: Stay) -> None:
+    def begin_member_epoch(self, member_epoch: MemberEpoch) -> None:
         """Discards the group's earlier records when a member epoch begins or ends. A repeated
         record changes nothing.
         """
-        if stay != self.stay:
-            self.stay, self.log, self.hard_state = stay, LogStore(0), HardState()
+        if member_epoch != self.member_epoch:
+            self.member_epoch, self.log, self.hard_state = member_epoch, LogStore(0), HardState()
 
     @property
     def name(self) -> str:
@@ -174,8 +175,8 @@ class StoppedNode:
             group = self.groups[number] = GroupSurvey(number)
         group.records += 1
         try:
-            if record.kind == RecordKind.STAY:
-                group.begin_stay(decode_stay(record.payload))
+            if record.kind == RecordKind.MEMBER_EPOCH:
+                group.begin_member_epoch(decode_member_epoch(record.payload))
             elif not record.payload:
                 pass  # belongs to a member epoch that has ended
             elif record.kind == RecordKind.ENTRIES:
@@ -218,7 +219,7 @@ class StoppedNode:
             self.notes.append(f"the engine could not be read: {problem}")
 
     def _read_state(self, folder: str, engine: Engine, group: GroupSurvey) -> None:
-        if group.stay is not None and group.stay.has_left:
+        if group.member_epoch is not None and group.member_epoch.has_left:
             return  # the next start deletes what is there
         last = group.log.last_index()
         applied = group.applied_index = load_position(engine, group.group).applied_index

@@ -40,7 +40,7 @@ async def explain(
 
 def _held(holder: Holder) -> dict[str, object]:
     since_s = holder.since_ms / 1000
-    return {"transaction": holder.name.hex(), "since_s": since_s, "home": holder.home}
+    return {"transaction": holder.name.hex(), "since_s": since_s, "home": holder.primary}
 
 
 def explain_key(

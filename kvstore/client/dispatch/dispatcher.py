@@ -181,7 +181,7 @@ class Dispatcher:
         self,
         kind: type[Section],
         partition: PartitionId,
-        question: bytes,
+        query: bytes,
         deadline_s: float,
         bound: Bound = 0,
         receipts: list[Receipt] | None = None,
@@ -197,7 +197,7 @@ class Dispatcher:
             bound = bound.get(partition, 0)
         outbox = self._outbox(AHEAD.get(kind, kind) if bound > floor else kind)
         queue = outbox.queues[partition]
-        future = self._add(queue, question, 0, deadline_s, receipts)
+        future = self._add(queue, query, 0, deadline_s, receipts)
         queue.section.bounds.append(bound)
         return future
 

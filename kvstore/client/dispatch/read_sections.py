@@ -127,8 +127,8 @@ class ScanSection(Section):
 
     def body(self) -> bytes:
         """Returns the encoded scan."""
-        (question,) = self.keys
-        return question
+        (query,) = self.keys
+        return query
 
     def answer(self, result: bytes) -> Section | None:
         """Resolves the caller with the page in `result`."""

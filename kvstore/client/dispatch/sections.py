@@ -202,8 +202,8 @@ class WriteSection(Section):
         self.codes: list[int] = []
         """The OperationKind of each write."""
         self.arguments: list[bytes] = []
-        self.stamp: RequestId | None = None
-        """The request id (`stamp`) of the command; None until the section is sealed."""
+        self.request_id: RequestId | None = None
+        """The request id of the command; None until the section is sealed."""
         self._body: bytes | None = None
         self.order = 0
         """The section's position in its queue, in the order of first attempts."""
@@ -231,7 +231,7 @@ class WriteSection(Section):
 
     def unseal(self) -> None:
         """Drops a request id that can never be applied, so that the section may change again."""
-        self.stamp = None
+        self.request_id = None
         self._body = None
 
     def body(self) -> bytes:
@@ -247,11 +247,11 @@ class WriteSection(Section):
             kinds,
             self.keys,
             self.arguments,
-            self.stamp,
+            self.request_id,
             timed=timed,
             knows_intents=self.knows_intents,
         )
-        if self.stamp is not None:
+        if self.request_id is not None:
             self._body = body
         return body
 

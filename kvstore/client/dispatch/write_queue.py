@@ -10,7 +10,7 @@ A section is in one of these states, until `settle` ends it:
 | retry: no response | yes, for good | yes: `doubt` says why | no |
 | retry: another attempt in flight | yes | yes, until that attempt is refused | no |
 
-A section that may have been applied keeps its request id (`stamp`) and its bytes until it is
+A section that may have been applied keeps its request id and its bytes until it is
 settled: under another id it could be applied twice. A refused section keeps them too, as long as
 all its callers are still waiting. A caller that times out is told that nothing was applied, so its
 operation must not be resent. The section then gives up its id, and the rest continue under a new
@@ -82,16 +82,16 @@ class Session:
             self.opened_after = max(self.opened_after, known_index)
         self._next_sequence += 1
         self.open[sequence] = section
-        section.stamp = RequestId(self.client, sequence, self.lowest, self.opened_after)
+        section.request_id = RequestId(self.client, sequence, self.lowest, self.opened_after)
         if self.large is not None and self.large[0] < self.lowest:
             self.large = None
 
-    def settle(self, stamp: RequestId) -> None:
-        """Records that the result of the request id `stamp` is no longer needed."""
-        if stamp.client == self.client:
-            section = self.open.pop(stamp.sequence, None)
+    def settle(self, request_id: RequestId) -> None:
+        """Records that the result of the request id `request_id` is no longer needed."""
+        if request_id.client == self.client:
+            section = self.open.pop(request_id.sequence, None)
             if section is not None and section.has_large_result:
-                self.large = max(self.large or (0, b""), (stamp.sequence, section.keys[0]))
+                self.large = max(self.large or (0, b""), (request_id.sequence, section.keys[0]))
 
 
 class WriteQueue(PartitionQueue[WriteSection]):
@@ -158,7 +158,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
 
     def _next(self, cost_bytes_max: int, count_max: int) -> WriteSection | None:
         first = self.again[0] if self.again else None
-        if first is not None and first.stamp is not None:
+        if first is not None and first.request_id is not None:
             return self._pull(first)
         if not self.session.has_room() and not self._make_room():
             return self._oldest_once_more()
@@ -215,7 +215,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
 
     def give_back(self, section: WriteSection) -> None:
         """Requeues `section`. A sealed section is retried in its original order."""
-        if section.stamp is None:  # as if it had never been sent
+        if section.request_id is None:  # as if it had never been sent
             super().give_back(section)
             return
         if section.is_abandoned:
@@ -237,8 +237,8 @@ class WriteQueue(PartitionQueue[WriteSection]):
     def settle(self, section: WriteSection) -> None:
         """Marks `section` as finished: it is not resent, and its result is no longer needed."""
         section.is_settled = True
-        if section.stamp is not None:
-            self.session.settle(section.stamp)
+        if section.request_id is not None:
+            self.session.settle(section.request_id)
         if section in self.again:
             self._pull(section)
         if self._is_blocked and self.lane is not None:
@@ -247,7 +247,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
 
     def renew(self, section: WriteSection, index: int) -> None:
         """Starts a new session: the partition, at `index`, has forgotten that of `section`."""
-        if section.stamp is None or section.stamp.client != self.session.client:
+        if section.request_id is None or section.request_id.client != self.session.client:
             return
         self.session = Session(self._random, opened_after=index)
         for each in self.again:
@@ -295,15 +295,19 @@ class WriteQueue(PartitionQueue[WriteSection]):
 
     def _unseal(self, section: WriteSection) -> None:
         """Releases the request id of a section in `again` that was definitely not applied."""
-        if section.stamp is not None:
-            self.session.settle(section.stamp)
+        if section.request_id is not None:
+            self.session.settle(section.request_id)
         section.unseal()
         self.outbox.cost_bytes -= section.drop_done()
 
     def _unseal_if_refused(self, section: WriteSection) -> None:
         """Unseals `section` if its session has been replaced and it was definitely not applied."""
-        stamp = section.stamp
-        if stamp is not None and stamp.client != self.session.client and section.doubt is None:
+        request_id = section.request_id
+        if (
+            request_id is not None
+            and request_id.client != self.session.client
+            and section.doubt is None
+        ):
             self._unseal(section)
 
     def _drop_abandoned(self) -> None:

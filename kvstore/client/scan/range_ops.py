@@ -60,9 +60,9 @@ async def count_keys(
         for number in left:
             start: bytes | None = wanted.start
             while start is not None:
-                question = Scan(start, wanted.end, COUNTED_KEYS_MAX, COUNTED_BYTES_MAX, count=True)
+                query = Scan(start, wanted.end, COUNTED_KEYS_MAX, COUNTED_BYTES_MAX, count=True)
                 body, deadline_s = (
-                    encode_scan(question),
+                    encode_scan(query),
                     dispatcher.loop.time() + effective_timeout_s,
                 )
                 partition = PartitionId(number)

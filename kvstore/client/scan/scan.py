@@ -163,11 +163,9 @@ class Merge:
         if wanted.limit is not None:
             # Twice the fair share: enough for nearly every partition, without asking for all.
             limit = min(wanted.limit, 2 * -(-wanted.limit // len(asked)) + 16)
-        question = Scan(
-            b"", None, limit, bytes_max, wanted.keys_only, wanted.reverse, view=since.view
-        )
+        query = Scan(b"", None, limit, bytes_max, wanted.keys_only, wanted.reverse, view=since.view)
         return [
-            Part(dispatcher, number, self._asking, rest, question, since.revisions.get(number))
+            Part(dispatcher, number, self._asking, rest, query, since.revisions.get(number))
             for number in asked
         ]
 

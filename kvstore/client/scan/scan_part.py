@@ -51,10 +51,10 @@ class Part:
         partition: int,
         asking: Asking,
         rest: Range,
-        question: Scan,
+        query: Scan,
         revision: int | None,
     ) -> None:
-        """`question` is the request for every page, and `rest` the range that is left to read.
+        """`query` is the request for every page, and `rest` the range that is left to read.
 
         `revision` is the revision of a snapshot that is already open, or None.
         """
@@ -62,10 +62,10 @@ class Part:
         self._partition = PartitionId(partition)
         self._asking = asking
         self._rest = rest
-        self._question = question
+        self._query = query
         self.revision = revision
         """The snapshot's revision. None until the first page has arrived."""
-        self.has_view = question.view != 0
+        self.has_view = query.view != 0
         """Whether a snapshot was requested and still has pages to fetch."""
         self.rows: Iterator[Row] = iter(())
         """The remaining rows of the current page."""
@@ -78,7 +78,7 @@ class Part:
             self.rows = iter(())  # free the current page before waiting for the next
             page = await self._waited_for(self._next)
             self._next = None
-            if self._question.view:
+            if self._query.view:
                 self._check(page)
             self.rows = zip(page.keys, page.records or repeat(b""), strict=False)
             if page.more and page.keys:
@@ -115,14 +115,14 @@ class Part:
         self._asked_s = self._dispatcher.loop.time()
         self._since_s = self._asked_s if since_s is None else since_s
         action = ViewAction.NONE
-        if self._question.view:
+        if self._query.view:
             action = ViewAction.OPEN if self.revision is None else ViewAction.READ
         start, end, asking = self._rest.start, self._rest.end, self._asking
-        question = replace(self._question, start=start, end=end, view_action=action)
+        query = replace(self._query, start=start, end=end, view_action=action)
         return self._dispatcher.ask(
             asking.kind,
             self._partition,
-            encode_scan(question),
+            encode_scan(query),
             self._since_s + asking.timeout_s,
             asking.bound,
             asking.receipts,
@@ -133,7 +133,7 @@ class Part:
         now_s = self._dispatcher.loop.time()
         if self.has_view and now_s - self._asked_s >= idle_s:
             self._asked_s = now_s
-            say(self._dispatcher, self._partition, self._question.view, ViewAction.KEEP)
+            say(self._dispatcher, self._partition, self._query.view, ViewAction.KEEP)
 
     def close(self) -> None:
         """Discards the prefetched page."""

@@ -7,7 +7,7 @@ the operation over to the event loop.
 A handover wakes two threads, which costs a third of a get. So a thread that calls alone blocks on a
 socket of its own instead (direct.py), and concurrent gets are batched (shared_reads.py). All
 unusual cases are left to the real dispatcher. A write without a response goes there with the same
-request id (`stamp`), so it takes effect once.
+request id, so it takes effect once.
 
 This module is compiled, so arguments are typed Any: invalid ones must reach their checks.
 """
@@ -133,9 +133,9 @@ class BlockingCalls:
         """Implements `Dispatcher.partition_of`: returns the partition of `key`."""
         return self._dispatcher.partition_of(key)
 
-    async def ask(self, *question: Any) -> Any:
+    async def ask(self, *query: Any) -> Any:
         """Implements `Dispatcher.ask`: sends the request through the event loop, and blocks."""
-        return self._ask_loop(partial(self._dispatcher.ask, *question))
+        return self._ask_loop(partial(self._dispatcher.ask, *query))
 
     async def read(self, key: bytes, deadline_s: float) -> bytes | None:
         """Implements `Dispatcher.read`: returns the stored record of `key`, or None."""
@@ -233,8 +233,8 @@ class BlockingCalls:
             return self._hand_over(partition, section, doubt)
         if rest is not None:
             raise NotDone
-        if section.stamp is not None:
-            session.settle(section.stamp)
+        if section.request_id is not None:
+            session.settle(section.request_id)
         self._sessions[partition] = session
         return section.futures[0].result()
 

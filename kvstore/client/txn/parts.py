@@ -55,8 +55,8 @@ class Part:
 Parts = Mapping[PartitionId, Part]
 
 
-def home_of(parts: Parts) -> PartitionId:
-    """Returns the primary partition (`home`), which decides the transaction.
+def primary_of(parts: Parts) -> PartitionId:
+    """Returns the primary partition, which decides the transaction.
 
     It is the highest partition, so transactions that prepare in order cannot block each other
     forever.
@@ -69,14 +69,14 @@ def check_limits(parts: Parts, limits: Limits, cut: int) -> None:
 
     The error omits the first `cut` bytes of keys.
     """
-    home = home_of(parts)
+    primary = primary_of(parts)
     total = 0
     for partition, part in parts.items():
         where = f"in the partition of key {part.key[cut:]!r}"
         _check(len(part.comparisons), OPERATIONS_MAX, f"reads {where}")
         _check(len(part.keys), OPERATIONS_MAX, f"writes {where}")
         # A prepare refers to the primary, and the commit refers to all other partitions.
-        named = parts.keys() - {home} if partition == home else {home}
+        named = parts.keys() - {primary} if partition == primary else {primary}
         size = len(part.key) + len(encode_transaction(part.transaction))
         size += sum(len(parts[each].key) + _REFERENCE_BYTES for each in named)
         _check(size, operation_bytes_max(limits), f"bytes {where}")

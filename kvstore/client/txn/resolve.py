@@ -56,15 +56,17 @@ async def txn_statuses_of(
     return [None if each is None else decode_txn_status(each) for each in await gather(*asked)]
 
 
-async def abort(client: AsyncClient, home: bytes, name: bytes, timeout_s: float) -> TxnStatus:
+async def abort(client: AsyncClient, primary: bytes, name: bytes, timeout_s: float) -> TxnStatus:
     """Aborts transaction `name` unless it is already decided, and returns its final status.
 
-    `home` is a key in the transaction's primary partition.
+    `primary` is a key in the transaction's primary partition.
     """
     dispatcher, deadline_s = await client._core.begin(timeout_s)
     step = encode_abort(name)
-    _, answer = await dispatcher.write(OperationKind.ABORT, home, step, deadline_s)
+    _, answer = await dispatcher.write(OperationKind.ABORT, primary, step, deadline_s)
     try:
         return decode_txn_status(decode_step_answer(answer).rest)
     except CodecError as problem:
-        raise Unavailable(f"the partition of {home!r} cannot abort it now: {problem}") from problem
+        raise Unavailable(
+            f"the partition of {primary!r} cannot abort it now: {problem}"
+        ) from problem

@@ -1,7 +1,7 @@
 """Two-phase commit of a transaction that spans partitions (docs/transactions.md).
 
 All partitions but one prepare: they lock their keys with intents. The last one, the primary
-partition (`home`), then decides with one log entry, and the caller can continue. The other
+partition, then decides with one log entry, and the caller can continue. The other
 partitions resolve their intents right afterwards.
 
 If the client dies in between, the nodes finish or abort the transaction.
@@ -19,7 +19,7 @@ from typing import Any, Final
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.transport.retry import closed
-from kvstore.client.txn.parts import Part, Parts, home_of
+from kvstore.client.txn.parts import Part, Parts, primary_of
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import CodecError
@@ -78,8 +78,8 @@ class TwoPhase:
         self._endings = endings
         self._cut = cut
         self._id = random.randbytes(ID_BYTES)
-        self._home = home_of(parts)
-        self._others = sorted(parts.keys() - {self._home})
+        self._primary = primary_of(parts)
+        self._others = sorted(parts.keys() - {self._primary})
         self._asked: list[PartitionId] = []
         """The partitions that may have prepared."""
         self._receipts: list[Receipt] | None = None
@@ -119,7 +119,7 @@ class TwoPhase:
         await asyncio.wait((self.is_free,), timeout=max(0.0, left_s))
 
     async def _commit(self, in_order: bool) -> dict[PartitionId, StepAnswer]:
-        ticket = self._dispatcher.routing.floors[self._home]
+        ticket = self._dispatcher.routing.floors[self._primary]
         answers: dict[PartitionId, StepAnswer] = {}
         try:
             if in_order:
@@ -136,19 +136,19 @@ class TwoPhase:
         decided: Future[StepAnswer] = self._dispatcher.loop.create_future()
         self._begin(self._decide(ticket, answers, decided))
         # Cancelling the caller must not stop the transaction, which may have committed.
-        return answers | {self._home: await asyncio.shield(decided)}
+        return answers | {self._primary: await asyncio.shield(decided)}
 
     async def _prepare(self, partitions: Sequence[PartitionId]) -> dict[PartitionId, StepAnswer]:
         left_ms = (self._deadline_s - self._dispatcher.loop.time()) * 1000
         timeout_ms = max(1, min(TIMEOUT_MS_MAX, int(left_ms)))
-        home = self._parts[self._home].key
+        primary = self._parts[self._primary].key
         self._asked += partitions
         asked = [
             self._send(
                 OperationKind.PREPARE,
                 partition,
                 encode_prepare(
-                    Prepare(self._id, timeout_ms, home, self._parts[partition].transaction)
+                    Prepare(self._id, timeout_ms, primary, self._parts[partition].transaction)
                 ),
             )
             for partition in partitions
@@ -183,11 +183,11 @@ class TwoPhase:
             sum(answer.writes for answer in answers.values()),
             [answers[partition].number for partition in self._others],
             [self._parts[partition].key for partition in self._others],
-            self._parts[self._home].transaction,
+            self._parts[self._primary].transaction,
         )
         try:
-            commits = self._send(OperationKind.COMMIT, self._home, encode_commit(step))
-            decision = self._checked(self._home, await commits)
+            commits = self._send(OperationKind.COMMIT, self._primary, encode_commit(step))
+            decision = self._checked(self._primary, await commits)
         except Exception as problem:
             if not decided.done():
                 decided.set_exception(problem)
@@ -260,7 +260,7 @@ class TwoPhase:
                 self.is_free.set_result(None)
             if index and ends:
                 forget = encode_forget(self._id, index)
-                sent = self._send_late(OperationKind.FORGET, self._home, forget, _FORGET_EVERY_S)
+                sent = self._send_late(OperationKind.FORGET, self._primary, forget, _FORGET_EVERY_S)
                 sent.add_done_callback(_ignore)
 
 

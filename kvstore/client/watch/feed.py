@@ -20,7 +20,7 @@ from typing import Any, Final
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.watch.key_index import KeyRange, are_within
 from kvstore.client.watch.long_poll import LongPoll
-from kvstore.client.watch.poll import Questions, history_gone
+from kvstore.client.watch.poll import PollRequests, history_gone
 from kvstore.client.watch.subscribers import Deliver, PartitionAnswer, Subscriber, Subscribers
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.codec.byteslist import CodecError
@@ -97,8 +97,10 @@ class Feed:
         self.subscribers = Subscribers(keys_only=keys_only)
         self._dispatcher = dispatcher
         self._loop = dispatcher.loop
-        self._questions = Questions(dispatcher, random, keys_only=keys_only, previous=previous)
-        self._sources = self._questions.sources
+        self._poll_requests = PollRequests(
+            dispatcher, random, keys_only=keys_only, previous=previous
+        )
+        self._sources = self._poll_requests.sources
         self._long_polls: dict[ReplicaId, LongPoll] = {}
         self._arranging: TimerHandle | None = None
         self._arranging_s = 0.0
@@ -224,39 +226,42 @@ class Feed:
         for replica in self._long_polls.keys() - wanted.keys():
             self._long_polls.pop(replica).drop()
         for replica, partitions in wanted.items():
-            question = self._long_polls.setdefault(replica, LongPoll())
-            question.partitions, question.ranges = partitions, self.subscribers.ranges
-            if question.lacks_something():
-                grace_s = question.grace_s(self._loop.time())
+            long_poll = self._long_polls.setdefault(replica, LongPoll())
+            long_poll.partitions, long_poll.ranges = partitions, self.subscribers.ranges
+            if long_poll.lacks_something():
+                grace_s = long_poll.grace_s(self._loop.time())
                 if grace_s:
                     self._arrange_soon(grace_s)
                     continue
-                question.drop()
-            if question.task is None:
-                question.task = self._start(self._stream(replica, question))
+                long_poll.drop()
+            if long_poll.task is None:
+                long_poll.task = self._start(self._stream(replica, long_poll))
         if waits_s:
             self._arrange_soon(waits_s)
 
-    async def _stream(self, replica: ReplicaId, question: LongPoll) -> None:
+    async def _stream(self, replica: ReplicaId, long_poll: LongPoll) -> None:
         while True:
             began_s = self._loop.time()
             # Rotate the partitions, because the first ones get the most space in a response.
-            partitions = question.partitions = [*question.partitions[1:], *question.partitions[:1]]
+            partitions = long_poll.partitions = [
+                *long_poll.partitions[1:],
+                *long_poll.partitions[:1],
+            ]
             through = self.subscribers.through
             positions = {each: through[each] for each in partitions if each in through}
             if not positions:
                 del self._long_polls[replica]
                 return
-            ranges = question.ask(positions, began_s)
+            ranges = long_poll.ask(positions, began_s)
             try:
-                answers = await self._questions.ask(replica, positions, ranges, WAIT_MS)
+                answers = await self._poll_requests.ask(replica, positions, ranges, WAIT_MS)
             except KVStoreError:
                 del self._long_polls[replica]
                 self._doubt_all(positions)
                 return
-            question.answered()
+            long_poll.answered()
             if not are_within(self.subscribers.ranges, ranges):
-                question.ranges = self.subscribers.ranges
+                long_poll.ranges = self.subscribers.ranges
                 for who in self.subscribers.part_with_new(positions, ranges):
                     self._loop.call_soon(self.resume, self._followings[who])
             for answer in answers:
@@ -321,7 +326,7 @@ class Feed:
         who = following.who
         positions = {partition: who.seen[partition] for partition in partitions}
         try:
-            answers = await self._questions.ask(replica, positions, who.asked, 0)
+            answers = await self._poll_requests.ask(replica, positions, who.asked, 0)
         except KVStoreError as problem:
             is_denied = isinstance(problem, PermissionDenied)
             if not (is_denied and self.subscribers.narrow(self._followings)):

@@ -110,13 +110,13 @@ class Snapshot:
     ) -> bool:
         """Reads one page of each partition. Returns False, delivering nothing, if there is more."""
         bytes_max = max(1, SMALL_BYTES // len(self._partitions))
-        question = encode_scan(Scan(rest.start, rest.end, 0, bytes_max, rest.keys_only))
+        query = encode_scan(Scan(rest.start, rest.end, 0, bytes_max, rest.keys_only))
         deadline_s = self._dispatcher.loop.time() + timeout_s
         receipts: dict[int, list[Receipt]] = {each: [] for each in self._partitions}
         pages: list[Page] = await asyncio.gather(
             *(
                 self._dispatcher.ask(
-                    ScanSection, PartitionId(each), question, deadline_s, receipts=receipts[each]
+                    ScanSection, PartitionId(each), query, deadline_s, receipts=receipts[each]
                 )
                 for each in self._partitions
             )

@@ -29,7 +29,7 @@ _REFUSALS: Final = (Verdict.INVALID, Verdict.STRANGER, Verdict.DENIED)
 """Verdicts that are not retried, because other nodes would refuse too."""
 
 
-class Questions:
+class PollRequests:
     """Sends the `Events` requests of one feed and interprets the responses."""
 
     def __init__(

@@ -21,7 +21,7 @@ RANGES_MAX: Final = 64
 NARROW_RANGES_MAX: Final = 1024
 """The limit on ranges for users who may not read the keys between them. No user has more separate
 prefixes than this."""
-_FOLLOWERS_PER_LEFT: Final = 8
+_SUBSCRIBERS_PER_REMOVED: Final = 8
 """The ranges are recomputed only once one subscriber has left for this many that remain. So the
 amortized cost of leaving does not grow with the number of subscribers."""
 
@@ -191,7 +191,7 @@ class Subscribers:
             self._eager.pop(who, None)
             self._index.remove(who, who.ranges)
             self._left += 1
-            if self._left * _FOLLOWERS_PER_LEFT > len(self._current):
+            if self._left * _SUBSCRIBERS_PER_REMOVED > len(self._current):
                 self._ranges = None
 
     def part_with_full(self) -> None:

@@ -120,9 +120,9 @@ class ServedCall(Stream):
         return self._link.caller
 
     @property
-    def visits(self) -> dict[Any, Any]:
+    def callers(self) -> dict[Any, Any]:
         """What handlers have learned about callers, cached for the duration of the connection."""
-        return self._link.visits
+        return self._link.callers
 
     def end(self, problem: CallFailed) -> None:
         """Ends the call with a status, whatever its handler is doing."""

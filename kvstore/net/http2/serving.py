@@ -73,7 +73,7 @@ class ServerLink(Link):
         """The peer's address; empty if it is unavailable."""
         self.caller = Caller("")
         """The identity that the connection itself has proven, by its certificate."""
-        self.visits: dict[Any, Any] = {}
+        self.callers: dict[Any, Any] = {}
         """What handlers have learned about callers, cached for the duration of the connection."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

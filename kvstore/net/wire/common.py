@@ -20,8 +20,8 @@ from kvstore.cluster.ids import (
     MemberId,
     ReplicaId,
     Term,
+    member_epoch_of,
     member_of,
-    stay_of,
 )
 from kvstore.cluster.raft.messages import (
     AppendRequest,
@@ -40,19 +40,19 @@ _APPEND_RESPONSE: Final = int(pb.MESSAGE_KIND_APPEND_RESPONSE)
 _HEARTBEAT_REQUEST: Final = int(pb.MESSAGE_KIND_HEARTBEAT_REQUEST)
 _HEARTBEAT_RESPONSE: Final = int(pb.MESSAGE_KIND_HEARTBEAT_RESPONSE)
 _ROW: Final = 7
-_STAYS: Final = 3
+_MEMBER_EPOCHS: Final = 3
 _ENTRY_KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
 class CommonRows:
     """Collects the appends and heartbeats of one round, and their responses, as rows."""
 
-    __slots__ = ("_entries", "_numbers", "_stays")
+    __slots__ = ("_entries", "_member_epochs", "_numbers")
 
     def __init__(self) -> None:
         self._numbers: list[int] = []
         self._entries: list[Entry] = []
-        self._stays: list[int] = []
+        self._member_epochs: list[int] = []
 
     def add(self, group: GroupId, message: PeerMessage) -> bool:
         """Adds `message` if it is of a common kind, and returns whether it was added."""
@@ -76,7 +76,11 @@ class CommonRows:
             return False
         if message.sender | message.to > REPLICA_MAX:
             place = len(self._numbers) // _ROW - 1
-            self._stays += (place, stay_of(message.sender), stay_of(message.to))
+            self._member_epochs += (
+                place,
+                member_epoch_of(message.sender),
+                member_epoch_of(message.to),
+            )
         return True
 
     def put_into(self, encoded: pb.Round) -> None:
@@ -85,8 +89,8 @@ class CommonRows:
             return
         common = encoded.common
         common.numbers.extend(self._numbers)
-        if self._stays:
-            common.stays.extend(self._stays)
+        if self._member_epochs:
+            common.stays.extend(self._member_epochs)
         if self._entries:
             common.entry_terms.extend([entry.term for entry in self._entries])
             common.entry_kinds.extend([entry.kind for entry in self._entries])
@@ -126,24 +130,29 @@ def decode_common(
             raise CodecError(f"message kind {kind} is not one of the common ones")
         decoded.append((group, message))
     entries.require_none_left()
-    for place, members in decode_stays(sending, receiving, common.stays, len(decoded)).items():
+    for place, members in decode_member_epochs(
+        sending, receiving, common.stays, len(decoded)
+    ).items():
         moved = decoded[place][1]
         moved.sender, moved.to = members
     return decoded
 
 
-def decode_stays(
-    sender: ReplicaId, to: ReplicaId, stays: Sequence[int], places: int
+def decode_member_epochs(
+    sender: ReplicaId, to: ReplicaId, member_epochs: Sequence[int], places: int
 ) -> dict[int, tuple[MemberId, MemberId]]:
-    """Returns the sender and receiver of each message that has a member epoch (`stay`), by the
-    message's position. Raises CodecError if a position is not below `places`."""
-    if not stays:
+    """Returns the sender and receiver of each message that has a member epoch, by
+    the message's position. Raises CodecError if a position is not below `places`."""
+    if not member_epochs:
         return {}
-    if len(stays) % _STAYS or max(stays[::_STAYS]) >= places:
-        raise CodecError(f"the stays {list(stays)} do not fit to {places} messages")
+    if len(member_epochs) % _MEMBER_EPOCHS or max(member_epochs[::_MEMBER_EPOCHS]) >= places:
+        raise CodecError(f"the stays {list(member_epochs)} do not fit to {places} messages")
     return {
-        stays[at]: (member_of(sender, stays[at + 1]), member_of(to, stays[at + 2]))
-        for at in range(0, len(stays), _STAYS)
+        member_epochs[at]: (
+            member_of(sender, member_epochs[at + 1]),
+            member_of(to, member_epochs[at + 2]),
+        )
+        for at in range(0, len(member_epochs), _MEMBER_EPOCHS)
     }
 
 

@@ -17,9 +17,9 @@ from kvstore.cluster.ids import (
     MemberId,
     ReplicaId,
     Term,
+    member_epoch_of,
     member_of,
     replica_of,
-    stay_of,
 )
 from kvstore.cluster.raft.configuration_format import decode_configuration, encode_configuration
 from kvstore.cluster.raft.messages import (
@@ -46,12 +46,12 @@ from kvstore.codec.host_messages import (
     UnfitToLead,
 )
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
-from kvstore.net.wire.common import CommonRows, decode_common, decode_stays
+from kvstore.net.wire.common import CommonRows, decode_common, decode_member_epochs
 from kvstore.system.environment import GroupMessage, PeerMessage
 
 _OUTCOMES: Final = {int(outcome): outcome for outcome in Outcome}
 _OF_MANY_GROUPS: Final = (pb.MESSAGE_KIND_LEADERSHIP_QUESTION, pb.MESSAGE_KIND_LEADERSHIP_ANSWER)
-_NO_STAYS: Final = (0, 0)
+_NO_MEMBER_EPOCHS: Final = (0, 0)
 
 _Add = Callable[..., object]
 """Appends a message with the given fields to a round."""
@@ -63,9 +63,9 @@ class Introduction:
 
     cluster: str
     """The cluster's id or, until it has one, a description of its configured initial nodes."""
-    life: int
-    """The incarnation (`life`) of the sender's data."""
-    receiver_life: int
+    incarnation: int
+    """The incarnation of the sender's data."""
+    receiver_incarnation: int
     """The receiver's incarnation as the sender knows it; 0 if unknown."""
     address: str
     """The sender's address; empty if the sender does not know it yet."""
@@ -84,8 +84,8 @@ def encode_round(
         sender_replica_id=sender, receiver_replica_id=to, cluster_id=introduction.cluster
     )
     said = encoded.introduction
-    said.life = introduction.life
-    said.receiver_life = introduction.receiver_life
+    said.life = introduction.incarnation
+    said.receiver_life = introduction.receiver_incarnation
     said.address = introduction.address
     said.level = introduction.level
     said.process = introduction.process
@@ -102,7 +102,9 @@ def encode_round(
         else:
             _ENCODERS[type(message)](add, group, message)
             if message.sender | message.to > REPLICA_MAX:
-                encoded.messages[-1].stays.extend((stay_of(message.sender), stay_of(message.to)))
+                encoded.messages[-1].stays.extend(
+                    (member_epoch_of(message.sender), member_epoch_of(message.to))
+                )
     common.put_into(encoded)
     return encoded
 
@@ -111,8 +113,8 @@ def is_introduced_as(message: pb.Round, known: Introduction) -> bool:
     """Returns whether a round has the same cluster, incarnations and address as `known`."""
     said = message.introduction
     return (
-        said.life == known.life
-        and said.receiver_life == known.receiver_life
+        said.life == known.incarnation
+        and said.receiver_life == known.receiver_incarnation
         and said.address == known.address
         and message.cluster_id == known.cluster
     )
@@ -145,10 +147,12 @@ def decode_round(message: pb.Round) -> list[GroupMessage]:
         decoder = _DECODERS.get(each.kind)
         if decoder is None:
             raise CodecError(f"message kind {each.kind} is not known here")
-        stays = each.stays if each.stays and each.kind not in _OF_MANY_GROUPS else _NO_STAYS
-        if len(stays) != len(_NO_STAYS):
-            raise CodecError(f"a message has the stays {list(stays)}, not two")
-        sender, to = member_of(sending, stays[0]), member_of(receiving, stays[1])
+        member_epochs = (
+            each.stays if each.stays and each.kind not in _OF_MANY_GROUPS else _NO_MEMBER_EPOCHS
+        )
+        if len(member_epochs) != len(_NO_MEMBER_EPOCHS):
+            raise CodecError(f"a message has the stays {list(member_epochs)}, not two")
+        sender, to = member_of(sending, member_epochs[0]), member_of(receiving, member_epochs[1])
         decoded.append((GroupId(each.group_id), decoder(sender, to, each)))
     for entry in message.traced[:]:
         sender, to = member_of(sending, 0), member_of(receiving, 0)
@@ -271,12 +275,12 @@ def _decode_point_answer(sender: MemberId, to: MemberId, message: pb.Message) ->
 def _encode_leadership(
     kind: pb.MessageKind, add: _Add, group: GroupId, message: LeadershipRequest | LeadershipResponse
 ) -> None:
-    stays = [
+    member_epochs = [
         number
-        for at, (sender, to) in message.stays.items()
-        for number in (at // ROW, stay_of(sender), stay_of(to))
+        for at, (sender, to) in message.member_epochs.items()
+        for number in (at // ROW, member_epoch_of(sender), member_epoch_of(to))
     ]
-    add(group_id=group, kind=kind, numbers=message.numbers, stays=stays)
+    add(group_id=group, kind=kind, numbers=message.numbers, stays=member_epochs)
 
 
 def _decode_leadership(
@@ -289,8 +293,8 @@ def _decode_leadership(
     if len(numbers) % ROW:
         raise CodecError(f"leadership is asked with {ROW} numbers each, not {len(numbers)} in all")
     rows = len(numbers) // ROW
-    stays = decode_stays(replica_of(sender), replica_of(to), message.stays, rows)
-    return made(sender, to, numbers, {row * ROW: members for row, members in stays.items()})
+    member_epochs = decode_member_epochs(replica_of(sender), replica_of(to), message.stays, rows)
+    return made(sender, to, numbers, {row * ROW: members for row, members in member_epochs.items()})
 
 
 class _Plain:
@@ -333,7 +337,9 @@ _STATE_ACK: Final = _Plain(
     StateAck, pb.MESSAGE_KIND_STATE_ACK, stream="stream_id", expected="sequence", refused="flag"
 )
 _UNFIT_TO_LEAD: Final = _Plain(UnfitToLead, pb.MESSAGE_KIND_UNFIT_TO_LEAD, takes_entries="flag")
-_POINT_QUESTION: Final = _Plain(ReadIndexRequest, pb.MESSAGE_KIND_POINT_QUESTION, number="sequence")
+_READ_INDEX_REQUEST: Final = _Plain(
+    ReadIndexRequest, pb.MESSAGE_KIND_POINT_QUESTION, number="sequence"
+)
 
 # Keyed by the exact message type, which is the only one that each encoder accepts.
 _ENCODERS: Final[dict[type[Any], Callable[[_Add, GroupId, Any], None]]] = {
@@ -346,7 +352,7 @@ _ENCODERS: Final[dict[type[Any], Callable[[_Add, GroupId, Any], None]]] = {
     ScrubHash: _encode_scrub_hash,
     ScrubReply: _encode_scrub_reply,
     UnfitToLead: _UNFIT_TO_LEAD.encode,
-    ReadIndexRequest: _POINT_QUESTION.encode,
+    ReadIndexRequest: _READ_INDEX_REQUEST.encode,
     ReadIndexResponse: _encode_point_answer,
     LeadershipRequest: partial(_encode_leadership, pb.MESSAGE_KIND_LEADERSHIP_QUESTION),
     LeadershipResponse: partial(_encode_leadership, pb.MESSAGE_KIND_LEADERSHIP_ANSWER),
@@ -362,7 +368,7 @@ _DECODERS: Final[dict[int, Callable[[MemberId, MemberId, pb.Message], PeerMessag
     pb.MESSAGE_KIND_SCRUB_HASH: _decode_scrub_hash,
     pb.MESSAGE_KIND_SCRUB_REPLY: _decode_scrub_reply,
     pb.MESSAGE_KIND_UNFIT_TO_LEAD: _UNFIT_TO_LEAD.decode,
-    pb.MESSAGE_KIND_POINT_QUESTION: _POINT_QUESTION.decode,
+    pb.MESSAGE_KIND_POINT_QUESTION: _READ_INDEX_REQUEST.decode,
     pb.MESSAGE_KIND_POINT_ANSWER: _decode_point_answer,
     pb.MESSAGE_KIND_LEADERSHIP_QUESTION: partial(_decode_leadership, LeadershipRequest),
     pb.MESSAGE_KIND_LEADERSHIP_ANSWER: partial(_decode_leadership, LeadershipResponse),

@@ -24,8 +24,8 @@ class Damage:
     """Why a directory's data must not be used."""
 
     reason: str
-    next_life: int
-    """The id of the incarnation (`life`) that will replace the damaged one."""
+    next_incarnation: int
+    """The id of the incarnation that will replace the damaged one."""
 
 
 def read_damage(files: FileSystem, path: str) -> Damage | None:
@@ -50,7 +50,11 @@ def read_damage(files: FileSystem, path: str) -> Damage | None:
 
 def write_damage(files: FileSystem, path: str, damage: Damage) -> None:
     """Durably marks the data at `path` as damaged. Raises OSError."""
-    fields = {"format": _FORMAT, "reason": damage.reason, "next_life": damage.next_life}
+    fields = {
+        "format": _FORMAT,
+        "reason": damage.reason,
+        "next_life": damage.next_incarnation,
+    }
     write_file(files, path, DAMAGED_NAME, seal(fields))
 
 

@@ -1,7 +1,7 @@
 """A node's data directory: its owner, its incarnation, and the lock that admits one process.
 
-An incarnation (`life`) begins with an empty directory, or when damaged data are given up. It has a
-random id, which is durable before the node talks to any peer. `directory_layout.py` lists the
+An incarnation begins with an empty directory, or when damaged data are given up. It
+has a random id, which is durable before the node talks to any peer. `directory_layout.py` lists the
 files.
 """
 
@@ -75,11 +75,11 @@ class DataDirectory:
             try:
                 found = checked_identity(files, path, node_id)
                 identity = found if isinstance(found, Identity) else Identity(node_id)
-                if identity.life:
+                if identity.incarnation:
                     # The file's writer may have crashed before it synced the directory.
                     files.sync_folder(path)
                 elif not isinstance(found, Lost):
-                    identity = replace(identity, life=_new_life(random))
+                    identity = replace(identity, incarnation=_new_incarnation(random))
                     write_file(files, path, IDENTITY_NAME, encode_identity(identity))
                 directory = cls(files, path, lock, identity, random)
                 directory._read_damage()
@@ -108,9 +108,9 @@ class DataDirectory:
         return self._identity.replica_id
 
     @property
-    def life(self) -> int:
-        """The incarnation (`life`) of the data; 0 if the identity was lost."""
-        return self._identity.life
+    def incarnation(self) -> int:
+        """The incarnation of the data; 0 if the identity was lost."""
+        return self._identity.incarnation
 
     @property
     def members(self) -> Mapping[ReplicaId, str] | None:
@@ -210,7 +210,7 @@ class DataDirectory:
         Raises ConfigurationError if the write fails.
         """
         if self._damage is None:
-            damage = Damage(reason, _new_life(self._random))
+            damage = Damage(reason, _new_incarnation(self._random))
             try:
                 self._write_damage(damage)
             except OSError as problem:
@@ -228,7 +228,7 @@ class DataDirectory:
             Ballast(self._files, self.path, 0).give_up()
             write_damage(self._files, self.path, damage)
 
-    def begin_life(
+    def begin_incarnation(
         self,
         cluster_id: str,
         replica_id: ReplicaId,
@@ -241,7 +241,7 @@ class DataDirectory:
         interrupted, repeating it completes the work. Raises ConfigurationError on failure.
         """
         damage = self._damage
-        life = self.life if damage is None else damage.next_life
+        incarnation = self.incarnation if damage is None else damage.next_incarnation
         try:
             if damage is not None:
                 self._set_aside()
@@ -250,7 +250,7 @@ class DataDirectory:
                     self._identity,
                     cluster_id=cluster_id,
                     replica_id=replica_id,
-                    life=life,
+                    incarnation=incarnation,
                     members=dict(sorted(members.items())),
                     level=max(level, self._identity.level),
                     rebuilds=0 if damage is None else self.rebuilds + 1,
@@ -288,7 +288,7 @@ class DataDirectory:
 
     def _read_damage(self) -> None:
         self._damage = read_damage(self._files, self.path)
-        if self._damage is not None and self._damage.next_life == self.life:
+        if self._damage is not None and self._damage.next_incarnation == self.incarnation:
             self._forget_damage()  # the node crashed just after the new incarnation began
 
     def _forget_damage(self) -> None:
@@ -300,5 +300,5 @@ class DataDirectory:
         self._lock.release()
 
 
-def _new_life(random: Random) -> int:
+def _new_incarnation(random: Random) -> int:
     return random.getrandbits(64) or 1

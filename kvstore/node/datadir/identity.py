@@ -14,7 +14,7 @@ from kvstore.node.datadir.sealed_file import Damaged, read_file, seal, unseal
 from kvstore.security.requirements import Requirements
 from kvstore.system.environment import FileSystem
 
-_FORMAT_WITHOUT_LIFE: Final = 1
+_FORMAT_WITHOUT_INCARNATION: Final = 1
 _FORMAT: Final = 2
 """The format at feature level 0. Each level adds one, so that older releases refuse the
 directory."""
@@ -31,8 +31,8 @@ class Identity:
     """None until the node knows its cluster."""
     replica_id: ReplicaId | None = None
     """None until the cluster has assigned one."""
-    life: int = 0
-    """The random, nonzero id of the incarnation (`life`); 0 in a directory of format 1."""
+    incarnation: int = 0
+    """The random, nonzero id of the incarnation; 0 in a directory of format 1."""
     members: Mapping[ReplicaId, str] | None = None
     """The addresses of the cluster's nodes when this node joined; None for a founder."""
     rebuilds: int = 0
@@ -79,7 +79,7 @@ def encode_identity(identity: Identity) -> bytes:
     fields: dict[str, object] = {
         "format": identity.format,
         "node_id": identity.node_id,
-        "life": identity.life,
+        "life": identity.incarnation,
         "cluster_id": identity.cluster_id,
         "replica_id": identity.replica_id,
         "members": None
@@ -101,16 +101,16 @@ def decode_identity(data: bytes) -> Identity:
     """Parses the content of an identity file. Raises Damaged or NewerFormat."""
     fields = unseal(data)
     found = fields.get("format")
-    if not isinstance(found, int) or not _FORMAT_WITHOUT_LIFE <= found <= FORMAT_NEWEST:
+    if not isinstance(found, int) or not _FORMAT_WITHOUT_INCARNATION <= found <= FORMAT_NEWEST:
         raise NewerFormat(found)
-    has_life = found > _FORMAT_WITHOUT_LIFE
+    has_incarnation = found > _FORMAT_WITHOUT_INCARNATION
     try:
-        members = fields["members"] if has_life else None
+        members = fields["members"] if has_incarnation else None
         return Identity(
             NodeId(fields["node_id"]),
             fields["cluster_id"],
             None if fields["replica_id"] is None else ReplicaId(fields["replica_id"]),
-            fields["life"] if has_life else 0,
+            fields["life"] if has_incarnation else 0,
             None
             if members is None
             else {ReplicaId(int(replica)): members[replica] for replica in members},

@@ -39,23 +39,23 @@ def judge_set(
     Each loss is reported once, for the first read that shows it. Raises OutOfTime.
     """
     elements = _elements(operations)
-    stays = sorted(
-        [stay for value, element in elements.items() for stay in element.stays(value)],
-        key=lambda stay: stay.since_ns,
+    intervals = sorted(
+        [interval for value, element in elements.items() for interval in element.intervals(value)],
+        key=lambda interval: interval.since_ns,
     )
     reads = [each for each in operations if each.op is Kind.MEMBERS and each.is_linearizable]
     findings = []
     begun = 0
-    expected: dict[bytes, _Stay] = {}
+    expected: dict[bytes, _Interval] = {}
     for read in in_time(sorted(reads, key=lambda each: each.invoked_ns), should_stop):
         if read.outputs is None:
             continue
-        while begun < len(stays) and stays[begun].since_ns < read.invoked_ns:
-            stay = stays[begun]
+        while begun < len(intervals) and intervals[begun].since_ns < read.invoked_ns:
+            interval = intervals[begun]
             begun += 1
-            known = expected.get(stay.value)
-            if known is None or known.until_ns < stay.until_ns:
-                expected[stay.value] = stay
+            known = expected.get(interval.value)
+            if known is None or known.until_ns < interval.until_ns:
+                expected[interval.value] = interval
         counts = Counter(read.outputs)
         findings.extend(_judge_present(read, counts, elements))
         findings.extend(_judge_absent(read, counts, expected))
@@ -63,7 +63,7 @@ def judge_set(
 
 
 @dataclass(slots=True)
-class _Stay:
+class _Interval:
     """An interval during which an element is certainly in the set."""
 
     value: bytes
@@ -102,15 +102,15 @@ class _Element:
     _gone_until_ns: list[int] = field(default_factory=list)
     """By the number of completed removes: the time until which the element must stay absent."""
 
-    def stays(self, value: bytes) -> list[_Stay]:
+    def intervals(self, value: bytes) -> list[_Interval]:
         """Returns the intervals from the end of each add to the next possible remove."""
         removes = _Ends(self.removes)
-        stays = []
+        intervals = []
         for add in self.adds:
             until_ns = removes.first_begun_ns(add.invoked_ns)
             if add.returned_ns is not None and add.returned_ns < until_ns:
-                stays.append(_Stay(value, add, add.returned_ns, until_ns))
-        return stays
+                intervals.append(_Interval(value, add, add.returned_ns, until_ns))
+        return intervals
 
     def remove_without_return(self, read: Operation) -> Operation | None:
         """Returns a remove that precedes `read` and that no add can have undone, or None."""
@@ -162,20 +162,20 @@ def _judge_present(
 
 
 def _judge_absent(
-    read: Operation, counts: Counter[bytes], expected: dict[bytes, _Stay]
+    read: Operation, counts: Counter[bytes], expected: dict[bytes, _Interval]
 ) -> list[Finding]:
     """Returns findings for lost elements.
 
     Drops from `expected` the elements that were reported, or may have been removed by now.
     """
     findings = []
-    for stay in [stay for value, stay in expected.items() if value not in counts]:
-        is_lost = stay.until_ns > _end_ns(read)
+    for interval in [interval for value, interval in expected.items() if value not in counts]:
+        is_lost = interval.until_ns > _end_ns(read)
         if is_lost:
-            detail = f'"{to_cell(stay.value)}" is lost: it was added, and nobody removed it'
-            findings.append(Finding("set", detail, (stay.add, read)))
-        if is_lost or stay.until_ns <= read.invoked_ns:
-            del expected[stay.value]
+            detail = f'"{to_cell(interval.value)}" is lost: it was added, and nobody removed it'
+            findings.append(Finding("set", detail, (interval.add, read)))
+        if is_lost or interval.until_ns <= read.invoked_ns:
+            del expected[interval.value]
     return findings
 
 

@@ -83,7 +83,7 @@ class Cluster:
     @property
     def endpoints(self) -> list[str]:
         """The addresses of all nodes that belong to the cluster."""
-        return [node.home for node in self.machines.values() if node.is_member]
+        return [node.original_address for node in self.machines.values() if node.is_member]
 
     @property
     def now_s(self) -> float:
@@ -96,7 +96,8 @@ class Cluster:
             name
             for name, node in self.machines.items()
             # Another node may have taken its address in a swap.
-            if node.state is State.LOST and self.machine_at(node.home) in (name, _NOBODY)
+            if node.state is State.LOST
+            and self.machine_at(node.original_address) in (name, _NOBODY)
         ]
         removed = [
             name

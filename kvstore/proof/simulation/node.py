@@ -13,7 +13,7 @@ from kvstore.cluster.levels import LEVEL
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.node.node import Node
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.proof.simulation.node_life import Life
+from kvstore.proof.simulation.node_life import NodeProcess
 from kvstore.proof.simulation.node_world import World
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.engine import SilentDamage, SimulatedEngine
@@ -45,8 +45,9 @@ class SimulatedNode(Machine):
         self.replica_id = me
         """The replica id of the current or most recent incarnation."""
         self.settings = settings
-        self.home: Final = settings.advertised_address
-        """The node's original address (`home`), which faults change only temporarily."""
+        self.original_address: Final = settings.advertised_address
+        """The node's original address, which faults change only
+        temporarily."""
         self.files = MemoryFileSystem()
         self.engine = SimulatedEngine()
         self.speed: Final = DiskSpeed()
@@ -83,7 +84,7 @@ class SimulatedNode(Machine):
         self.running: Node | None = None
         """The real node, once its process has come up."""
         self.world: Final = World(self, cluster)
-        self._life = Life(self, cluster)
+        self._incarnation = NodeProcess(self, cluster)
         self.changed_ns = 0
         """When the process last started, ended, paused or resumed, or its clock last jumped."""
 
@@ -189,7 +190,7 @@ class SimulatedNode(Machine):
         node, loop = self.running, self.loop
         if node is not None and loop is not None and self.state is State.RUNNING:
             self.note_change("stop")
-            loop.spawn(self._life.stop(node, loop))
+            loop.spawn(self._incarnation.stop(node, loop))
 
     def lose(self, reason: str) -> None:
         """Destroys the machine for good."""
@@ -279,7 +280,7 @@ class SimulatedNode(Machine):
 
     async def _live(self, loop: ProcessLoop) -> None:
         """Runs the node and, like the real process, restarts it at once if its data is corrupt."""
-        while await self._life.live(loop):
+        while await self._incarnation.live(loop):
             pass
 
     def _leave_to_system(self) -> None:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 from kvstore.errors import (
     ConfigurationError,
     CorruptionError,
+    IncarnationEnded,
     KVStoreError,
-    LifeOver,
 )
 from kvstore.node.node import Node
 from kvstore.proof.judge.finding import Violation
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 _REFUSALS: Final = 2
 
 
-class Life:
+class NodeProcess:
     """Runs the real node, and checks that it refuses to start, or exits, only for good reason."""
 
     def __init__(self, machine: SimulatedNode, cluster: Cluster) -> None:
@@ -111,10 +111,10 @@ class Life:
         machine = self._machine
         machine.note("stop itself", type(problem).__name__)
         machine.say("stop itself", str(problem))
-        if isinstance(problem, LifeOver) and machine.is_stranger:
+        if isinstance(problem, IncarnationEnded) and machine.is_stranger:
             machine.is_stranger, machine.rejoins = False, True
             return
-        if isinstance(problem, LifeOver) and self._cluster.is_removed(machine):
+        if isinstance(problem, IncarnationEnded) and self._cluster.is_removed(machine):
             machine.refusals += 1
             if machine.refusals > _REFUSALS:
                 machine.lose("removed")

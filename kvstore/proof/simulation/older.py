@@ -25,7 +25,7 @@ from kvstore.proof.simulation.runtime.rpc import SimulatedServer, StreamKey
 
 _KINDS: Final = frozenset({*range(1, 13), *range(15, 20)})
 _COMMANDS: Final = frozenset(
-    {"BootstrapCluster", "SetPreferredLeaders", "RecordLives", "ReplaceReplica"}
+    {"BootstrapCluster", "SetPreferredLeaders", "RecordIncarnations", "ReplaceReplica"}
 )
 _FIELDS: Final = {pb.Round: 6, pb.CommonMessages: 4, pb.Message: 19}
 """The highest known field of each message. An introduction may have more, which are ignored."""

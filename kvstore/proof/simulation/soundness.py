@@ -161,7 +161,7 @@ class Soundness:
             engine.is_watched = True
             cluster_map = MetaMachine(engine).map
             info = None if cluster_map is None else cluster_map.replica(me)
-            if node.state is not State.LOST and (info is None or not info.life):
+            if node.state is not State.LOST and (info is None or not info.incarnation):
                 return False
         return True
 

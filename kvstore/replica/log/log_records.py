@@ -35,7 +35,7 @@ class RecordKind(IntEnum):
     ENTRIES = 1
     HARD_STATE = 2
     BOUNDS = 3
-    STAY = 4
+    MEMBER_EPOCH = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,8 +50,8 @@ class Bounds:
 
 
 @dataclass(frozen=True, slots=True)
-class Stay:
-    """A member epoch (`stay`): one period of this node's membership in a group.
+class MemberEpoch:
+    """A member epoch: one period of this node's membership in a group.
 
     It lasts from the cluster map that adds the node to the map that removes it.
     """
@@ -61,7 +61,7 @@ class Stay:
 
 
 STICKY_KINDS: Final = frozenset(
-    {int(RecordKind.HARD_STATE), int(RecordKind.BOUNDS), int(RecordKind.STAY)}
+    {int(RecordKind.HARD_STATE), int(RecordKind.BOUNDS), int(RecordKind.MEMBER_EPOCH)}
 )
 """The kinds for which only each group's latest record matters."""
 
@@ -70,7 +70,7 @@ _ONE_ENTRY: Final = Struct("<QIQBII")
 """The header of a record with a single entry."""
 _HARD_STATE: Final = Struct("<QQQ")
 _BOUNDS: Final = Struct("<QQ")
-_STAY: Final = Struct("<QB")
+_MEMBER_EPOCH: Final = Struct("<QB")
 _ENTRY_KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
@@ -155,23 +155,27 @@ def decode_bounds(payload: bytes) -> Bounds:
     return Bounds(Index(index), Term(term))
 
 
-def decode_stay(payload: bytes) -> Stay:
+def decode_member_epoch(payload: bytes) -> MemberEpoch:
     """Decodes the member epoch in a record's payload."""
-    if len(payload) != _STAY.size:
-        raise CodecError(f"a stay has {_STAY.size} bytes, not {len(payload)}")
-    member, has_left = _STAY.unpack(payload)
-    return Stay(MemberId(member), has_left != 0)
+    if len(payload) != _MEMBER_EPOCH.size:
+        raise CodecError(f"a stay has {_MEMBER_EPOCH.size} bytes, not {len(payload)}")
+    member, has_left = _MEMBER_EPOCH.unpack(payload)
+    return MemberEpoch(MemberId(member), has_left != 0)
 
 
-def stay_records(group: GroupId, stay: Stay) -> list[Record]:
-    """Returns the records to write when the member epoch `stay` begins or ends.
+def member_epoch_records(group: GroupId, member_epoch: MemberEpoch) -> list[Record]:
+    """Returns the records to write when the member epoch `member_epoch` begins or ends.
 
     The empty records keep later segments from repeating the previous epoch's hard state and bounds.
     """
     return [
         Record(group, RecordKind.HARD_STATE, b""),
         Record(group, RecordKind.BOUNDS, b""),
-        Record(group, RecordKind.STAY, _STAY.pack(stay.member, stay.has_left)),
+        Record(
+            group,
+            RecordKind.MEMBER_EPOCH,
+            _MEMBER_EPOCH.pack(member_epoch.member, member_epoch.has_left),
+        ),
     ]
 
 

@@ -55,13 +55,13 @@ class LeadershipChecks:
             for peer in self._prompt.of(core.configuration, core.peers):
                 row = (group, term, read_round, core.commit_known_to(peer))
                 node = replica_of(peer)
-                question = self._open.get(node)
-                if question is None:
-                    question = LeadershipRequest(self._me, member_of(node, 0), [])
-                    self._open[node] = question
+                query = self._open.get(node)
+                if query is None:
+                    query = LeadershipRequest(self._me, member_of(node, 0), [])
+                    self._open[node] = query
                 if me | peer > REPLICA_MAX:
-                    question.stays[len(question.numbers)] = me, peer
-                question.numbers.extend(row)
+                    query.member_epochs[len(query.numbers)] = me, peer
+                query.numbers.extend(row)
         replica.take_confirmed()  # a sole voter confirms its reads at once
 
     def send(self) -> None:
@@ -69,8 +69,8 @@ class LeadershipChecks:
         if not self._open:
             return
         self._prompt.on_asked(list(self._open))
-        for question in self._open.values():
-            self._outbox.add(META_GROUP, question)
+        for query in self._open.values():
+            self._outbox.add(META_GROUP, query)
         self._open = {}
 
     def receive(self, message: LeadershipRequest | LeadershipResponse) -> None:
@@ -82,19 +82,19 @@ class LeadershipChecks:
         if answer.numbers:
             self._outbox.reply(META_GROUP, answer)
 
-    def _answer(self, question: LeadershipRequest) -> LeadershipResponse:
-        numbers = question.numbers
-        answer = LeadershipResponse(question.to, question.sender, [])
-        plain = question.sender, question.to
+    def _answer(self, query: LeadershipRequest) -> LeadershipResponse:
+        numbers = query.numbers
+        answer = LeadershipResponse(query.to, query.sender, [])
+        plain = query.sender, query.to
         for at in range(0, len(numbers), ROW):
             replica = self._replicas.get(GroupId(numbers[at]))
-            leader, to = question.stays.get(at, plain)
+            leader, to = query.member_epochs.get(at, plain)
             if replica is None or replica.me != to:
                 continue
             core = replica.core
             if core.confirm(leader, Term(numbers[at + 1]), Index(numbers[at + 3])):
-                if at in question.stays:
-                    answer.stays[len(answer.numbers)] = to, leader
+                if at in query.member_epochs:
+                    answer.member_epochs[len(answer.numbers)] = to, leader
                 answer.numbers.extend(numbers[at : at + ROW])
                 if core.has_ready:
                     self._scheduler.touch(replica)
@@ -106,7 +106,7 @@ class LeadershipChecks:
         plain = answer.sender, answer.to
         for at in range(0, len(numbers), ROW):
             replica = self._replicas.get(GroupId(numbers[at]))
-            peer, to = answer.stays.get(at, plain)
+            peer, to = answer.member_epochs.get(at, plain)
             if replica is not None and replica.me == to:
                 replica.core.on_confirmed(peer, Term(numbers[at + 1]), numbers[at + 2])
                 replica.take_confirmed()

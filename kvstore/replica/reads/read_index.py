@@ -29,7 +29,7 @@ from kvstore.replica.requests import Answer, ReadRequest, Status
 
 RESEND_TICKS: Final = 2
 """After this many ticks without a response, the replica repeats its request."""
-QUESTIONS_MAX: Final = 8
+REQUESTS_MAX: Final = 8
 """The limit on a replica's pending requests. The replica keeps the latest, the leader the first."""
 
 Say = Callable[[GroupId, ReadIndexRequest | ReadIndexResponse], None]
@@ -57,7 +57,7 @@ class Points:
         """Records a request, which must be sent after `now_s`."""
         self._asked[number] = now_s
         self._asked_tick = tick
-        if len(self._asked) > QUESTIONS_MAX:
+        if len(self._asked) > REQUESTS_MAX:
             del self._asked[next(iter(self._asked))]
 
     def answered(self, number: int, index: Index | None) -> bool:
@@ -70,7 +70,7 @@ class Points:
             del self._asked[earlier]
         if index is not None:
             self._answered.append((asked_s, index))
-            if len(self._answered) > QUESTIONS_MAX:
+            if len(self._answered) > REQUESTS_MAX:
                 self._answered.popleft()
         return True
 
@@ -125,12 +125,12 @@ class ReadIndexExchange:
         if leader is None or at is None or self._admission.is_silent(at):
             return False
         if not points.is_asking(tick):
-            question = ReadIndexRequest(replica.me, leader, self._next_number())
-            points.ask(question.number, now_s, tick)
+            query = ReadIndexRequest(replica.me, leader, self._next_number())
+            points.ask(query.number, now_s, tick)
             if leader == replica.me:
-                self.receive(replica.group, question)
+                self.receive(replica.group, query)
             else:
-                self._say(replica.group, question)
+                self._say(replica.group, query)
         return True
 
     def _next_number(self) -> int:
@@ -148,7 +148,7 @@ class ReadIndexExchange:
             return
         replica = self._replicas.get(group)
         asked = [(at, each.sender) for at, each in self._open.values()]
-        if asked.count((group, message.sender)) >= QUESTIONS_MAX:
+        if asked.count((group, message.sender)) >= REQUESTS_MAX:
             return
         if replica is None or message.sender not in replica.members:
             self._answer(group, message, None)
@@ -162,13 +162,13 @@ class ReadIndexExchange:
 
         The read's index covers everything that was committed when the request arrived.
         """
-        group, question = self._open.pop(slot)
+        group, query = self._open.pop(slot)
         index = Index(answer.index) if answer.status is Status.OK else None
-        self._answer(group, question, index)
+        self._answer(group, query, index)
 
-    def _answer(self, group: GroupId, question: ReadIndexRequest, index: Index | None) -> None:
-        answer = ReadIndexResponse(question.to, question.sender, question.number, index)
-        if question.sender == question.to:
+    def _answer(self, group: GroupId, query: ReadIndexRequest, index: Index | None) -> None:
+        answer = ReadIndexResponse(query.to, query.sender, query.number, index)
+        if query.sender == query.to:
             self._on_answer(group, answer)
         else:
             self._say(group, answer)

@@ -33,8 +33,8 @@ class Newcomer:
     """A node that belongs to no cluster yet."""
 
     node_id: NodeId
-    life: int
-    """The incarnation (`life`) of the node: the token of its data directory."""
+    incarnation: int
+    """The incarnation of the node: the token of its data directory."""
     address: str
     zone: str
     weight: int
@@ -46,7 +46,7 @@ async def ask_to_join(
     """Asks to join until the cluster decides. Raises ConfigurationError if it refuses."""
     request = pb.JoinRequest(
         node_id=newcomer.node_id,
-        life=newcomer.life,
+        life=newcomer.incarnation,
         address=newcomer.address,
         zone=newcomer.zone,
         weight=newcomer.weight,
@@ -101,7 +101,7 @@ class JoinService:
     async def _decide(self, cluster_map: ClusterMap, request: pb.JoinRequest) -> pb.JoinResponse:
         def its_replica(newest: ClusterMap) -> ReplicaId | None:
             node = newest.node(NodeId(request.node_id))
-            return None if node is None or node.life != request.life else node.replica
+            return None if node is None or node.incarnation != request.life else node.replica
 
         replica = its_replica(cluster_map)
         if replica is None:

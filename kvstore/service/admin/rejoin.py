@@ -24,21 +24,21 @@ REJOIN: Final = Method(pb.RejoinRequest, pb.RejoinResponse)
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class RejoinQuery:
     """What a node says about itself when it asks to rejoin."""
 
     node_id: NodeId
     replica: ReplicaId | None
     """The node's former replica id; None if that is lost, too."""
-    life: int
-    """The incarnation (`life`) of the data that the node gives up; 0 if the data is lost."""
-    new_life: int
+    incarnation: int
+    """The incarnation of the data that the node gives up; 0 if the data is lost."""
+    new_incarnation: int
     level: int
     """The highest feature level that the node knows."""
 
 
 async def ask_for_place(
-    question: Question, endpoints: Sequence[str], open_channel: OpenChannel, random: Random
+    query: RejoinQuery, endpoints: Sequence[str], open_channel: OpenChannel, random: Random
 ) -> Place:
     """Asks to rejoin until the cluster decides. Raises ConfigurationError if it refuses."""
     if not endpoints:
@@ -47,11 +47,11 @@ async def ask_for_place(
             " If the cluster has other nodes, name one with --join in place of --initial-nodes"
         )
     request = pb.RejoinRequest(
-        node_id=question.node_id,
-        replica_id=question.replica or 0,
-        life=question.life,
-        new_life=question.new_life,
-        level=question.level,
+        node_id=query.node_id,
+        replica_id=query.replica or 0,
+        life=query.incarnation,
+        new_life=query.new_incarnation,
+        level=query.level,
     )
     no = "the cluster gives this node no new place"
     return await Asking(REJOIN, request, open_channel, no).ask(endpoints, random)
@@ -93,7 +93,7 @@ class RejoinService:
 
         def new_replica(newest: ClusterMap) -> ReplicaId | None:
             now = newest.node(node.node_id)
-            return None if now is None or now.life != request.new_life else now.replica
+            return None if now is None or now.incarnation != request.new_life else now.replica
 
         replica = new_replica(cluster_map)
         if replica is None:
@@ -114,8 +114,8 @@ class RejoinService:
                 f"replica {request.replica_id} of node {node.node_id} was replaced by replica"
                 f" {node.replica} before"
             )
-        if request.life and node.life:
-            if request.life != node.life:
+        if request.life and node.incarnation:
+            if request.life != node.incarnation:
                 raise never(
                     f"cluster {cluster_map.cluster_id} knows replica {node.replica} of node"
                     f" {node.node_id} by other data"

@@ -37,7 +37,7 @@ from kvstore.service.auth.permissions import NEEDS, Need
 from kvstore.service.rpc.handlers import Context, Methods, as_status
 from kvstore.storage.apply.meta_machine import MetaMachine
 
-_VISITS_MAX: Final = 64
+_CALLERS_MAX: Final = 64
 """The most callers cached per connection. A proxy may carry the calls of many users."""
 _KEYS: Final = "/kvstore.v1.KV/"
 _BATCH: Final = "/kvstore.v1.KV/Batch"
@@ -129,10 +129,10 @@ class AuthInterceptor:
 
     def _caller_context_of(self, context: Context) -> CallerContext:
         """Returns the caller from the connection's cache, or authenticates it now."""
-        headers, visits = context.headers, context.visits
+        headers, callers = context.headers, context.callers
         shown = headers.get(TOKEN_HEADER), headers.get(USER_HEADER)
         # String hashes are randomized per process, so the lookup time reveals nothing about tokens.
-        caller_context: CallerContext | None = visits.get(shown)
+        caller_context: CallerContext | None = callers.get(shown)
         access, cluster_map = self._meta.access, self._meta.map
         if (
             caller_context is None
@@ -141,10 +141,10 @@ class AuthInterceptor:
         ):
             is_new = caller_context is None
             caller_context = self._recognize(context, access, cluster_map, *shown)
-            if len(visits) >= _VISITS_MAX:
-                visits.clear()
+            if len(callers) >= _CALLERS_MAX:
+                callers.clear()
             if not caller_context.is_guess:
-                visits[shown] = caller_context
+                callers[shown] = caller_context
             if (
                 is_new
                 and self._is_on

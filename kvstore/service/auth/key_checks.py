@@ -85,14 +85,14 @@ def deny_writes(command: Command, denied: Mapping[int, Forbidden]) -> None:
     raise Denied(list(denied), "\n".join(lines), key)
 
 
-def require_reads(question: Sequence[bytes] | Scan, rights: Rights) -> None:
+def require_reads(query: Sequence[bytes] | Scan, rights: Rights) -> None:
     """Raises Denied unless all of a read is allowed."""
-    if not isinstance(question, Scan):
-        places = rights.reads.missing(question)
+    if not isinstance(query, Scan):
+        places = rights.reads.missing(query)
         if places:
-            raise Denied(places, "this user may not read this key", question[places[0]])
-    elif question.view_action not in _READS_NOTHING:
-        start, end = question.start, question.end
+            raise Denied(places, "this user may not read this key", query[places[0]])
+    elif query.view_action not in _READS_NOTHING:
+        start, end = query.start, query.end
         if not rights.reads.have_all(start, end):
             raise Denied([0], f"this user may not read {in_words(start, end)}")
 

@@ -32,7 +32,7 @@ from kvstore.security.access import Rights
 from kvstore.service.auth import audit
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, NEWS_S
 from kvstore.service.auth.key_checks import Denied, require_reads, require_writes
-from kvstore.service.kv.validate import check_command, keys_in, names_in, question_of
+from kvstore.service.kv.validate import check_command, keys_in, names_in, query_of
 from kvstore.service.node_view import NodeView
 
 SECTIONS_MAX: Final = 4096
@@ -164,7 +164,7 @@ def checked_read(
         read = _level_read(reply, slot, kind, body, limits)
         keys = read.keys
     else:
-        read = ReadRequest(reply, slot, question_of(kind, body, limits))
+        read = ReadRequest(reply, slot, query_of(kind, body, limits))
         read.wants_ttls = kind == pb.SECTION_KIND_LIFETIMES
         keys = read.keys
     if read.scan is not None:
@@ -222,19 +222,19 @@ def follow(
 
 def _level_read(reply: Reply, slot: int, kind: int, body: bytes, limits: Limits) -> LevelRead:
     """Decodes a session or stale read. Raises CodecError or InvalidArgument."""
-    question: list[bytes] | Scan
+    query: list[bytes] | Scan
     if kind in _SCANS:
         bound, encoded = split_bound(body)
-        question = decode_scan(encoded)
-        if question.view_action is not ViewAction.NONE:
+        query = decode_scan(encoded)
+        if query.view_action is not ViewAction.NONE:
             raise InvalidArgument("a scan of a view is linearizable; it has no lesser level")
     else:
-        bound, question = decode_level_read(body)
-        for key in question:
+        bound, query = decode_level_read(body)
+        for key in query:
             limits.check_key(key)
     if kind in _SESSIONS:
-        return SessionRead(reply, slot, question, Index(bound))
-    return StaleRead(reply, slot, question, bound / 1000)
+        return SessionRead(reply, slot, query, Index(bound))
+    return StaleRead(reply, slot, query, bound / 1000)
 
 
 def response_of(reply: BatchReply) -> pb.BatchResponse:

@@ -147,8 +147,8 @@ def _check_step(
     if kind == OperationKind.PREPARE:
         prepare = decode_prepare(argument)
         transaction = prepare.transaction
-        limits.check_key(prepare.home)
-        if partition_of_hash(key_hash(prepare.home), partitions) == partition:
+        limits.check_key(prepare.primary)
+        if partition_of_hash(key_hash(prepare.primary), partitions) == partition:
             raise InvalidArgument("the home of a transaction decides, and does not prepare")
     elif kind == OperationKind.COMMIT:
         commit = decode_commit(argument)
@@ -205,7 +205,7 @@ def _check_change(change: Change, limits: Limits) -> bool:
     return change.ttl_ms is not None
 
 
-def question_of(kind: int, body: bytes, limits: Limits) -> list[bytes] | Scan:
+def query_of(kind: int, body: bytes, limits: Limits) -> list[bytes] | Scan:
     """Decodes the body of a read section into keys or a scan."""
     if kind == pb.SECTION_KIND_SCAN:
         return decode_scan(body)

@@ -1,5 +1,5 @@
 """Decides which peers this node accepts: members of its cluster whose replica id and incarnation
-(`life`) are the ones that the cluster knows.
+(`incarnation`) are the ones that the cluster knows.
 
 | the sender's handshake shows | its stream is |
 | --- | --- |
@@ -50,7 +50,7 @@ class Introductions:
         self,
         *,
         me: ReplicaId,
-        life: int,
+        incarnation: int,
         level: int,
         process: int,
         addresses: AddressBook,
@@ -63,7 +63,7 @@ class Introductions:
         from recently. `on_unknown` is called if peers know this replica by another incarnation.
         """
         self._me = me
-        self._life = life
+        self._incarnation = incarnation
         self._level = level
         self._process = process
         self._addresses = addresses
@@ -99,8 +99,8 @@ class Introductions:
             node = None if self._map is None else self._map.replica(to)
             own = self._own[to] = Introduction(
                 cluster=cluster,
-                life=self._life,
-                receiver_life=0 if node is None else node.life,
+                incarnation=self._incarnation,
+                receiver_incarnation=0 if node is None else node.incarnation,
                 address=self._addresses.announced,
                 level=self._level,
                 process=self._process,
@@ -127,7 +127,7 @@ class Introductions:
         if self._map is not None and self._map.has_replaced(sender):
             # This holds even if the sender addresses another replica. A wiped node may know only
             # the founders, all of which may have been replaced.
-            return self._objection_to_life(sender, said)
+            return self._objection_to_incarnation(sender, said)
         if to != self._me or sender == self._me or not self._may_be_peer(sender, has_begun):
             has_moved = self._map is not None and self._map.level >= ELASTIC
             reason = "nodes were started with different --initial-nodes"
@@ -135,16 +135,18 @@ class Introductions:
                 f"this is replica {self._me} and takes nothing from {sender} for {to}:"
                 f" {'that one is elsewhere by now' if has_moved else reason}"
             )
-        if said.receiver_life not in (0, self._life):
+        if said.receiver_incarnation not in (0, self._incarnation):
             sentence = f"cluster {said.cluster} knows replica {to} by other data"
             self._on_unknown(sentence)
             return Objection(sentence)
-        return self._objection_to_life(sender, said) or self._objection_to_process(sender, said)
+        return self._objection_to_incarnation(sender, said) or self._objection_to_process(
+            sender, said
+        )
 
     def objection_to_this_node(self) -> str | None:
         """Returns why the map rejects this node's incarnation, or None if it does not."""
         own = self.own(self._me)
-        wrong = self._objection_to_life(self._me, own)
+        wrong = self._objection_to_incarnation(self._me, own)
         return None if wrong is None else wrong.sentence
 
     def _may_be_peer(self, sender: ReplicaId, has_begun: bool) -> bool:
@@ -166,7 +168,7 @@ class Introductions:
             )
         return None
 
-    def _objection_to_life(self, sender: ReplicaId, said: Introduction) -> Objection | None:
+    def _objection_to_incarnation(self, sender: ReplicaId, said: Introduction) -> Objection | None:
         cluster_map = self._map
         if cluster_map is None:
             return None
@@ -174,7 +176,7 @@ class Introductions:
             sentence = f"cluster {cluster_map.cluster_id} has replaced replica {sender} by another"
             return Objection(sentence, is_final=True)
         node = cluster_map.replica(sender)
-        if node is not None and node.life not in (0, said.life):
+        if node is not None and node.incarnation not in (0, said.incarnation):
             sentence = f"cluster {cluster_map.cluster_id} knows replica {sender} by other data"
             return Objection(sentence, is_final=True)
         return None

@@ -94,7 +94,7 @@ class Context(Protocol):
     def headers(self) -> Mapping[str, str]: ...  # noqa: D102
 
     @property
-    def visits(self) -> dict[Any, Any]: ...  # noqa: D102
+    def callers(self) -> dict[Any, Any]: ...  # noqa: D102
 
     def peer(self) -> str: ...  # noqa: D102
 

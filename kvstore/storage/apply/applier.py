@@ -235,9 +235,9 @@ def _apply_entries(part: _Part, way: _Way, history: HistoryChanges | None) -> li
         if command is None:
             results.append(b"")
             continue
-        entry, stamp = entries[place], command.stamp
-        if stamp is not None:
-            known = state.sessions.answer(stamp, Index(entry.index - 1))
+        entry, request_id = entries[place], command.request_id
+        if request_id is not None:
+            known = state.sessions.answer(request_id, Index(entry.index - 1))
             if known is None and len(state.intents) and meets_intent(state.intents, command):
                 known = encode_refusal(CommandOutcome.WINDOW_FULL, entry.index - 1)
             if known is not None:
@@ -247,8 +247,8 @@ def _apply_entries(part: _Part, way: _Way, history: HistoryChanges | None) -> li
         result = way.apply(command, entry.index)
         if history is not None and history.head is not None and way.revision != before:
             history.add(before, way.revision, way.events(command, entry.data, result))
-        if stamp is not None:
-            state.sessions.keep(stamp, entry.index, result)
+        if request_id is not None:
+            state.sessions.keep(request_id, entry.index, result)
         results.append(result)
     return results
 

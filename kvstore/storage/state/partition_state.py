@@ -170,7 +170,7 @@ class PartitionState:
                 Holder(
                     shown_name(intent.step.id),
                     clock_ms - intent.clock_ms,
-                    partition_of_hash(key_hash(intent.step.home), partitions),
+                    partition_of_hash(key_hash(intent.step.primary), partitions),
                 )
             )
             for intent in found

@@ -118,45 +118,45 @@ class SessionTable:
         self.forgotten_through = self._undo_forgotten
         self.commit()
 
-    def answer(self, stamp: RequestId, applied: Index) -> bytes | None:
+    def answer(self, request_id: RequestId, applied: Index) -> bytes | None:
         """Returns the stored result or a refusal for a request id; None if it must be applied.
 
         `applied` is the index before the command. This changes nothing, because a command that is
         not applied leaves no trace that a restarted replica could see.
         """
-        session = self._sessions.get(stamp.client)
+        session = self._sessions.get(request_id.client)
         if session is None:
-            if stamp.opened_after < self.forgotten_through:
+            if request_id.opened_after < self.forgotten_through:
                 return encode_refusal(CommandOutcome.SESSION_UNKNOWN, applied)
             session = _NOBODY
-        if stamp.sequence in session.kept:
-            return self._kept(stamp.client, stamp.sequence)
-        if stamp.sequence < session.lowest:
+        if request_id.sequence in session.kept:
+            return self._kept(request_id.client, request_id.sequence)
+        if request_id.sequence < session.lowest:
             return encode_refusal(CommandOutcome.FORGOTTEN, applied)
-        if stamp.sequence >= max(session.lowest, stamp.lowest) + WINDOW:
+        if request_id.sequence >= max(session.lowest, request_id.lowest) + WINDOW:
             return encode_refusal(CommandOutcome.WINDOW_FULL, applied)
         return None
 
-    def keep(self, stamp: RequestId, index: Index, result: bytes) -> None:
+    def keep(self, request_id: RequestId, index: Index, result: bytes) -> None:
         """Stores the `result` of the command at `index`, for which `answer` returned None."""
-        client = stamp.client
+        client = request_id.client
         session = self._sessions.pop(client, None)
         self._note(client, session)
         if session is None:
             session = _Session()
             if len(self._sessions) >= self._sessions_max:
                 self._forget_oldest()
-        session.lowest = max(session.lowest, stamp.lowest)
+        session.lowest = max(session.lowest, request_id.lowest)
         session.last_index = index
         if session.kept:
             session.kept = self._drop(client, session.kept, session.lowest)
-        session.kept.append(stamp.sequence)
+        session.kept.append(request_id.sequence)
         if session.large:
             session.large = tuple([each for each in session.large if each >= session.lowest])
         if is_large(result):
-            session.large += (stamp.sequence,)
+            session.large += (request_id.sequence,)
         self._sessions[client] = session  # now the most recently written
-        self._fresh[client, stamp.sequence] = _VALUE.pack(index, session.lowest) + result
+        self._fresh[client, request_id.sequence] = _VALUE.pack(index, session.lowest) + result
 
     def has_large_results(self, through: Index) -> bool:
         """Whether `drop_large_results` would drop any."""

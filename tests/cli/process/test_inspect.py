@@ -34,12 +34,12 @@ from kvstore.node.datadir.directory_layout import LOG_FOLDER
 from kvstore.replica.log.log_records import (
     STICKY_KINDS,
     Bounds,
+    MemberEpoch,
     RecordKind,
-    Stay,
     encode_bounds,
     encode_entries,
     encode_hard_state,
-    stay_records,
+    member_epoch_records,
 )
 from kvstore.storage.engine.keys import Section, section_prefix
 from kvstore.storage.engine.read_only import ReadOnlyFileSystem
@@ -437,7 +437,7 @@ def test_state_ahead_of_its_log_is_damage(inspect: Inspect) -> None:
 
 def test_what_is_left_of_a_group_that_the_node_has_left_is_no_damage(inspect: Inspect) -> None:
     """Its log is void, and the next start deletes its state."""
-    append(inspect.path, *stay_records(PARTITION, Stay(MemberId(2), has_left=True)))
+    append(inspect.path, *member_epoch_records(PARTITION, MemberEpoch(MemberId(2), has_left=True)))
     group = inspect.json()["groups"][1]
     assert (group["term"], group["first_index"], group["last_index"]) == (0, None, None)
 
@@ -446,12 +446,12 @@ def test_a_group_that_the_node_came_back_to_begins_anew(inspect: Inspect) -> Non
     member = member_of(ReplicaId(2), 7)
     append(
         inspect.path,
-        *stay_records(PARTITION, Stay(MemberId(2), has_left=True)),
-        *stay_records(PARTITION, Stay(member)),
+        *member_epoch_records(PARTITION, MemberEpoch(MemberId(2), has_left=True)),
+        *member_epoch_records(PARTITION, MemberEpoch(member)),
         hard_state(PARTITION, 5, 0),
         bounds(PARTITION, 20, 5),
         entries(PARTITION, put(21, 5, "k")),
-        *stay_records(PARTITION, Stay(member))[2:],  # as a segment repeats it
+        *member_epoch_records(PARTITION, MemberEpoch(member))[2:],  # as a segment repeats it
     )
     group = inspect.json()["groups"][1]
     assert (group["term"], group["first_index"], group["last_index"]) == (5, 21, 21)

@@ -90,19 +90,19 @@ def test_each_acknowledged_write_is_applied_once_and_each_unknown_one_at_most_on
     world.run(main)
     appending.check()
     assert len(appending.done) + len(appending.not_done) + len(appending.unknown) == len(wanted)
-    check_stamps(world)
+    check_request_ids(world)
 
 
-def check_stamps(world: World) -> None:
+def check_request_ids(world: World) -> None:
     """No stamp ever named two commands, and no two partitions share a session."""
     bodies: dict[tuple[bytes, int], bytes] = {}
     partitions: dict[bytes, int] = {}
     for request in world.sent:
         for partition, body in zip(request.partition_ids, request.bodies, strict=True):
-            stamp = decode_command(body).stamp
-            assert stamp is not None
-            assert bodies.setdefault((stamp.client, stamp.sequence), body) == body
-            assert partitions.setdefault(stamp.client, partition) == partition
+            request_id = decode_command(body).request_id
+            assert request_id is not None
+            assert bodies.setdefault((request_id.client, request_id.sequence), body) == body
+            assert partitions.setdefault(request_id.client, partition) == partition
 
 
 @pytest.mark.parametrize(
@@ -143,8 +143,15 @@ def test_thousands_of_forced_retries_count_nothing_twice(
     for key, numbers in answers.items():
         assert numbers == list(range(1, len(numbers) + 1))
         assert world.cluster.data[key] == b"%d" % len(numbers)
-    stamps = [stamp for each in world.cluster.partitions for stamp in each.sessions.applied]
-    assert max(Counter((stamp.client, stamp.sequence) for stamp in stamps).values()) == 1
+    request_ids = [
+        request_id for each in world.cluster.partitions for request_id in each.sessions.applied
+    ]
+    assert (
+        max(
+            Counter((request_id.client, request_id.sequence) for request_id in request_ids).values()
+        )
+        == 1
+    )
     assert sum(each.sessions.repeated for each in world.cluster.partitions) >= forced
 
 

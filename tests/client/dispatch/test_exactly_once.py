@@ -216,9 +216,9 @@ def test_a_write_in_doubt_is_not_sent_again_when_its_caller_is_gone() -> None:
         await kv.put(KEY, "new", timeout_s=60)
 
     assert attempt(world, write)[0] is None
-    stamp = decode_command(world.sent[1].bodies[0]).stamp
-    assert stamp is not None
-    assert (stamp.sequence, stamp.lowest) == (2, 2)
+    request_id = decode_command(world.sent[1].bodies[0]).request_id
+    assert request_id is not None
+    assert (request_id.sequence, request_id.lowest) == (2, 2)
 
 
 def test_a_forgotten_session_is_followed_by_one_that_says_when_it_began() -> None:
@@ -230,10 +230,10 @@ def test_a_forgotten_session_is_followed_by_one_that_says_when_it_began() -> Non
             await kv.put(KEY, f"{number}", timeout_s=5)
 
     assert attempt(world, write)[0] is None
-    stamps = [decode_command(request.bodies[0]).stamp for request in world.sent]
-    assert [stamp and stamp.sequence for stamp in stamps] == [1, 2, 1, 2, 3]
-    assert [stamp and stamp.opened_after for stamp in stamps] == [0, 0, 2, 2, 2]
-    assert len({stamp.client for stamp in stamps if stamp}) == 2
+    request_ids = [decode_command(request.bodies[0]).request_id for request in world.sent]
+    assert [request_id and request_id.sequence for request_id in request_ids] == [1, 2, 1, 2, 3]
+    assert [request_id and request_id.opened_after for request_id in request_ids] == [0, 0, 2, 2, 2]
+    assert len({request_id.client for request_id in request_ids if request_id}) == 2
     assert partition.revision == 4
 
 

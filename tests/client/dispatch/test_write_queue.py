@@ -90,10 +90,10 @@ async def writes() -> Writes:
     return Writes()
 
 
-def stamp_of(section: WriteSection) -> RequestId:
-    stamp = decode_command(section.body()).stamp
-    assert stamp is not None
-    return stamp
+def request_id_of(section: WriteSection) -> RequestId:
+    request_id = decode_command(section.body()).request_id
+    assert request_id is not None
+    return request_id
 
 
 # --- stamps
@@ -103,11 +103,11 @@ async def test_sequences_rise_from_1_and_the_lowest_is_the_first_that_is_open(
     writes: Writes,
 ) -> None:
     first, second, third = (writes.send(b"") for _ in range(3))
-    assert [stamp_of(each).sequence for each in (first, second, third)] == [1, 2, 3]
+    assert [request_id_of(each).sequence for each in (first, second, third)] == [1, 2, 3]
     writes.answer(second)
-    assert stamp_of(writes.send(b"")).lowest == 1
+    assert request_id_of(writes.send(b"")).lowest == 1
     writes.answer(first)
-    fifth = stamp_of(writes.send(b""))
+    fifth = request_id_of(writes.send(b""))
     assert (fifth.sequence, fifth.lowest) == (5, 3)
 
 
@@ -117,16 +117,16 @@ async def test_a_session_is_opened_after_what_is_known_when_its_first_section_is
     writes.known = 7
     first = writes.send(b"")
     writes.known = 9
-    assert [stamp_of(each).opened_after for each in (first, writes.send(b""))] == [7, 7]
+    assert [request_id_of(each).opened_after for each in (first, writes.send(b""))] == [7, 7]
 
 
 async def test_each_queue_has_a_session_of_its_own(writes: Writes) -> None:
     random = Random(1)
     sessions = [Session(random) for _ in range(100)]
     assert len({session.client for session in sessions}) == 100
-    stamp = stamp_of(writes.send(b""))
-    assert any(stamp.client)
-    assert stamp.opened_after == 0
+    request_id = request_id_of(writes.send(b""))
+    assert any(request_id.client)
+    assert request_id.opened_after == 0
 
 
 @pytest.mark.parametrize("how", ["refuse", "lose"])
@@ -184,7 +184,7 @@ async def test_what_nobody_waits_for_any_more_is_not_sent_and_its_sequence_is_se
     section.futures[0].cancel()
     assert writes.queue.take(*ALL) is None
     assert section.is_settled
-    assert stamp_of(writes.send(b"2")) == RequestId(writes.queue.session.client, 2, 2, 0)
+    assert request_id_of(writes.send(b"2")) == RequestId(writes.queue.session.client, 2, 2, 0)
 
 
 async def test_a_call_that_ends_when_nobody_waits_settles_its_sequence(writes: Writes) -> None:
@@ -197,7 +197,7 @@ async def test_a_call_that_ends_when_nobody_waits_settles_its_sequence(writes: W
 async def test_what_is_under_way_for_nobody_is_not_waited_for(writes: Writes) -> None:
     section = writes.send(b"1")
     section.futures[0].cancel()
-    assert stamp_of(writes.send(b"2")).lowest == 2
+    assert request_id_of(writes.send(b"2")).lowest == 2
     assert not writes.queue.returned(section, "no answer")
     assert not writes.queue.waits
 
@@ -216,8 +216,8 @@ async def test_a_caller_that_is_told_that_nothing_was_applied_is_taken_out_for_g
     assert not late.done()
     again = writes.take()
     assert list(decode_command(again.body()).arguments) == [b"2"]
-    assert stamp_of(again).sequence == 3  # neither its own nor that of another
-    assert stamp_of(again).lowest == 2
+    assert request_id_of(again).sequence == 3  # neither its own nor that of another
+    assert request_id_of(again).lowest == 2
     assert writes.box.cost_bytes == 0
     writes.answer(between)
 
@@ -327,7 +327,7 @@ async def test_the_oldest_is_sent_once_more_when_it_holds_up_the_others(writes: 
     assert lane.enlisted == 0
     writes.answer(oldest)
     assert lane.enlisted == 1
-    assert stamp_of(writes.take()).sequence == OPEN_SEQUENCES_MAX + 1
+    assert request_id_of(writes.take()).sequence == OPEN_SEQUENCES_MAX + 1
 
 
 async def test_nothing_is_sent_twice_for_a_full_window_alone(writes: Writes) -> None:
@@ -351,7 +351,7 @@ async def test_the_window_opens_when_the_oldest_is_given_up(writes: Writes) -> N
     oldest.futures[0].cancel()
     writes.queue.expire(0)
     assert lane.enlisted > 0
-    assert stamp_of(writes.take()).sequence == OPEN_SEQUENCES_MAX + 1
+    assert request_id_of(writes.take()).sequence == OPEN_SEQUENCES_MAX + 1
 
 
 async def test_a_new_stamp_needs_room_as_well(writes: Writes) -> None:
@@ -373,7 +373,7 @@ async def test_a_new_stamp_needs_room_as_well(writes: Writes) -> None:
 
 async def test_a_new_session_takes_over_what_was_certainly_not_applied(writes: Writes) -> None:
     sections = [writes.send(b"%d" % number) for number in range(4)]
-    old = stamp_of(sections[0]).client
+    old = request_id_of(sections[0]).client
     refused, lost, under_way, unknown = sections
     lost_body = lost.body()
     writes.lose(lost)
@@ -382,16 +382,16 @@ async def test_a_new_session_takes_over_what_was_certainly_not_applied(writes: W
     writes.queue.renew(unknown, 77)
     writes.queue.give_back(unknown)
     assert writes.take() is refused
-    assert stamp_of(refused) == RequestId(writes.queue.session.client, 1, 1, 77)
-    assert stamp_of(refused).client != old
+    assert request_id_of(refused) == RequestId(writes.queue.session.client, 1, 1, 77)
+    assert request_id_of(refused).client != old
     assert writes.take() is lost
     assert lost.body() == lost_body
     assert writes.take() is unknown
-    assert stamp_of(unknown) == RequestId(writes.queue.session.client, 2, 1, 77)
+    assert request_id_of(unknown) == RequestId(writes.queue.session.client, 2, 1, 77)
     # What was under way meanwhile comes back with a stamp of the old one.
     writes.refuse(under_way)
     assert writes.take() is under_way
-    assert stamp_of(under_way) == RequestId(writes.queue.session.client, 3, 1, 77)
+    assert request_id_of(under_way) == RequestId(writes.queue.session.client, 3, 1, 77)
 
 
 async def test_one_forgotten_session_is_followed_by_one_new_one(writes: Writes) -> None:

@@ -13,8 +13,7 @@ import pytest
 
 from kvstore import AsyncWatch, HistoryGone, Unavailable
 from kvstore.client import AsyncClient
-from kvstore.client.watch import feed
-from kvstore.client.watch import long_poll as standing_question
+from kvstore.client.watch import feed, long_poll
 from kvstore.client.watch.inbox import BYTES_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.client.fake_cluster import FakeCluster, FakeNode, cut_off, until
@@ -143,8 +142,8 @@ async def test_who_joins_others_misses_nothing_though_their_question_goes_on(
     kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One that lacks a few keys is not always asked anew at once."""
-    monkeypatch.setattr(standing_question, "SETTLE_S", 5.0)
-    monkeypatch.setattr(standing_question, "SETTLE_S_MAX", 5.0)
+    monkeypatch.setattr(long_poll, "SETTLE_S", 5.0)
+    monkeypatch.setattr(long_poll, "SETTLE_S_MAX", 5.0)
     first, second, third = cluster.keys_of(0, 3)
     async with kv.watch(first) as changes, kv.watch(second):
         await until(lambda: any(len(each.ranges) == 2 for each in parked(cluster)))

@@ -32,7 +32,7 @@ def opened(files: MemoryFileSystem, node_id: NodeId = N1) -> DataDirectory:
     return DataDirectory.open(PATH, node_id, files, os.getpid(), Random(1))
 
 
-NEW = Identity(N1, life=17)
+NEW = Identity(N1, incarnation=17)
 
 
 def made(identity: Identity = NEW) -> MemoryFileSystem:
@@ -117,7 +117,7 @@ def test_rebuilds_in_a_row_are_counted_until_they_are_forgotten() -> None:
     files, directory = used()
     for number in range(1, 4):
         directory.mark_damaged("a checksum is wrong")
-        directory.begin_life("c1", ReplicaId(7 + number), MEMBERS)
+        directory.begin_incarnation("c1", ReplicaId(7 + number), MEMBERS)
         directory.close()
         directory = opened(files)
         assert directory.rebuilds == number
@@ -139,42 +139,46 @@ FORMAT_1 = b"""{
 """
 
 
-def test_a_directory_of_format_1_is_given_a_life() -> None:
+def test_a_directory_of_format_1_is_given_a_incarnation() -> None:
     files = MemoryFileSystem()
     files.make_folder(PATH)
     files.put(IDENTITY, FORMAT_1)
     directory = opened(files)
     assert (directory.cluster_id, directory.replica_id, directory.members) == ("c1", 7, None)
-    assert directory.life
+    assert directory.incarnation
     files.crash()
-    assert opened(files).life == directory.life
+    assert opened(files).incarnation == directory.incarnation
 
 
 # Lives
 
 
-def test_each_directory_has_a_life_of_its_own_for_as_long_as_it_is_there() -> None:
+def test_each_directory_has_a_incarnation_of_its_own_for_as_long_as_it_is_there() -> None:
     first, second = MemoryFileSystem(), MemoryFileSystem()
-    lives = {
-        DataDirectory.open(PATH, N1, files, 1, random).life
+    incarnations = {
+        DataDirectory.open(PATH, N1, files, 1, random).incarnation
         for files, random in ((first, Random(1)), (second, Random(2)))
     }
-    assert len(lives) == 2
+    assert len(incarnations) == 2
     first.crash()
-    assert opened(first).life in lives
+    assert opened(first).incarnation in incarnations
 
 
 MEMBERS = {ReplicaId(1): "a:1", ReplicaId(9): "b:1"}
 
 
-def test_one_that_joins_keeps_its_life_and_knows_the_others() -> None:
+def test_one_that_joins_keeps_its_incarnation_and_knows_the_others() -> None:
     files = MemoryFileSystem()
     directory = opened(files)
-    life = directory.life
-    directory.begin_life("c1", ReplicaId(9), MEMBERS, level=1)
+    incarnation = directory.incarnation
+    directory.begin_incarnation("c1", ReplicaId(9), MEMBERS, level=1)
     files.crash()
     directory = opened(files)
-    assert (directory.cluster_id, directory.replica_id, directory.life) == ("c1", 9, life)
+    assert (directory.cluster_id, directory.replica_id, directory.incarnation) == (
+        "c1",
+        9,
+        incarnation,
+    )
     assert (directory.members, directory.level) == (MEMBERS, 1)
 
 
@@ -189,11 +193,11 @@ def used() -> tuple[MemoryFileSystem, DataDirectory]:
     return files, directory
 
 
-def test_damage_is_remembered_with_the_life_that_will_follow() -> None:
+def test_damage_is_remembered_with_the_incarnation_that_will_follow() -> None:
     files, directory = used()
     assert directory.damage is None
     damage = directory.mark_damaged("a checksum is wrong")
-    assert damage.next_life not in (0, directory.life)
+    assert damage.next_incarnation not in (0, directory.incarnation)
     assert directory.mark_damaged("another one, too") == damage
     files.crash()
     directory = opened(files)
@@ -202,39 +206,39 @@ def test_damage_is_remembered_with_the_life_that_will_follow() -> None:
     assert files.contents(f"{PATH}/log/file") == b"log", "nothing is touched yet"
 
 
-def test_damaged_data_are_set_aside_when_the_new_life_begins() -> None:
+def test_damaged_data_are_set_aside_when_the_new_incarnation_begins() -> None:
     files, directory = used()
     damage = directory.mark_damaged("a checksum is wrong")
-    directory.begin_life("c1", ReplicaId(9), MEMBERS)
+    directory.begin_incarnation("c1", ReplicaId(9), MEMBERS)
     files.crash()
     directory = opened(files)
     assert directory.damage is None
-    assert (directory.replica_id, directory.life) == (9, damage.next_life)
+    assert (directory.replica_id, directory.incarnation) == (9, damage.next_incarnation)
     assert not files.exists(f"{PATH}/log")
     assert not files.exists(f"{PATH}/engine")
     for folder in ("log", "engine"):
         assert files.contents(f"{PATH}/set-aside/{folder}/file") == folder.encode()
 
 
-def test_only_the_last_life_is_kept_aside() -> None:
+def test_only_the_last_incarnation_is_kept_aside() -> None:
     files, directory = used()
     directory.mark_damaged("the first")
-    directory.begin_life("c1", ReplicaId(9), MEMBERS)
+    directory.begin_incarnation("c1", ReplicaId(9), MEMBERS)
     files.make_folder(f"{PATH}/log")
     files.put(f"{PATH}/log/other", b"second")
     directory.mark_damaged("the second")
-    directory.begin_life("c1", ReplicaId(10), MEMBERS)
+    directory.begin_incarnation("c1", ReplicaId(10), MEMBERS)
     assert files.list(f"{PATH}/set-aside/log") == ["other"]
 
 
-def test_the_power_may_go_at_every_operation_of_a_new_life() -> None:
+def test_the_power_may_go_at_every_operation_of_a_new_incarnation() -> None:
     for seed in range(3):
         for point in range(100):
             files, directory = used()
             damage = directory.mark_damaged("a checksum is wrong")
             files.fail_all_after(point)
             try:
-                directory.begin_life("c1", ReplicaId(9), MEMBERS)
+                directory.begin_incarnation("c1", ReplicaId(9), MEMBERS)
                 ended = True
             except ConfigurationError:
                 ended = False
@@ -243,8 +247,8 @@ def test_the_power_may_go_at_every_operation_of_a_new_life() -> None:
             if directory.damage is not None:
                 assert not ended
                 assert (directory.damage, directory.replica_id) == (damage, 7)
-                directory.begin_life("c1", ReplicaId(9), MEMBERS)
-            assert (directory.replica_id, directory.life) == (9, damage.next_life)
+                directory.begin_incarnation("c1", ReplicaId(9), MEMBERS)
+            assert (directory.replica_id, directory.incarnation) == (9, damage.next_incarnation)
             assert not files.exists(f"{PATH}/log"), "what is damaged is never taken up again"
             assert files.contents(f"{PATH}/set-aside/log/file") == b"log"
             assert files.contents(f"{PATH}/set-aside/engine/file") == b"engine"
@@ -367,17 +371,17 @@ def test_data_that_lost_their_identity_are_damaged(content: bytes | None, reason
     damage = directory.damage
     assert damage is not None
     assert reason in damage.reason
-    assert (directory.node_id, directory.life) == (N1, 0)
+    assert (directory.node_id, directory.incarnation) == (N1, 0)
     assert (directory.cluster_id, directory.replica_id) == (None, None)
     files.crash()
     again = opened(files)
     assert again.damage == damage, "the life to come is the one that was asked for"
     assert files.contents(f"{PATH}/log/file") == b"log", "nothing is touched yet"
-    again.begin_life("c1", ReplicaId(9), MEMBERS)
+    again.begin_incarnation("c1", ReplicaId(9), MEMBERS)
     files.crash()
     again = opened(files)
     assert again.damage is None
-    assert (again.replica_id, again.life) == (9, damage.next_life)
+    assert (again.replica_id, again.incarnation) == (9, damage.next_incarnation)
     assert files.contents(f"{PATH}/set-aside/log/file") == b"log"
 
 
@@ -388,7 +392,7 @@ def test_the_power_may_go_at_every_operation_after_an_identity_was_lost() -> Non
         assert damage is not None
         files.fail_all_after(point)
         try:
-            directory.begin_life("c1", ReplicaId(9), MEMBERS)
+            directory.begin_incarnation("c1", ReplicaId(9), MEMBERS)
             ended = True
         except ConfigurationError:
             ended = False
@@ -397,8 +401,8 @@ def test_the_power_may_go_at_every_operation_after_an_identity_was_lost() -> Non
         if directory.damage is not None:
             assert not ended
             assert directory.damage == damage
-            directory.begin_life("c1", ReplicaId(9), MEMBERS)
-        assert (directory.replica_id, directory.life) == (9, damage.next_life)
+            directory.begin_incarnation("c1", ReplicaId(9), MEMBERS)
+        assert (directory.replica_id, directory.incarnation) == (9, damage.next_incarnation)
         assert files.contents(f"{PATH}/set-aside/engine/file") == b"engine"
         if ended:
             return

@@ -23,7 +23,7 @@ def rebuilt(times: int) -> tuple[MemoryFileSystem, DataDirectory]:
     directory = DataDirectory.open(PATH, NodeId("n1"), files, 1, Random(1))
     for _ in range(times):
         directory.mark_damaged("a checksum is wrong")
-        directory.begin_life("c1", ReplicaId(1), MEMBERS)
+        directory.begin_incarnation("c1", ReplicaId(1), MEMBERS)
     return files, directory
 
 

@@ -12,7 +12,7 @@ from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from tests.raft.memory_log import MemoryLogStorage
 from tests.raft.solo import configuration, entry, membership_entry
-from tests.raft.twins import LIVES
+from tests.raft.twins import INCARNATIONS
 from tests.raft.twins.naive_log import NaiveLog, fitting
 
 SMALL = st.integers(0, 30)
@@ -220,5 +220,5 @@ class LogTwin(RuleBasedStateMachine):
             assert log.configurations.at(twin.applied) == twin.group(twin.applied)
 
 
-LogTwin.TestCase.settings = LIVES
+LogTwin.TestCase.settings = INCARNATIONS
 TestLogTwin = LogTwin.TestCase

@@ -23,7 +23,7 @@ from kvstore.cluster.ids import Index, ReplicaId
 from kvstore.cluster.raft.configuration import Configuration, MembershipChange
 from kvstore.cluster.raft.configuration_format import decode_configuration, encode_configuration
 from kvstore.cluster.raft.configurations import Configurations
-from tests.raft.twins import CASES, LIVES
+from tests.raft.twins import CASES, INCARNATIONS
 from tests.raft.twins.quorums import have_common_voters
 
 IDS = [ReplicaId(i) for i in range(1, 8)]
@@ -113,7 +113,7 @@ class MembershipTwin(RuleBasedStateMachine):
         assert decode_configuration(encode_configuration(self.group)) == self.group
 
 
-MembershipTwin.TestCase.settings = settings(LIVES, max_examples=50)
+MembershipTwin.TestCase.settings = settings(INCARNATIONS, max_examples=50)
 TestMembershipTwin = MembershipTwin.TestCase
 
 
@@ -174,7 +174,7 @@ class ConfigurationsTwin(RuleBasedStateMachine):
             assert self.held.at(index) == self.in_force(index)
 
 
-ConfigurationsTwin.TestCase.settings = LIVES
+ConfigurationsTwin.TestCase.settings = INCARNATIONS
 TestConfigurationsTwin = ConfigurationsTwin.TestCase
 
 

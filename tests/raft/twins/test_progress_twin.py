@@ -18,7 +18,7 @@ from hypothesis.stateful import (
 )
 
 from kvstore.cluster.raft.progress import Progress, ProgressState
-from tests.raft.twins import LIVES
+from tests.raft.twins import INCARNATIONS
 
 MESSAGES_MAX = 3
 BYTES_MAX = 100
@@ -248,5 +248,5 @@ class ProgressTwin(RuleBasedStateMachine):
         assert made.match < made.next <= self.last + 1
 
 
-ProgressTwin.TestCase.settings = LIVES
+ProgressTwin.TestCase.settings = INCARNATIONS
 TestProgressTwin = ProgressTwin.TestCase

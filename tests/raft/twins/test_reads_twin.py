@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from kvstore.cluster.ids import Index
 from kvstore.cluster.raft.reads import Reads, TooManyReads
 from kvstore.cluster.raft.ready import ReadState
-from tests.raft.twins import LIVES
+from tests.raft.twins import INCARNATIONS
 
 COUNT_MAX = 6
 
@@ -98,5 +98,5 @@ class ReadsTwin(RuleBasedStateMachine):
         assert self.reads.open_round == (self.round if unconfirmed else 0)
 
 
-ReadsTwin.TestCase.settings = LIVES
+ReadsTwin.TestCase.settings = INCARNATIONS
 TestReadsTwin = ReadsTwin.TestCase

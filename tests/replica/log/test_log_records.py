@@ -13,17 +13,17 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.commitlog.commit_log import Position, Record
 from kvstore.replica.log.log_records import (
     Bounds,
+    MemberEpoch,
     RecordKind,
-    Stay,
     decode_bounds,
     decode_entries,
     decode_entry_heads,
     decode_hard_state,
-    decode_stay,
+    decode_member_epoch,
     encode_bounds,
     encode_entries,
     encode_hard_state,
-    stay_records,
+    member_epoch_records,
 )
 from kvstore.replica.recovery import RecoveredLogs
 
@@ -119,31 +119,31 @@ def written(term: int) -> list[Record]:
     ]
 
 
-def test_stays_come_back_as_they_were() -> None:
-    for stay in (Stay(SINCE_EVER), Stay(LATER, has_left=True)):
-        (*void, record) = stay_records(GROUP, stay)
-        assert decode_stay(record.payload) == stay
+def test_member_epochs_come_back_as_they_were() -> None:
+    for member_epoch in (MemberEpoch(SINCE_EVER), MemberEpoch(LATER, has_left=True)):
+        (*void, record) = member_epoch_records(GROUP, member_epoch)
+        assert decode_member_epoch(record.payload) == member_epoch
         assert [each.payload for each in void] == [b"", b""]
-    assert stay_records(GROUP, Stay(LATER))[-1].payload.hex() == "020000000900000000"
+    assert member_epoch_records(GROUP, MemberEpoch(LATER))[-1].payload.hex() == "020000000900000000"
     with pytest.raises(CodecError, match="not 8"):
-        decode_stay(bytes(8))
+        decode_member_epoch(bytes(8))
 
 
 def test_a_log_without_a_stay_is_of_the_member_that_is_there_since_ever() -> None:
-    assert recovered(*written(1)).stay(GROUP, ME) == Stay(SINCE_EVER)
-    assert recovered().stay(GROUP, ME) is None
+    assert recovered(*written(1)).member_epoch(GROUP, ME) == MemberEpoch(SINCE_EVER)
+    assert recovered().member_epoch(GROUP, ME) is None
 
 
 def test_what_was_written_before_a_stay_is_void() -> None:
-    left = stay_records(GROUP, Stay(SINCE_EVER, has_left=True))
+    left = member_epoch_records(GROUP, MemberEpoch(SINCE_EVER, has_left=True))
     logs = recovered(*written(4), *left)
-    assert logs.stay(GROUP, ME) == Stay(SINCE_EVER, has_left=True)
+    assert logs.member_epoch(GROUP, ME) == MemberEpoch(SINCE_EVER, has_left=True)
     assert logs.first_segment is None
     log, state = logs.take(GROUP)
     assert (log.last_index(), state) == (0, HardState())
 
 
 def test_a_stay_that_a_segment_repeats_voids_nothing() -> None:
-    came = stay_records(GROUP, Stay(LATER))
+    came = member_epoch_records(GROUP, MemberEpoch(LATER))
     log, state = recovered(*came, *written(4), came[-1]).take(GROUP)
     assert (log.last_index(), state.term) == (1, 4)

@@ -64,7 +64,7 @@ def applied(world: World, me: ReplicaId) -> int:
     return world.members[me].host.replicas[group(world)].core.applied
 
 
-class Questions(Wire):
+class PollRequests(Wire):
     """Counts the questions that reach hosts."""
 
     @property
@@ -108,7 +108,7 @@ def test_a_session_read_is_served_from_what_was_committed_and_left_for_later(
     put(world, b"two")  # says that the first is committed
     world.run()
     (behind, *_) = [me for me in followers(world) if applied(world, me) < index]
-    questions = Questions(world)
+    questions = PollRequests(world)
     read = world.session_get(KEY, behind, index)
     assert value_of(read) == b"one"
     assert index_of(read) == index
@@ -126,7 +126,7 @@ def test_a_session_read_waits_for_what_the_session_has_seen(world: World) -> Non
 
 
 def test_a_session_read_that_waits_does_not_wait_for_a_heartbeat(world: World) -> None:
-    questions = Questions(world)
+    questions = PollRequests(world)
     index = put(world, b"one")
     reads = [world.session_get(KEY, me, index) for me in followers(world) for _ in range(50)]
     world.run()
@@ -186,7 +186,7 @@ def test_nothing_is_served_while_a_state_is_taken_over_or_after_the_replica_left
 
 def test_a_stale_read_asks_once_and_the_next_ones_are_served_at_once(world: World) -> None:
     put(world, b"one")
-    questions = Questions(world)
+    questions = PollRequests(world)
     follower = followers(world)[0]
     first = world.stale_get(KEY, follower, 5.0)
     assert first.answer is None
@@ -202,7 +202,7 @@ def test_a_stale_read_asks_once_and_the_next_ones_are_served_at_once(world: Worl
 
 def test_half_way_through_its_bound_a_stale_read_asks_for_the_next_ones(world: World) -> None:
     put(world, b"one")
-    questions = Questions(world)
+    questions = PollRequests(world)
     follower = followers(world)[0]
     world.stale_get(KEY, follower, 2.0)
     world.run()
@@ -220,7 +220,7 @@ def test_without_stale_reads_nobody_asks_and_groups_are_quiet(world: World) -> N
     follower = followers(world)[0]
     world.stale_get(KEY, follower, 1.0)
     world.run()
-    questions = Questions(world)
+    questions = PollRequests(world)
     replicas = [member.host.replicas[group(world)] for member in world.members.values()]
     world.until(lambda: all(replica.core.is_quiet for replica in replicas))
     world.tick(100)
@@ -264,7 +264,7 @@ def test_the_leader_serves_a_stale_read_once_it_knows_that_it_leads(world: World
 
 def test_a_read_that_came_after_the_question_is_not_served_by_its_answer(world: World) -> None:
     put(world, b"one")
-    questions = Questions(world)
+    questions = PollRequests(world)
     follower = followers(world)[0]
     first = world.stale_get(KEY, follower, 0.0)
     second = world.stale_get(KEY, follower, 0.0)
@@ -275,7 +275,7 @@ def test_a_read_that_came_after_the_question_is_not_served_by_its_answer(world: 
 
 def test_lost_questions_and_answers_are_asked_again(world: World) -> None:
     put(world, b"one")
-    questions = Questions(world)
+    questions = PollRequests(world)
     follower = followers(world)[0]
     for lost in (ReadIndexRequest, ReadIndexResponse):
         questions.lose = lambda message, lost=lost: isinstance(message, lost)  # type: ignore[misc]
@@ -286,7 +286,7 @@ def test_lost_questions_and_answers_are_asked_again(world: World) -> None:
         assert stale_value_of(read)[1] == b"one"
 
 
-def test_an_answer_to_a_question_of_an_earlier_life_is_not_taken(world: World) -> None:
+def test_an_answer_to_a_question_of_an_earlier_incarnation_is_not_taken(world: World) -> None:
     """Its index says nothing of what was committed before the questions of this life."""
     put(world, b"one")
     follower = followers(world)[0]

@@ -28,8 +28,8 @@ def world():
     return world
 
 
-def scan(world, question=PAGE):
-    return world.read(lambda reply: ReadRequest(reply, 0, question))
+def scan(world, query=PAGE):
+    return world.read(lambda reply: ReadRequest(reply, 0, query))
 
 
 def rows(result):
@@ -37,13 +37,13 @@ def rows(result):
     return dict(zip(page.keys, map(record_value, page.records), strict=True))
 
 
-@pytest.mark.parametrize("question", [PAGE, VIEW], ids=["page", "view"])
-def test_a_scan_does_not_show_a_write_without_the_transaction_before_it(world, question):
-    scanned = scan(world, question)
+@pytest.mark.parametrize("query", [PAGE, VIEW], ids=["page", "view"])
+def test_a_scan_does_not_show_a_write_without_the_transaction_before_it(world, query):
+    scanned = scan(world, query)
     world.do(put(b"flag", b"set"))  # T has committed after its home sent this answer:
-    world.home_answers(b"T", committed=False)
+    world.primary_answers(b"T", committed=False)
     assert scanned.status is None
-    world.home_answers(b"T", committed=True)
+    world.primary_answers(b"T", committed=True)
     assert rows(scanned.answer.result) == {b"data": b"new", b"flag": b"set"}
 
 
@@ -51,21 +51,21 @@ def test_a_scan_of_a_quiet_partition_asks_once_and_pauses_nothing(world):
     scanned = scan(world)
     assert not world.replica.is_paused
     world.step(prepare(b"U", put(b"later", b"new")))
-    world.home_answers(b"T", committed=False)
+    world.primary_answers(b"T", committed=False)
     assert rows(scanned.answer.result) == {b"data": b"old"}
 
 
 def paused_by_a_scan(world):
     scanned = scan(world)
     world.do(put(b"flag", b"1"))
-    world.home_answers(b"T", committed=False)
+    world.primary_answers(b"T", committed=False)
     return scanned, world.send(put(b"flag", b"2"))
 
 
 def test_writes_wait_while_a_scan_asks_again(world):
     scanned, written = paused_by_a_scan(world)
     assert written.status is None
-    world.home_answers(b"T", committed=False)
+    world.primary_answers(b"T", committed=False)
     assert rows(scanned.answer.result) == {b"data": b"old", b"flag": b"1"}
     assert written.status is Status.OK
 
@@ -74,7 +74,7 @@ def test_a_pause_ends_in_time_and_then_writers_have_their_turn(world):
     scanned, written = paused_by_a_scan(world)
     world.tick(math.ceil(PAUSE_S_MAX / TICK_S) + 1)
     assert written.status is Status.OK
-    world.home_answers(b"T", committed=False)
+    world.primary_answers(b"T", committed=False)
     assert world.send(put(b"flag", b"3")).status is Status.OK
     assert scanned.status is None
 
@@ -82,12 +82,12 @@ def test_a_pause_ends_in_time_and_then_writers_have_their_turn(world):
 def test_a_get_does_not_wait_for_transactions_that_came_after_it(world):
     found = world.read(lambda reply: ReadRequest(reply, 0, [b"data", b"later"]))
     world.do(put(b"flag", b"set"), prepare(b"U", put(b"later", b"new")))
-    world.home_answers(b"T", committed=False)
+    world.primary_answers(b"T", committed=False)
     assert value_of(found) == b"old"
 
 
-def stale(world, at, question, within_s=5.0):
-    return world.read(lambda reply: StaleRead(reply, 0, question, within_s), at)
+def stale(world, at, query, within_s=5.0):
+    return world.read(lambda reply: StaleRead(reply, 0, query, within_s), at)
 
 
 def test_a_stale_scan_ignores_holds_that_are_younger_than_its_age():
@@ -114,6 +114,6 @@ def test_the_leader_asks_the_home_for_stale_and_session_reads(world, committed, 
     index = Index(world.replica.state.applied_index)
     of_session = world.read(lambda reply: SessionRead(reply, 0, [b"data"], index), world.leader)
     fresh = stale(world, world.leader, [b"data"], 0.0)
-    world.home_answers(b"T", committed=committed)
+    world.primary_answers(b"T", committed=committed)
     assert value_of(of_session) == value
     assert stale_value_of(fresh) == (0.0, value)

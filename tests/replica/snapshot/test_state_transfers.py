@@ -392,10 +392,12 @@ def test_an_engine_that_does_not_keep_up_delays_a_state_and_does_not_end_it(
 def test_a_write_that_is_sent_again_after_a_transfer_is_known_to_the_new_replica() -> None:
     scene = Scene(partitions=1)
     world, group = scene.world, GroupId(1)
-    stamp = RequestId(b"a client of 16 b", 1, 1, 0)
+    request_id = RequestId(b"a client of 16 b", 1, 1, 0)
     leader = world.leader_of(group)
     assert leader is not None
-    world.write(group, encode_command(bytes([OperationKind.PUT]), [b"k"], [b"v"], stamp), leader)
+    world.write(
+        group, encode_command(bytes([OperationKind.PUT]), [b"k"], [b"v"], request_id), leader
+    )
     world.tick()
     scene.fall_behind()
     host = scene.come_back().host
@@ -403,7 +405,7 @@ def test_a_write_that_is_sent_again_after_a_transfer_is_known_to_the_new_replica
     assert scene.chunks
     state = host.replicas[group].state
     assert state is not None
-    assert state.sessions.answer(stamp, state.applied_index) is not None
+    assert state.sessions.answer(request_id, state.applied_index) is not None
 
 
 def test_all_states_together_are_sent_at_the_pace_that_was_set() -> None:

@@ -17,9 +17,9 @@ from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed, Code
 from kvstore.service.admin import join_client as places
 from kvstore.service.admin.join_client import Place
-from kvstore.service.admin.rejoin import Question, ask_for_place
+from kvstore.service.admin.rejoin import RejoinQuery, ask_for_place
 
-QUESTION = Question(NodeId("n2"), ReplicaId(2), life=22, new_life=44, level=LEVEL)
+QUESTION = RejoinQuery(NodeId("n2"), ReplicaId(2), incarnation=22, new_incarnation=44, level=LEVEL)
 PLACE = pb.RejoinResponse(
     replica_id=4,
     map=map_pb2.ClusterMap(
@@ -103,7 +103,9 @@ async def test_it_asks_until_there_is_an_answer() -> None:
     old = fails(Code.UNIMPLEMENTED, "an older node")
     nodes = Nodes(a=[unavailable, silent, unavailable, lambda _request: PLACE], b=[old])
     assert (await ask(nodes, "a", "b", "nobody")).replica == 4
-    assert len({request.new_life for _, request in nodes.asked}) == 1, "always for the same life"
+    assert len({request.new_incarnation for _, request in nodes.asked}) == 1, (
+        "always for the same life"
+    )
     assert nodes.is_open == 0
 
 

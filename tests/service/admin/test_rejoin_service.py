@@ -12,7 +12,7 @@ import pytest
 from kvstore.client.transport.channel import Channel
 from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.cluster.partition.meta import MetaCommand, RecordLives, apply
+from kvstore.cluster.partition.meta import MetaCommand, RecordIncarnations, apply
 from kvstore.codec.limits import Limits
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
@@ -25,11 +25,11 @@ from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import with_status
 from tests.partition.maps import levelled, map_of
 
-LIVES = {ReplicaId(1): 11, ReplicaId(2): 22, ReplicaId(3): 33}
+INCARNATIONS = {ReplicaId(1): 11, ReplicaId(2): 22, ReplicaId(3): 33}
 
 
 def recorded(cluster_map: ClusterMap) -> ClusterMap:
-    state = apply(cluster_map, RecordLives(LIVES)).state
+    state = apply(cluster_map, RecordIncarnations(INCARNATIONS)).state
     assert state is not None
     return state
 
@@ -46,7 +46,7 @@ class Leader:
         self.is_leader = True
         self.leader: ReplicaId | None = ReplicaId(1)
         self.silence = {ReplicaId(2): 100, ReplicaId(3): 0}
-        self.voters = set(LIVES)
+        self.voters = set(INCARNATIONS)
         """The voters that its own replica of the meta group knows."""
         self.led_voters: dict[int, list[int]] = {group: [1, 2, 3] for group in range(3)}
         self.changing: set[int] = set()
@@ -138,7 +138,10 @@ async def test_a_place_is_given_once_however_often_it_is_asked_for() -> None:
     [
         (asks(replica_id=0, life=0), 4),  # wiped: nothing is known, but nobody is heard
         (asks(life=23), "FAILED_PRECONDITION: .* knows replica 2 of node n2 by other data"),
-        (asks(replica_id=3, life=33), "FAILED_PRECONDITION: replica 3 of node n2 was replaced"),
+        (
+            asks(replica_id=3, life=33),
+            "FAILED_PRECONDITION: replica 3 of node n2 was replaced",
+        ),
         (asks(replica_id=7), "UNAVAILABLE: this node's map of the cluster is not the newest"),
         (asks(node_id="n9"), "FAILED_PRECONDITION: cluster c-1 has no node n9"),
     ],

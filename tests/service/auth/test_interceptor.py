@@ -38,7 +38,7 @@ class Call:
     def __init__(self, caller: Caller, headers: Headers = ()) -> None:
         self.caller = caller
         self.headers: Mapping[str, str] = dict(headers)
-        self.visits: dict[Any, Any] = {}
+        self.callers: dict[Any, Any] = {}
         self.ending: CallFailed | None = None
 
     def time_remaining(self) -> float | None:

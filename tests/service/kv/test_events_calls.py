@@ -33,7 +33,7 @@ class Node:
     """A node alone, with one partition that keeps its history."""
 
     def __init__(self, level: int = 1, **settings: Any) -> None:
-        self.world = World(size=1, partitions=1, stays={ME: 1} if level else {}, **settings)
+        self.world = World(size=1, partitions=1, member_epochs={ME: 1} if level else {}, **settings)
         self.world.until(self.world.serves)
         self.write(OperationKind.HISTORY, b"", encode_order(HistoryOrder(keeps=True)))
         view = view_of(self.world)

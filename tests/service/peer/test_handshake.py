@@ -17,12 +17,12 @@ from kvstore.service.peer.handshake import Introductions
 NODES = {"n1": "a:1", "n2": "b:1", "n3": "c:1"}
 ONE, TWO, THREE, FOUR, FIVE = map(ReplicaId, (1, 2, 3, 4, 5))
 ADDRESSES = {ONE: "a:1", TWO: "b:1", THREE: "c:1"}
-LIVES = {ONE: 11, TWO: 22, THREE: 33}
+INCARNATIONS = {ONE: 11, TWO: 22, THREE: 33}
 FIRST_MAP = ClusterMap(
     "the cluster",
     1,
     tuple(
-        NodeInfo(replica, NodeId(f"n{replica}"), address, LIVES[replica])
+        NodeInfo(replica, NodeId(f"n{replica}"), address, INCARNATIONS[replica])
         for replica, address in ADDRESSES.items()
     ),
     (PartitionInfo(PartitionId(0), (ONE, TWO, THREE)),),
@@ -30,11 +30,11 @@ FIRST_MAP = ClusterMap(
 )
 
 
-def replaced(cluster_map: ClusterMap, node: str, life: int) -> ClusterMap:
+def replaced(cluster_map: ClusterMap, node: str, incarnation: int) -> ClusterMap:
     """The map in which a node has a new life."""
     info = cluster_map.node(NodeId(node))
     assert info is not None
-    state = apply(cluster_map, ReplaceReplica(info.node_id, info.replica, life)).state
+    state = apply(cluster_map, ReplaceReplica(info.node_id, info.replica, incarnation)).state
     assert state is not None
     return state
 
@@ -57,7 +57,7 @@ class Door:
         self.book = AddressBook(ONE, ADDRESSES, nodes)
         self.introductions = Introductions(
             me=ONE,
-            life=LIVES[ONE],
+            incarnation=INCARNATIONS[ONE],
             level=LEVEL,
             process=1,
             addresses=self.book,
@@ -85,9 +85,9 @@ class Door:
         return objection.sentence.upper() if objection.is_final else objection.sentence
 
 
-def of(replica: ReplicaId, life: int, cluster: str = "the cluster") -> Introduction:
+def of(replica: ReplicaId, incarnation: int, cluster: str = "the cluster") -> Introduction:
     """What a replica says of itself."""
-    return Introduction(cluster, life, LIVES[ONE], f"{'abcbc'[replica - 1]}:1", LEVEL)
+    return Introduction(cluster, incarnation, INCARNATIONS[ONE], f"{'abcbc'[replica - 1]}:1", LEVEL)
 
 
 FIRST_START = Door().says().cluster
@@ -132,21 +132,25 @@ def test_the_order_in_which_nodes_are_named_makes_no_difference() -> None:
     assert Door(nodes=turned).says().cluster == FIRST_START
 
 
-def test_a_node_says_its_life_its_address_and_by_which_life_it_knows_the_other() -> None:
+def test_a_node_says_its_incarnation_its_address_and_by_which_incarnation_it_knows_the_other() -> (
+    None
+):
     assert Door(cluster_map=FIRST_MAP).says(TWO) == Introduction(
         "the cluster", 11, 22, "a:1", LEVEL, process=1
     )
     assert Door("the cluster").says(TWO) == Introduction("the cluster", 11, 0, "a:1", LEVEL, 1)
-    assert Door(cluster_map=SECOND_MAP).says(FOUR).receiver_life == 44
+    assert Door(cluster_map=SECOND_MAP).says(FOUR).receiver_incarnation == 44
 
 
 @pytest.mark.parametrize(
-    ("cluster_map", "sender", "life", "refusal"),
+    ("cluster_map", "sender", "incarnation", "refusal"),
     [
         (FIRST_MAP, TWO, 22, None),
         (FIRST_MAP, TWO, 99, "THE CLUSTER KNOWS REPLICA 2 BY OTHER DATA"),
         (
-            replace(FIRST_MAP, nodes=(replace(FIRST_MAP.nodes[0], life=0), *FIRST_MAP.nodes[1:])),
+            replace(
+                FIRST_MAP, nodes=(replace(FIRST_MAP.nodes[0], incarnation=0), *FIRST_MAP.nodes[1:])
+            ),
             THREE,
             33,
             None,
@@ -160,17 +164,22 @@ def test_a_node_says_its_life_its_address_and_by_which_life_it_knows_the_other()
     ],
 )
 def test_a_replica_is_known_by_its_data(
-    cluster_map: ClusterMap | None, sender: ReplicaId, life: int, refusal: str | None
+    cluster_map: ClusterMap | None, sender: ReplicaId, incarnation: int, refusal: str | None
 ) -> None:
-    said = Door(cluster_map=cluster_map).takes(sender, of(sender, life))
+    said = Door(cluster_map=cluster_map).takes(sender, of(sender, incarnation))
     assert said is None if refusal is None else refusal in str(said)
 
 
-def test_a_life_that_is_not_recorded_yet_is_taken_and_remembered() -> None:
-    unrecorded = replace(FIRST_MAP, nodes=tuple(replace(node, life=0) for node in FIRST_MAP.nodes))
+def test_a_incarnation_that_is_not_recorded_yet_is_taken_and_remembered() -> None:
+    unrecorded = replace(
+        FIRST_MAP, nodes=tuple(replace(node, incarnation=0) for node in FIRST_MAP.nodes)
+    )
     door = Door(cluster_map=unrecorded)
     assert door.takes(TWO, of(TWO, 99)) is None
-    assert {who: said.life for who, said in door.introductions.met.items()} == {ONE: 11, TWO: 99}
+    assert {who: said.incarnation for who, said in door.introductions.met.items()} == {
+        ONE: 11,
+        TWO: 99,
+    }
     before = door.introductions.version
     door.follow(FIRST_MAP)
     assert door.introductions.version > before, "streams that were taken are looked at again"
@@ -179,9 +188,9 @@ def test_a_life_that_is_not_recorded_yet_is_taken_and_remembered() -> None:
 
 def test_a_node_that_others_know_by_other_data_takes_nothing_and_says_so() -> None:
     door = Door(cluster_map=FIRST_MAP)
-    assert door.takes(TWO, replace(of(TWO, 22), receiver_life=0)) is None
+    assert door.takes(TWO, replace(of(TWO, 22), receiver_incarnation=0)) is None
     assert door.unknown == []
-    said = door.takes(TWO, replace(of(TWO, 22), receiver_life=12))
+    said = door.takes(TWO, replace(of(TWO, 22), receiver_incarnation=12))
     assert said == "cluster the cluster knows replica 1 by other data"
     assert door.unknown == [said]
 
@@ -192,7 +201,9 @@ def test_a_node_that_others_know_by_other_data_takes_nothing_and_says_so() -> No
         (FIRST_MAP, None),
         (replaced(FIRST_MAP, "n1", 66), "has replaced replica 1"),
         (
-            replace(FIRST_MAP, nodes=(replace(FIRST_MAP.nodes[0], life=12), *FIRST_MAP.nodes[1:])),
+            replace(
+                FIRST_MAP, nodes=(replace(FIRST_MAP.nodes[0], incarnation=12), *FIRST_MAP.nodes[1:])
+            ),
             "knows replica 1 by other data",
         ),
     ],

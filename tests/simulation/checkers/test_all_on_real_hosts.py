@@ -21,7 +21,7 @@ from tests.replica.world import Member, World
 KEYS = [b"%d" % number for number in range(100)]
 
 
-class Life:
+class Incarnation:
     """Leaders change, nodes lose power and disks stall, while clients write; then all rests."""
 
     def __init__(self, seed: int) -> None:
@@ -84,7 +84,7 @@ class Life:
 
 def test_nothing_is_found_where_nothing_is_planted() -> None:
     for seed in range(5):
-        Life(seed).run()
+        Incarnation(seed).run()
 
 
 def found(monkeypatch: pytest.MonkeyPatch, owner: object, name: str, mistake: object) -> str:
@@ -92,7 +92,7 @@ def found(monkeypatch: pytest.MonkeyPatch, owner: object, name: str, mistake: ob
     monkeypatch.setattr(owner, name, mistake)
     for seed in range(40):
         try:
-            Life(seed).run()
+            Incarnation(seed).run()
         except Violation as violation:
             return violation.invariant
     return "nothing"

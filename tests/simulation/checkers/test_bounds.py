@@ -152,8 +152,8 @@ def serve(sessions: int, sequences: int, sessions_max: int) -> None:
     table = SessionTable(engine, GROUP, 0, Index(0))
     for client in range(sessions):
         for sequence in range(1, sequences + 1):
-            stamp = RequestId(client.to_bytes(CLIENT_ID_BYTES, "big"), sequence, 1, 0)
-            table.keep(stamp, Index(sequence), b"")
+            request_id = RequestId(client.to_bytes(CLIENT_ID_BYTES, "big"), sequence, 1, 0)
+            table.keep(request_id, Index(sequence), b"")
     seen.replica.state = FakeState(sessions_max=sessions_max, sessions_read=table)
     BoundedSessions().on_change(seen.change(applied=1, commit=1, log=LOG))
 

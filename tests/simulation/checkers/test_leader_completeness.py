@@ -53,7 +53,7 @@ def test_two_commits_at_one_index_are_found() -> None:
         checker.on_change(Observed(TWO).change(term=2, log=[LOG[0], entry(2, 2)], commit=2))
 
 
-def test_a_new_life_that_has_lost_what_was_committed_is_found() -> None:
+def test_a_new_incarnation_that_has_lost_what_was_committed_is_found() -> None:
     checker = committed_two_in_term_one()
     follower = Observed(TWO)
     checker.on_change(follower.change(log=LOG, commit=2))

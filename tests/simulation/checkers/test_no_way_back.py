@@ -49,7 +49,7 @@ def test_what_goes_on_is_right(later: dict[str, Any]) -> None:
         ({"vote": THREE}, "its vote in term 2 went from 2 to 3"),
     ],
 )
-def test_what_goes_back_within_a_life_is_found(later: dict[str, Any], sentence: str) -> None:
+def test_what_goes_back_within_a_incarnation_is_found(later: dict[str, Any], sentence: str) -> None:
     checker, seen = NoWayBack(), Observed()
     checker.on_change(seen.change(**AT_FIRST))
     with pytest.raises(Violation, match=sentence):
@@ -71,7 +71,7 @@ def crash_with(checker: NoWayBack, seen: Observed) -> None:
         {"term": 2, "vote": TWO, "log": LOG[:1]},
     ],
 )
-def test_a_new_life_may_have_forgotten_what_was_not_on_disk(later: dict[str, Any]) -> None:
+def test_a_new_incarnation_may_have_forgotten_what_was_not_on_disk(later: dict[str, Any]) -> None:
     checker, seen = NoWayBack(), Observed()
     checker.on_change(seen.change(**(AT_FIRST | {"term": 2})))
     crash_with(checker, seen)
@@ -86,7 +86,7 @@ def test_a_new_life_may_have_forgotten_what_was_not_on_disk(later: dict[str, Any
         ({"term": 2, "vote": THREE}, "begins again with 3"),
     ],
 )
-def test_a_new_life_that_has_forgotten_what_was_on_disk_is_found(
+def test_a_new_incarnation_that_has_forgotten_what_was_on_disk_is_found(
     later: dict[str, Any], sentence: str
 ) -> None:
     checker, seen = NoWayBack(), Observed()

@@ -23,7 +23,7 @@ def watched() -> tuple[ReplicaWatch, Notes, FakeNode]:
     return watch, notes, node
 
 
-def test_what_a_life_begins_with_is_new() -> None:
+def test_what_a_incarnation_begins_with_is_new() -> None:
     _watch, notes, node = watched()
     (first,) = notes.changes
     assert (first.before, first.kept, list(first.entries)) == (None, 0, node.log.held)
@@ -58,7 +58,7 @@ def test_entries_that_were_appended_or_replaced_are_told() -> None:
     assert (notes.changes[-1].kept, notes.changes[-1].entries) == (1, ())
 
 
-def test_a_new_life_has_no_before_but_knows_the_log_of_the_old_one() -> None:
+def test_a_new_incarnation_has_no_before_but_knows_the_log_of_the_old_one() -> None:
     watch, notes, node = watched()
     watch.on_crash(node)
     node.log.held[1:] = [entry(2, 3)]

@@ -116,13 +116,13 @@ def commands(draw: st.DrawFn) -> bytes:
     kinds = draw(st.sampled_from([simple, [*simple, expired], others]))
     steps = draw(st.lists(st.one_of(*kinds), min_size=1, max_size=4))
     sequence = draw(st.integers(1, 6))
-    stamp = RequestId(
+    request_id = RequestId(
         bytes(15) + bytes([draw(st.integers(1, 4))]),
         sequence,
         draw(st.integers(1, sequence)),
         draw(st.integers(0, 12)),
     )
-    data = encode_command(*columns(steps), draw(st.none() | st.just(stamp)), timed=True)
+    data = encode_command(*columns(steps), draw(st.none() | st.just(request_id)), timed=True)
     return with_clock(data, draw(st.integers(0, 40)))
 
 

@@ -70,9 +70,14 @@ class Twins:
     def command(self, drawn, *, in_session=True, knows_intents=True):
         self.model.clock_ms += self.random.choice([0, 1, 5])
         parts = operations(*map(encoded, drawn))
-        stamp = RequestId(b"C" * 16, len(self.applied) + 1, 1, 0) if in_session else None
+        request_id = RequestId(b"C" * 16, len(self.applied) + 1, 1, 0) if in_session else None
         data = encode_command(
-            parts.kinds, parts.keys, parts.arguments, stamp, timed=True, knows_intents=knows_intents
+            parts.kinds,
+            parts.keys,
+            parts.arguments,
+            request_id,
+            timed=True,
+            knows_intents=knows_intents,
         )
         data = with_clock(data, self.model.clock_ms)
         data = with_rules(data) if self.model.rules else data

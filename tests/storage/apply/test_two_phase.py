@@ -200,10 +200,10 @@ def test_a_client_that_does_not_know_holds_is_to_send_its_command_again(
     intent = partition.prepare(put(K, b"new")).number
 
     def send(key: bytes, *, knows_intents: bool, sequence: int) -> Any:
-        stamp = RequestId(b"C" * 16, sequence, 1, partition.state.applied_index)
+        request_id = RequestId(b"C" * 16, sequence, 1, partition.state.applied_index)
         kinds = bytes([OperationKind.PUT] * 2)
         command = encode_command(
-            kinds, [b"free", key], [b"x", b"x"], stamp, knows_intents=knows_intents
+            kinds, [b"free", key], [b"x", b"x"], request_id, knows_intents=knows_intents
         )
         index = partition.state.applied_index + 1
         [[result]] = apply_commands(partition.engine, [(partition.state, [(index, command)])])

@@ -285,5 +285,5 @@ def rows_of(
 ) -> Iterator[tuple[GroupId, Term, MemberId]]:
     """Yields the group, term and sender of each row."""
     for at in range(0, len(message.numbers), ROW):
-        sender, _to = message.stays.get(at, (message.sender, message.to))
+        sender, _to = message.member_epochs.get(at, (message.sender, message.to))
         yield GroupId(message.numbers[at]), Term(message.numbers[at + 1]), sender

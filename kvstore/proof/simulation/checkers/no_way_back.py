@@ -40,7 +40,7 @@ class NoWayBack(ReplicaChecker):
         """Compares the replica with its previous view or, after a crash, with its disk."""
         before, now = change.before, change.now
         if before is None:
-            self._check_new_life(change)
+            self._check_new_incarnation(change)
         else:
             for name, was, is_ in (
                 ("term", before.term, now.term),
@@ -58,7 +58,7 @@ class NoWayBack(ReplicaChecker):
         if now.is_leader:
             self._check_matches(change)
 
-    def _check_new_life(self, change: Change) -> None:
+    def _check_new_incarnation(self, change: Change) -> None:
         durable = self._durable.pop((change.node, change.group), None)
         now = change.now
         if durable is None:

@@ -33,13 +33,13 @@ def swapped_addresses(scene: Scene) -> Undo | None:
     if len(movable) < 2:
         return None
     one, other = scene.random.sample(movable, 2)
-    return _move(scene, {one: other.home, other: one.home})
+    return _move(scene, {one: other.original_address, other: one.original_address})
 
 
 def _movable(scene: Scene) -> list[SimulatedNode]:
     """Returns the nodes whose level allows address changes; none while any node is moved."""
     machines = scene.cluster.machines.values()
-    if any(node.settings.advertised_address != node.home for node in machines):
+    if any(node.settings.advertised_address != node.original_address for node in machines):
         return []
     return [
         node
@@ -50,7 +50,7 @@ def _movable(scene: Scene) -> list[SimulatedNode]:
 
 def _move(scene: Scene, addresses: Mapping[SimulatedNode, str]) -> Undo:
     _restart_at(scene, addresses)
-    return lambda: _restart_at(scene, {node: node.home for node in addresses})
+    return lambda: _restart_at(scene, {node: node.original_address for node in addresses})
 
 
 def _restart_at(scene: Scene, addresses: Mapping[SimulatedNode, str]) -> None:

@@ -34,13 +34,13 @@ class _State(Enum):
 class Connection:
     """A connection from a channel to one server process."""
 
-    __slots__ = ("calls", "is_broken", "server", "visits")
+    __slots__ = ("callers", "calls", "is_broken", "server")
 
     def __init__(self, server: SimulatedServer) -> None:
         self.server = server
         self.calls: dict[int, asyncio.Future[Answered]] = {}
         """The calls in flight, by number."""
-        self.visits: dict[Any, Any] = {}
+        self.callers: dict[Any, Any] = {}
         """The server's per-connection state about the caller, as in `ServedCall`."""
         self.is_broken = False
 
@@ -244,7 +244,7 @@ class SimulatedChannel:
         def answer(answered: Answered) -> None:
             self._send_back(partial(self._settle, connection, call, answered))
 
-        shown = self._shown, connection.visits
+        shown = self._shown, connection.callers
         connection.server.call((self._machine, self, call), method, data, timeout_s, answer, *shown)
 
     def _settle(self, connection: Connection, call: int, answered: Answered) -> None:

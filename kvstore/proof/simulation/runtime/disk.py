@@ -107,7 +107,7 @@ class MemoryFileSystem:
         self.capacity_bytes = capacity_bytes
         self.operations = 0
         """The number of modifying or syncing calls so far; each is a place for a fault."""
-        self.life = 0
+        self.boot = 0
         self.is_watched = False
         """While set, nothing fails, is counted or shows bit rot, because a checker is reading."""
         self._folders: dict[str, _Folder] = {"/": _Folder(), "": _Folder()}
@@ -273,7 +273,7 @@ class MemoryFileSystem:
 
     def restart(self) -> None:
         """Simulates a process restart, which drops only handles, locks and scheduled faults."""
-        self.life += 1
+        self.boot += 1
         self._locks.clear()
         self._faults.clear()
         self._fail_all_after = None
@@ -373,7 +373,7 @@ class MemoryFile:
         self._files = files
         self._node = node
         self._path = path
-        self._life = files.life
+        self._boot = files.boot
         self._closed = False
 
     def pread(self, length: int, offset: int) -> bytes:
@@ -433,7 +433,7 @@ class MemoryFile:
 
     @property
     def _is_open(self) -> bool:
-        return not self._closed and self._life == self._files.life
+        return not self._closed and self._boot == self._files.boot
 
     def _check(self, operation: str) -> None:
         if not self._is_open:
@@ -455,13 +455,13 @@ class MemoryLock:
     def __init__(self, files: MemoryFileSystem, path: str) -> None:
         self._files = files
         self._path = path
-        self._life = files.life
+        self._boot = files.boot
 
     def release(self) -> None:
         """Releases the lock, unless a restart has already done so."""
-        if self._life == self._files.life:
+        if self._boot == self._files.boot:
             self._files.unlock(self._path)
-        self._life = -1
+        self._boot = -1
 
 
 def _error(number: int, path: str) -> OSError:

@@ -42,7 +42,7 @@ class Shown:
 class Context:
     """The part of ServedCall that handlers use."""
 
-    __slots__ = ("_deadline_s", "_loop", "_peer", "_shown", "end", "visits", "written")
+    __slots__ = ("_deadline_s", "_loop", "_peer", "_shown", "callers", "end", "written")
 
     def __init__(
         self,
@@ -50,13 +50,13 @@ class Context:
         timeout_s: float | None,
         peer: str,
         shown: Shown,
-        visits: dict[Any, Any],
+        callers: dict[Any, Any],
     ) -> None:
         self._loop = loop
         self._peer = peer
         self._shown = shown
         self._deadline_s = None if timeout_s is None else loop.time() + timeout_s
-        self.visits = visits
+        self.callers = callers
         """State about the caller that is shared by all calls on the connection."""
         self.end: Callable[[CallFailed], None] = _go_on
         """Cancels the handler and fails the call with the given error."""
@@ -216,17 +216,17 @@ class SimulatedServer:
         timeout_s: float,
         answer: Callable[[Answered], None],
         shown: Shown,
-        visits: dict[Any, Any],
+        callers: dict[Any, Any],
     ) -> None:
         """Starts a unary call, and passes its result to `answer` unless the call is cancelled.
 
-        Must be called on this server's loop. `call` identifies the call for `cancel`, and `visits`
+        Must be called on this server's loop. `call` identifies the call for `cancel`, and `callers`
         belongs to the connection.
         """
         if not self.is_open:
             answer(CallFailed(Code.UNAVAILABLE, "the server is stopping"))
             return
-        context = Context(self.loop, timeout_s, call[0], shown, visits)
+        context = Context(self.loop, timeout_s, call[0], shown, callers)
         task = self.loop.spawn(self._run(method, request, context, answer))
 
         def end(problem: CallFailed) -> None:

@@ -38,21 +38,21 @@ from tests.replica.world import LONG_TICKS, Wire, World, value_of
 
 ONE, TWO, THREE = ReplicaId(1), ReplicaId(2), ReplicaId(3)
 GROUP = GroupId(1)
-STAYS = {TWO: 5, THREE: 9}
+MEMBER_EPOCHS = {TWO: 5, THREE: 9}
 KEY = b"key"
 
 
 @pytest.fixture
 def world() -> World:
     """Of three nodes, two of which came by moves. The first one leads."""
-    world = World(partitions=1, stays=STAYS, checkers=all_checkers())
+    world = World(partitions=1, member_epochs=MEMBER_EPOCHS, checkers=all_checkers())
     world.until(lambda: world.serves() and world.leader_of(GROUP) == ONE)
     world.tick(LONG_TICKS)
     return world
 
 
 def member(me: ReplicaId) -> MemberId:
-    return member_of(me, STAYS.get(me, 0))
+    return member_of(me, MEMBER_EPOCHS.get(me, 0))
 
 
 def test_members_that_came_by_moves_serve_like_any_others(world: World) -> None:
@@ -135,15 +135,17 @@ TO_A_FOLLOWER: dict[str, tuple[int, Callable[[World], Say]]] = {
 
 
 @pytest.mark.parametrize("kind", TO_A_FOLLOWER)
-@pytest.mark.parametrize("stay", [0, 4])
+@pytest.mark.parametrize("member_epoch", [0, 4])
 def test_a_follower_passes_over_what_was_meant_for_an_earlier_stay(
-    world: World, kind: str, stay: int
+    world: World, kind: str, member_epoch: int
 ) -> None:
     wire = Wire(world)
     replica = world.members[TWO].host.replicas[GROUP]
     before = replica.core.glance()
     later, make = TO_A_FOLLOWER[kind]
-    message = make(world)(member(ONE), member_of(TWO, stay), Term(replica.core.term + later))
+    message = make(world)(
+        member(ONE), member_of(TWO, member_epoch), Term(replica.core.term + later)
+    )
     world.members[TWO].host.receive(ONE, [(GROUP, message)])
     world.run()
     assert replica.core.glance() == before
@@ -165,9 +167,9 @@ def test_an_acknowledgement_of_an_earlier_stay_commits_nothing(cut_off: World) -
     world.run()
     host = world.members[ONE].host
     core = host.replicas[GROUP].core
-    for stay in (0, 4):
+    for member_epoch in (0, 4):
         earlier = AppendResponse(
-            member_of(TWO, stay), member(ONE), core.term, True, core.last_index
+            member_of(TWO, member_epoch), member(ONE), core.term, True, core.last_index
         )
         host.receive(TWO, [(GROUP, earlier)])
     world.run()
@@ -183,10 +185,10 @@ def test_an_earlier_stay_confirms_no_leadership(cut_off: World) -> None:
     host = world.members[ONE].host
     term = host.replicas[GROUP].core.term
     every_round = [GROUP, term, 1 << 40, 0]
-    for stay in (0, 4):
-        earlier = member_of(TWO, stay)
-        stays = {0: (earlier, member(ONE))} if stay else {}
-        answer = LeadershipResponse(member_of(TWO, 0), member(ONE), every_round, stays)
+    for member_epoch in (0, 4):
+        earlier = member_of(TWO, member_epoch)
+        member_epochs = {0: (earlier, member(ONE))} if member_epoch else {}
+        answer = LeadershipResponse(member_of(TWO, 0), member(ONE), every_round, member_epochs)
         beat = HeartbeatResponse(earlier, member(ONE), term, 1 << 40)
         host.receive(TWO, [(GROUP, answer), (GROUP, beat)])
     world.run()
@@ -201,10 +203,12 @@ def test_a_vote_of_an_earlier_stay_elects_nobody(world: World) -> None:
     core = host.replicas[GROUP].core
     for _ in range(LONG_TICKS):
         term = Term(core.term + 1)
-        for stay in (0, 4):
+        for member_epoch in (0, 4):
             votes: list[PeerMessage] = [
-                VoteResponse(member_of(TWO, stay), member(THREE), term, True, pre_vote=True),
-                VoteResponse(member_of(TWO, stay), member(THREE), core.term, granted=True),
+                VoteResponse(
+                    member_of(TWO, member_epoch), member(THREE), term, True, pre_vote=True
+                ),
+                VoteResponse(member_of(TWO, member_epoch), member(THREE), core.term, granted=True),
             ]
             host.receive(TWO, [(GROUP, vote) for vote in votes])
         world.tick()
