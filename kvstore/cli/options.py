@@ -96,7 +96,7 @@ class Options:
     tls_cert: str | None = None
     tls_key: str | None = None
     token_file: str | None = None
-    connection: Connection | None = None
+    connection: ConnectionOptions | None = None
     """The connection of the `kvstore shell` that runs the command; None outside a shell."""
     token: str | None = field(default=None, repr=False)
     """The token to use if there is no `token_file`."""
@@ -163,7 +163,7 @@ class Options:
         try:
             if self.connection is not None:
                 return self.connection.run(self, work)
-            with Connection(self) as connection:
+            with ConnectionOptions(self) as connection:
                 return connection.run(self, work)
         except Unavailable as problem:
             if more := _advice(self.endpoints or DEFAULT_ENDPOINTS):
@@ -208,7 +208,7 @@ class SameIdentity(SystemRandom):
         return self._identity if n == len(self._identity) else super().randbytes(n)
 
 
-class Connection:
+class ConnectionOptions:
     """One client on one event loop, for one command or a whole shell session.
 
     The loop runs only during a command; no request is in flight between commands. Use it as a

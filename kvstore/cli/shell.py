@@ -17,7 +17,7 @@ from typing import Any, Final
 from kvstore.cli.commands import inside
 from kvstore.cli.completion import candidates
 from kvstore.cli.exits import ExitCode, guarded
-from kvstore.cli.options import Connection, Options
+from kvstore.cli.options import ConnectionOptions, Options
 from kvstore.cli.parser import Parser
 from kvstore.cli.printing import say, write_line
 from kvstore.cli.run import run
@@ -59,7 +59,7 @@ def add_shell(parser: Parser) -> None:
 
 
 def _shell(options: Options, typed: Namespace) -> int:
-    with Connection(options) as connection:
+    with ConnectionOptions(options) as connection:
         shared = options.over(Options(connection=connection))
         return _run_lines(_Shell(shared, typed.timing), typed.strict, not typed.no_history)
 

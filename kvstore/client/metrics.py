@@ -12,7 +12,7 @@ from kvstore.client.transport.channel import Channel, OpenChannel
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed
-from kvstore.system.exposition import Figure, Kind, Labels, lines_of
+from kvstore.system.exposition import Figure, Labels, MetricKind, lines_of
 from kvstore.system.histogram import Histogram
 
 _SECTION: Final = "SECTION_KIND_"
@@ -47,21 +47,21 @@ class ClientMetrics:
         lines = chain(
             lines_of(
                 "kvstore_client_call_duration_seconds",
-                Kind.HISTOGRAM,
+                MetricKind.HISTOGRAM,
                 "Duration of calls to nodes. One carries what many tasks have asked for.",
                 ("call",),
                 durations,
             ),
             lines_of(
                 "kvstore_client_failed_calls_total",
-                Kind.COUNTER,
+                MetricKind.COUNTER,
                 "Calls to nodes that failed.",
                 ("call", "code"),
                 dict(self.failures),
             ),
             lines_of(
                 "kvstore_client_refusals_total",
-                Kind.COUNTER,
+                MetricKind.COUNTER,
                 "Groups of operations that a node did not do. Most are asked for again.",
                 ("reason",),
                 dict(self.refusals),

@@ -108,7 +108,7 @@ class Fence:
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
-class Change:
+class Mutation:
     """A put, delete, increment, append or touch of one key, with optional conditions and TTL."""
 
     action: Action
@@ -166,7 +166,7 @@ _DONE: Final = ChangeAnswer(ChangeStatus.DONE)
 _ABSENT: Final = ChangeAnswer(ChangeStatus.ABSENT)
 
 
-def encode_change(change: Change) -> bytes:
+def encode_change(change: Mutation) -> bytes:
     """Encodes `change` as the argument of a CHANGE operation."""
     options = 0
     parts: list[bytes] = []
@@ -195,7 +195,7 @@ def needs_clock(argument: bytes) -> bool:
     return bool(argument[1] & _Option.TTL)
 
 
-def decode_change(data: bytes) -> Change:
+def decode_change(data: bytes) -> Mutation:
     """Decodes a change. Raises CodecError if `data` is malformed."""
     try:
         return _decode(data)
@@ -203,7 +203,7 @@ def decode_change(data: bytes) -> Change:
         raise CodecError(f"a change of {len(data)} bytes makes no sense: {problem}") from problem
 
 
-def _decode(data: bytes) -> Change:
+def _decode(data: bytes) -> Mutation:
     number, options = _HEAD.unpack_from(data)
     action = Action(number)
     at = _HEAD.size
@@ -234,7 +234,7 @@ def _decode(data: bytes) -> Change:
         fence = Fence(name, token)
     operand = data[at:]
     _check_operand(action, operand)
-    return Change(
+    return Mutation(
         action,
         operand,
         bool(options & _Option.IF_ABSENT),
@@ -282,7 +282,7 @@ def append_of(operand: bytes) -> tuple[int, bytes]:
     return _U32.unpack_from(operand)[0], operand[_U32.size :]
 
 
-def changed_value(change: Change, value: bytes | None) -> tuple[ChangeAnswer, bytes | None]:
+def changed_value(change: Mutation, value: bytes | None) -> tuple[ChangeAnswer, bytes | None]:
     """Returns the result of `change` and the new value, assuming that its conditions hold.
 
     A value of None means that the key is absent. A refused change returns `value` unchanged.

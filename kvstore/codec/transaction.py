@@ -29,7 +29,7 @@ from struct import Struct, error
 from typing import Final
 
 from kvstore.codec.byteslist import CodecError, decode_list, encode_list
-from kvstore.codec.change import Action, Change, ChangeStatus, decode_change, needs_clock
+from kvstore.codec.change import Action, ChangeStatus, Mutation, decode_change, needs_clock
 from kvstore.codec.command import OperationKind
 from kvstore.codec.record import Record
 
@@ -186,11 +186,11 @@ class TransactionAnswer:
     """The encoded results or, if FAILED, the result of the refused change."""
 
 
-def change_of(kind: int, argument: bytes) -> Change:
-    """Returns the `Change` for a CHANGE operation, or the equivalent of a plain PUT or DELETE."""
+def change_of(kind: int, argument: bytes) -> Mutation:
+    """Returns the `Mutation` for a CHANGE operation, or the equivalent of a plain PUT or DELETE."""
     if kind == OperationKind.CHANGE:
         return decode_change(argument)
-    return Change(Action.PUT if kind == OperationKind.PUT else Action.DELETE, argument)
+    return Mutation(Action.PUT if kind == OperationKind.PUT else Action.DELETE, argument)
 
 
 def number_operand(number: int) -> bytes:

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from kvstore.commitlog.log_format import (
     GROUP_MAX,
     KIND_MAX,
-    Position,
-    Record,
+    LogPosition,
+    LogRecord,
     frame_bytes,
 )
 from kvstore.commitlog.log_reader import RecordVisitor
@@ -35,8 +35,8 @@ __all__ = [
     "CommitLogFailed",
     "CommitLogOptions",
     "Cut",
-    "Position",
-    "Record",
+    "LogPosition",
+    "LogRecord",
     "RecordVisitor",
     "RecoveryReport",
 ]
@@ -67,7 +67,7 @@ class CommitLog:
         self._writer: SegmentWriter | None = None
         self._mark: SyncMark | None = None
         self._next_batch = 1
-        self._sticky: dict[tuple[int, int], Record] = {}
+        self._sticky: dict[tuple[int, int], LogRecord] = {}
         self._failure: BaseException | None = None
         self.shortage = ""
         """Why the last append or file creation was refused, if not for lack of space. For
@@ -109,7 +109,7 @@ class CommitLog:
         files.sync_folder(folder)
         log = cls(files, folder, options)
 
-        def visit_and_keep(record: Record, position: Position) -> None:
+        def visit_and_keep(record: LogRecord, position: LogPosition) -> None:
             log._keep(record)
             visit(record, position)
 
@@ -171,7 +171,7 @@ class CommitLog:
         record = self._sticky.get((group, kind))
         return None if record is None else record.payload
 
-    def append(self, records: Sequence[Record]) -> list[Position]:
+    def append(self, records: Sequence[LogRecord]) -> list[LogPosition]:
         """Writes `records` as one atomic batch, and returns their positions once it is synced.
 
         Takes one write and one sync for any number of records, unless a new segment is needed.
@@ -198,7 +198,7 @@ class CommitLog:
             self._keep(record)
         return positions
 
-    def read(self, position: Position) -> bytes:
+    def read(self, position: LogPosition) -> bytes:
         """Returns the payload of the record at `position`, which came from `append` or `visit`.
 
         Raises CorruptionError, naming the file and offset, if the record is damaged.
@@ -270,7 +270,7 @@ class CommitLog:
         self._failure = self._failure or OSError("the log is closed")
         self._close_files()
 
-    def _measure(self, records: Sequence[Record]) -> int:
+    def _measure(self, records: Sequence[LogRecord]) -> int:
         """Returns the encoded size of `records`. Raises InvalidArgument if a limit is exceeded."""
         size = 0
         payload_bytes_max = self._options.payload_bytes_max
@@ -291,7 +291,7 @@ class CommitLog:
             )
         return size
 
-    def _append(self, records: Sequence[Record], size: int) -> list[Position]:
+    def _append(self, records: Sequence[LogRecord], size: int) -> list[LogPosition]:
         if self._active().end + size > self._active().capacity:
             self._begin_segment(size)
         writer = self._active()
@@ -317,7 +317,7 @@ class CommitLog:
             raise CommitLogFailed("the commit log has no segment to write to")
         return self._writer
 
-    def _keep(self, record: Record) -> None:
+    def _keep(self, record: LogRecord) -> None:
         if record.kind not in self._options.sticky_kinds:
             return
         if record.payload:

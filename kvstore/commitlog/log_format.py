@@ -47,7 +47,7 @@ _EMPTY_CRC: Final = crc32c(b"")
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
-class Record:
+class LogRecord:
     """The unit that the log stores: an opaque payload, tagged with a group and a kind."""
 
     group: int
@@ -63,7 +63,7 @@ class Record:
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
-class Position:
+class LogPosition:
     """The location of a record in the log."""
 
     segment: int
@@ -194,13 +194,13 @@ def frame_bytes(length: int) -> int:
 
 
 def encode_batch(
-    header: SegmentHeader, offset: int, batch: int, records: Sequence[Record]
-) -> tuple[list[bytes], list[Position], int]:
+    header: SegmentHeader, offset: int, batch: int, records: Sequence[LogRecord]
+) -> tuple[list[bytes], list[LogPosition], int]:
     """Encodes `records` as one batch at `offset`. Returns its parts, positions and end offset."""
     seed = header.seed
     segment = header.segment
     parts: list[bytes] = []
-    positions: list[Position] = []
+    positions: list[LogPosition] = []
     remaining = len(records)
     for record in records:
         remaining -= 1
@@ -222,7 +222,7 @@ def encode_batch(
             payload,
             _PADDING[-length % ALIGNMENT],
         )
-        positions.append(Position(segment, offset, length))
+        positions.append(LogPosition(segment, offset, length))
         offset += frame_bytes(length)
     return parts, positions, offset
 
@@ -251,7 +251,7 @@ def decode_frame_header(seed: int, data: bytes, at: int, offset: int) -> FrameHe
     return FrameHeader(payload_crc, length, group, batch, kind, remaining, is_seal)
 
 
-def decode_payload(header: SegmentHeader, data: bytes, position: Position) -> bytes | None:
+def decode_payload(header: SegmentHeader, data: bytes, position: LogPosition) -> bytes | None:
     """Returns the payload of the frame `data`, read from `position`, or None if it is invalid."""
     frame = decode_frame_header(header.seed, data, 0, position.offset)
     payload = data[FRAME_HEADER_BYTES:]

@@ -20,8 +20,8 @@ from kvstore.commitlog.log_format import (
     FRAME_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
     FrameHeader,
-    Position,
-    Record,
+    LogPosition,
+    LogRecord,
     SegmentHeader,
     crc32c,
     decode_frame_header,
@@ -29,7 +29,7 @@ from kvstore.commitlog.log_format import (
 )
 from kvstore.system.environment import File
 
-RecordVisitor = Callable[[Record, Position], None]
+RecordVisitor = Callable[[LogRecord, LogPosition], None]
 
 _U64: Final = Struct("<Q")
 _CHUNK_BYTES: Final = 1 << 20
@@ -86,7 +86,7 @@ class SegmentReader:
         expected = self._header.first_batch
         offset = last_begins = end = SEGMENT_HEADER_BYTES
         count = 0
-        held: list[tuple[Record, Position]] = []
+        held: list[tuple[LogRecord, LogPosition]] = []
         remaining: int | None = None
         is_sealed = False
         while until is None or expected < until:
@@ -97,8 +97,8 @@ class SegmentReader:
             if header.is_seal:
                 is_sealed = True
                 break
-            position = Position(self._header.segment, offset, header.length)
-            held.append((Record(header.group, header.kind, payload), position))
+            position = LogPosition(self._header.segment, offset, header.length)
+            held.append((LogRecord(header.group, header.kind, payload), position))
             offset += frame_bytes(header.length)
             remaining = header.remaining
             if remaining:

@@ -15,8 +15,8 @@ from kvstore.commitlog.log_format import (
     ALIGNMENT,
     FRAME_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
-    Position,
-    Record,
+    LogPosition,
+    LogRecord,
     SegmentHeader,
     encode_batch,
     encode_seal,
@@ -56,7 +56,7 @@ class SegmentWriter:
         """The offset at which the segment is full. A batch that would pass it needs a new
         segment."""
 
-    def append(self, records: Sequence[Record], batch: int) -> list[Position]:
+    def append(self, records: Sequence[LogRecord], batch: int) -> list[LogPosition]:
         """Writes `records` as batch number `batch`. The caller must have checked that they fit.
 
         Raises ResourceExhausted if the disk is full anyway, as on file systems that do not
@@ -113,7 +113,7 @@ class SegmentWriter:
         self._file.close()
 
 
-def segment_capacity(checkpoint: Sequence[Record], batch_bytes: int) -> int:
+def segment_capacity(checkpoint: Sequence[LogRecord], batch_bytes: int) -> int:
     """Returns the size of a segment that holds `checkpoint` and a batch of `batch_bytes`."""
     size = sum([frame_bytes(len(record.payload)) for record in checkpoint])
     size += SEGMENT_HEADER_BYTES + batch_bytes + _SEAL_BYTES
@@ -132,7 +132,7 @@ def make_spare(files: FileSystem, path: str, size: int) -> Spare:
 
 
 def fill_spare(
-    files: FileSystem, spare: Spare, header: SegmentHeader, checkpoint: Sequence[Record]
+    files: FileSystem, spare: Spare, header: SegmentHeader, checkpoint: Sequence[LogRecord]
 ) -> SegmentWriter:
     """Writes and syncs the segment header and checkpoint in `spare`. Raises OSError."""
     first = header.first_batch

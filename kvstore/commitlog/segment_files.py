@@ -10,7 +10,7 @@ from threading import Lock
 from kvstore.commitlog.file_names import segment_name
 from kvstore.commitlog.log_format import (
     FRAME_HEADER_BYTES,
-    Position,
+    LogPosition,
     SegmentHeader,
     decode_payload,
 )
@@ -58,7 +58,7 @@ class SegmentFiles:
                 self._open.move_to_end(segment)
             return file.pread(length, offset)
 
-    def read(self, header: SegmentHeader, position: Position) -> bytes:
+    def read(self, header: SegmentHeader, position: LogPosition) -> bytes:
         """Returns the payload of the record at `position`, in the segment with `header`. Raises
         CorruptionError if the record is damaged, or OSError if the read fails."""
         data = self.pread(header.segment, FRAME_HEADER_BYTES + position.length, position.offset)

@@ -14,7 +14,7 @@ from enum import Enum, auto, unique
 from typing import Final
 
 from kvstore.commitlog.file_names import is_spare_name, segment_name, segment_of_name, spare_name
-from kvstore.commitlog.log_format import ALIGNMENT, Record, SegmentHeader
+from kvstore.commitlog.log_format import ALIGNMENT, LogRecord, SegmentHeader
 from kvstore.commitlog.log_writer import (
     SegmentWriter,
     Spare,
@@ -85,7 +85,7 @@ class SegmentStore:
         """Whether creating a segment would drop released ones."""
         return min(self.headers, default=self.oldest_needed) < self.oldest_needed
 
-    def may_be_short(self, checkpoint: Sequence[Record], batch_bytes: int) -> bool:
+    def may_be_short(self, checkpoint: Sequence[LogRecord], batch_bytes: int) -> bool:
         """Returns whether a SHORT segment for this batch would be smaller than a PLAIN one."""
         capacity = segment_capacity(checkpoint, batch_bytes)
         return capacity + _SHORT_SEGMENT_BYTES < self._plain_bytes
@@ -105,7 +105,7 @@ class SegmentStore:
     # Creating segments
 
     def make(
-        self, first_batch: int, checkpoint: Sequence[Record], batch_bytes: int, size: Size
+        self, first_batch: int, checkpoint: Sequence[LogRecord], batch_bytes: int, size: Size
     ) -> SegmentWriter:
         """Creates the next segment, with space for a batch of `batch_bytes` after `checkpoint`.
 

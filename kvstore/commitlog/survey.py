@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum, unique
 
 from kvstore.commitlog.file_names import is_spare_name, segment_name, segment_of_name
-from kvstore.commitlog.log_format import Position, SegmentHeader
+from kvstore.commitlog.log_format import LogPosition, SegmentHeader
 from kvstore.commitlog.log_reader import RecordVisitor
 from kvstore.commitlog.recovery import read_header, read_segment
 from kvstore.commitlog.segment_files import SegmentFiles, size_of
@@ -37,7 +37,7 @@ class SegmentState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class LogFinding:
     """A problem in the log: damage or a torn tail."""
 
     file: str
@@ -72,7 +72,7 @@ class LogSurvey:
     """The segments in order, including missing and released ones."""
     spares: int = 0
     bytes_on_disk: int = 0
-    findings: list[Finding] = field(default_factory=list)
+    findings: list[LogFinding] = field(default_factory=list)
 
 
 class LogSurveyor:
@@ -116,7 +116,7 @@ class LogSurveyor:
                 self._read(number, visit, is_last=number == present[-1], synced=synced)
         return survey
 
-    def read(self, position: Position) -> bytes:
+    def read(self, position: LogPosition) -> bytes:
         """Returns the payload of the visited record at `position`. Raises CorruptionError."""
         return self._readers.read(self._headers[position.segment], position)
 
@@ -172,5 +172,5 @@ class LogSurveyor:
         self._survey.segments.append(SurveyedSegment(number, segment_name(number), state, size))
 
     def _find(self, number: int, byte: int, problem: str, *, is_damage: bool) -> None:
-        finding = Finding(self._readers.path(number), byte, problem, is_damage)
+        finding = LogFinding(self._readers.path(number), byte, problem, is_damage)
         self._survey.findings.append(finding)

@@ -34,7 +34,7 @@ from kvstore.codec.steps import (
 from kvstore.errors import KVStoreError
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import Answer, Status
+from kvstore.replica.requests import SectionResult, Status
 from kvstore.storage.state.intents import Intent
 
 SOON_MS = 500
@@ -47,7 +47,7 @@ _LOOK_TICKS: Final = 4
 _TASKS_MAX: Final = 256
 
 
-_NOT_NOW: Final = Answer(
+_NOT_NOW: Final = SectionResult(
     Status.UNAVAILABLE, detail="a transaction has written the key, which cannot be done here now"
 )
 
@@ -127,7 +127,9 @@ class IntentResolver:
                 del self._asked[place]
                 return
 
-    async def _ask_primary(self, replica: Replica, intent: Intent) -> tuple[Answer | None, Index]:
+    async def _ask_primary(
+        self, replica: Replica, intent: Intent
+    ) -> tuple[SectionResult | None, Index]:
         """Checks the transaction's status, and proposes to resolve `intent` if it is decided.
 
         Returns a refusal if reads cannot be served now. Otherwise returns None and the index of the
@@ -141,7 +143,7 @@ class IntentResolver:
                 txn_status = await abort(self._client, primary, name, _ASK_S)
         except KVStoreError as problem:
             detail = f"a transaction holds the key, and its home does not answer: {problem}"
-            return Answer(Status.UNAVAILABLE, detail=detail), Index(0)
+            return SectionResult(Status.UNAVAILABLE, detail=detail), Index(0)
         if txn_status is None:
             return None, Index(0)
         done_at = self._resolve(replica, intent, txn_status)

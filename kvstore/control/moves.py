@@ -20,7 +20,7 @@ from kvstore.cluster.partition.map import PartitionInfo
 from kvstore.cluster.partition.meta import EndMove
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import Answer, ReadRequest, Status
+from kvstore.replica.requests import ReadRequest, SectionResult, Status
 
 
 class Moves:
@@ -86,7 +86,7 @@ class _Confirmation:
     term: Term
     info: PartitionInfo
 
-    def settle(self, slot: int, answer: Answer) -> None:
+    def settle(self, slot: int, answer: SectionResult) -> None:
         """Implements `Reply.settle`: reports the move if the read succeeded."""
         if answer.status is Status.OK:
             self.moves.on_confirmed(self.replica, self.term, self.info)

@@ -15,12 +15,12 @@ from hmac import compare_digest
 from http import HTTPStatus
 from ipaddress import ip_address
 
-from kvstore.dashboard.web import Request, Response, refusal
+from kvstore.dashboard.web import HttpRequest, Response, refusal
 
 SECRET_HEADER = "x-kvstore-secret"  # noqa: S105 - a name
 
 
-def stranger(request: Request, name: str) -> Response | None:
+def stranger(request: HttpRequest, name: str) -> Response | None:
     """Returns a refusal for a request from another site, or None. `name` is the host of
     --listen."""
     host = request.headers.get("host", "")
@@ -39,7 +39,7 @@ def stranger(request: Request, name: str) -> Response | None:
     return None
 
 
-def unentitled(request: Request, secret: str | None) -> Response | None:
+def unentitled(request: HttpRequest, secret: str | None) -> Response | None:
     """Returns a refusal for an unauthorized change, or None. Without `secret`, all are refused."""
     if secret is None:
         return refusal(

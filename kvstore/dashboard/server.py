@@ -21,7 +21,7 @@ from kvstore.dashboard.picture import hot_keys_in, picture_of, rows_of
 from kvstore.dashboard.poller import Poller
 from kvstore.dashboard.web import (
     HEAD_BYTES_MAX,
-    Request,
+    HttpRequest,
     Response,
     Site,
     json_response,
@@ -55,7 +55,7 @@ class Dashboard:
         self._hot: Final[dict[str, tuple[int, Response]]] = {}
         """The cached hot keys by measure, with the number of the poll that they belong to."""
 
-    async def answer(self, request: Request) -> Response:
+    async def answer(self, request: HttpRequest) -> Response:
         """Returns the response to one request."""
         refused = stranger(request, self._name)
         if refused is not None:
@@ -66,7 +66,7 @@ class Dashboard:
             return unentitled(request, self._secret) or await self._change(request)
         return refusal(HTTPStatus.METHOD_NOT_ALLOWED, "this cannot be done here")
 
-    async def _get(self, request: Request) -> Response:
+    async def _get(self, request: HttpRequest) -> Response:
         match request.path:
             case "/state":
                 return self._state(request.query)
@@ -120,7 +120,7 @@ class Dashboard:
         except KVStoreError as problem:
             return refusal(HTTPStatus.UNPROCESSABLE_ENTITY, str(problem))
 
-    async def _change(self, request: Request) -> Response:
+    async def _change(self, request: HttpRequest) -> Response:
         try:
             asked = json.loads(request.body)
             name, node = str(asked["change"]), str(asked.get("node", ""))

@@ -30,7 +30,7 @@ _SAFETY: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class HttpRequest:
     """An HTTP request."""
 
     method: str
@@ -73,7 +73,7 @@ def refusal(status: HTTPStatus, why: str) -> Response:
     return json_response({"problem": why}, status)
 
 
-def parsed_head(head: bytes) -> Request:
+def parsed_head(head: bytes) -> HttpRequest:
     """Parses a request line and headers. Raises ValueError if they are malformed."""
     first, *lines = head.decode("latin-1").rstrip("\r\n").split("\r\n")
     method, target, version = first.split(" ")
@@ -87,7 +87,7 @@ def parsed_head(head: bytes) -> Request:
         headers[name.lower()] = value.strip()
     path, _, asked = target.partition("?")
     pairs = (pair.partition("=") for pair in asked.split("&") if pair)
-    return Request(
+    return HttpRequest(
         method, path, {name: unquote_to_bytes(value) for name, _, value in pairs}, headers
     )
 
@@ -95,7 +95,7 @@ def parsed_head(head: bytes) -> Request:
 class Site:
     """Serves HTTP connections, passing each request to the handler `answer`."""
 
-    def __init__(self, answer: Callable[[Request], Awaitable[Response]]) -> None:
+    def __init__(self, answer: Callable[[HttpRequest], Awaitable[Response]]) -> None:
         self._answer = answer
         self._visitors = 0
 
@@ -125,5 +125,5 @@ class Site:
             return refusal(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "the body is too long")
         body = await reader.readexactly(length)
         return await self._answer(
-            Request(request.method, request.path, request.query, request.headers, body)
+            HttpRequest(request.method, request.path, request.query, request.headers, body)
         )

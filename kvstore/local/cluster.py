@@ -19,7 +19,7 @@ from kvstore.local.certs import is_secure, make_admin, optional_tls_of, secure, 
 from kvstore.local.health import HealthProbe
 from kvstore.local.launch import check_port, check_settings, launch, log_file, read_log
 from kvstore.local.newcomer import newcomer
-from kvstore.local.plan import Plan, as_text
+from kvstore.local.plan import LaunchPlan, as_text
 from kvstore.local.processes import ProcessIdentity, ProcessState, send_signal, state_of, wait_until
 from kvstore.local.removal import remove_node
 from kvstore.local.state import (
@@ -97,7 +97,7 @@ class LocalCluster:
     ) -> None:
         check_node_needs()
         shape = nodes, partitions, replicas, base_port
-        self._plan = Plan(*shape, settings or {}, node_settings or {}, places or {}, secure)
+        self._plan = LaunchPlan(*shape, settings or {}, node_settings or {}, places or {}, secure)
         self._owner = os.getpid()
         self._ready_timeout_s = ready_timeout_s
         self._progress = progress

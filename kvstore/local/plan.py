@@ -73,7 +73,7 @@ NODES_MAX: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class LaunchPlan:
     """The requested configuration. None means the stored value, or a new cluster's default."""
 
     nodes: int | None = None

@@ -7,7 +7,7 @@ from typing import Final
 from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.metrics.report import report
-from kvstore.metrics.sources import Sources
+from kvstore.metrics.sources import MetricSources
 from kvstore.service.hot_keys import NAMED_MAX
 from kvstore.service.load import HotBy
 from kvstore.service.rpc.handlers import Context
@@ -22,7 +22,7 @@ _MEASURES: Final = {
 class MetricsCalls:
     """The `HotKeys` and `Metrics` RPCs of the admin service."""
 
-    def __init__(self, sources: Sources) -> None:
+    def __init__(self, sources: MetricSources) -> None:
         self._sources = sources
 
     async def hot_keys(self, request: pb.HotKeysRequest, _context: Context) -> pb.HotKeysResponse:

@@ -14,11 +14,11 @@ from kvstore.cluster.ids import META_GROUP, replica_of
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.metrics import process
 from kvstore.metrics.families import Family
-from kvstore.metrics.sources import Sources
+from kvstore.metrics.sources import MetricSources
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Status
 from kvstore.replica.space import Space
-from kvstore.system.exposition import Figure, Kind, Labels
+from kvstore.system.exposition import Figure, Labels, MetricKind
 
 _KINDS: Final[dict[int, Labels]] = {
     pb.SECTION_KIND_WRITE: ("write", "linearizable"),
@@ -33,7 +33,7 @@ _KINDS: Final[dict[int, Labels]] = {
 """The `operation` and `level` labels for each kind of section."""
 
 
-def _refusals(sources: Sources) -> dict[Labels, Figure]:
+def _refusals(sources: MetricSources) -> dict[Labels, Figure]:
     load = sources.view.load
     found: dict[Labels, Figure] = {
         (status.name.lower(),): count
@@ -43,7 +43,7 @@ def _refusals(sources: Sources) -> dict[Labels, Figure]:
     return {**found, ("queue_full",): load.turned_away}
 
 
-def _by_partition(sources: Sources) -> dict[Labels, Figure]:
+def _by_partition(sources: MetricSources) -> dict[Labels, Figure]:
     load = sources.view.load
     return {
         (str(partition), operation): counts[partition]
@@ -53,18 +53,18 @@ def _by_partition(sources: Sources) -> dict[Labels, Figure]:
     }
 
 
-def _partitions(sources: Sources) -> list[Replica]:
+def _partitions(sources: MetricSources) -> list[Replica]:
     """Returns this node's replicas, without that of the meta group."""
     replicas = sources.view.host.replicas
     return [replica for group, replica in replicas.items() if group != META_GROUP]
 
 
-def _silent_nodes(sources: Sources) -> int:
+def _silent_nodes(sources: MetricSources) -> int:
     admission = sources.view.host.admission
     return sum(map(admission.is_silent, sources.view.host.contacts.peers))
 
 
-def _short_of_replicas(sources: Sources) -> int:
+def _short_of_replicas(sources: MetricSources) -> int:
     """Counts the partitions led by this node that have a voter on a silent node."""
     host = sources.view.host
     silent = set(filter(host.admission.is_silent, host.contacts.peers))
@@ -74,7 +74,7 @@ def _short_of_replicas(sources: Sources) -> int:
     return sum(not silent.isdisjoint(map(replica_of, replica.voters)) for replica in led)
 
 
-def _lags(sources: Sources) -> dict[Labels, Figure]:
+def _lags(sources: MetricSources) -> dict[Labels, Figure]:
     """Returns each follower's largest lag, in entries, over the groups that this node leads."""
     view = sources.view
     cluster_map = view.host.meta.map
@@ -90,21 +90,21 @@ def _lags(sources: Sources) -> dict[Labels, Figure]:
     return lags
 
 
-def _moving(sources: Sources) -> int:
+def _moving(sources: MetricSources) -> int:
     cluster_map = sources.view.host.meta.map
     return 0 if cluster_map is None else sum(info.is_moving for info in cluster_map.partitions)
 
 
-def _engine(name: str) -> Callable[[Sources], int]:
+def _engine(name: str) -> Callable[[MetricSources], int]:
     return lambda sources: sources.engine.number(name)
 
 
-def _dropped_traces(sources: Sources) -> int:
+def _dropped_traces(sources: MetricSources) -> int:
     traces = sources.view.host.traces
     return 0 if traces is None else traces.dropped
 
 
-def _info(sources: Sources) -> dict[Labels, Figure]:
+def _info(sources: MetricSources) -> dict[Labels, Figure]:
     view = sources.view
     return {(view.node_id, view.cluster_id, view.version, view.zone or ""): 1}
 
@@ -113,7 +113,7 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
     "Requests": (
         Family(
             "kvstore_operation_duration_seconds",
-            Kind.HISTOGRAM,
+            MetricKind.HISTOGRAM,
             "Time from when the node has an operation until its answer is ready.",
             lambda sources: {
                 labels: sources.view.load.latencies[kind] for kind, labels in _KINDS.items()
@@ -123,7 +123,7 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         ),
         Family(
             "kvstore_refusals_total",
-            Kind.COUNTER,
+            MetricKind.COUNTER,
             "Groups of operations that ended undone, by the reason.",
             _refusals,
             ("reason",),
@@ -132,7 +132,7 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         ),
         Family(
             "kvstore_partition_operations_total",
-            Kind.COUNTER,
+            MetricKind.COUNTER,
             "Operations done on each partition.",
             _by_partition,
             ("partition", "operation"),
@@ -140,46 +140,46 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         ),
         Family(
             "kvstore_pending_requests",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Groups of operations that wait for their answers.",
             lambda sources: sources.view.host.admission.requests,
             worry="It stays near `kvstore_pending_requests_max`.",
         ),
         Family(
             "kvstore_pending_requests_max",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "The number at which the node refuses more (`--pending-requests-max`).",
             lambda sources: sources.view.host.admission.limits.requests_max,
         ),
         Family(
             "kvstore_pending_bytes",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "The size of the calls that wait for their answers.",
             lambda sources: sources.view.host.admission.bytes,
         ),
         Family(
             "kvstore_traces_dropped_total",
-            Kind.COUNTER,
+            MetricKind.COUNTER,
             "Traced requests without this node's part, since too many were under way.",
             _dropped_traces,
             worry="It rises: programs sample too many of their requests.",
         ),
         Family(
             "kvstore_connections",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Open connections of clients and other nodes.",
             lambda sources: sources.connections(),
             worry="It grows for days: a program opens clients and never closes them.",
         ),
         Family(
             "kvstore_waiting_watchers",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Calls that wait for the next change.",
             lambda sources: len(sources.view.host.feeds),
         ),
         Family(
             "kvstore_open_views",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Views that consistent scans read from.",
             lambda sources: len(sources.view.host.scan_views),
         ),
@@ -187,21 +187,21 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
     "Cluster": (
         Family(
             "kvstore_ready",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "1 if the node knows a leader for each of its partitions.",
             lambda sources: int(sources.view.serves()),
             worry="0 for longer than a minute.",
         ),
         Family(
             "kvstore_info",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Always 1. The labels describe the node.",
             _info,
             ("node", "cluster", "version", "zone"),
         ),
         Family(
             "kvstore_certificate_expiry_timestamp_seconds",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "When the node's certificate expires, and the first CA certificate of its chain.",
             lambda sources: {(kind,): at for kind, at in sources.certificate_expiries().items()},
             ("certificate",),
@@ -209,55 +209,55 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         ),
         Family(
             "kvstore_silent_nodes",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Nodes of the cluster from which this one hears nothing.",
             _silent_nodes,
             worry="More than 0 for longer than a minute.",
         ),
         Family(
             "kvstore_partitions",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Partitions that the node holds.",
             lambda sources: len(_partitions(sources)),
         ),
         Family(
             "kvstore_partitions_led",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Partitions that the node leads.",
             lambda sources: sum(replica.is_leader for replica in _partitions(sources)),
             worry="One node leads far more than the others: see `kvstore leaders spread`.",
         ),
         Family(
             "kvstore_partitions_leaderless",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Partitions that the node holds and for which it knows no leader.",
             lambda sources: sum(replica.leader is None for replica in _partitions(sources)),
             worry="More than 0 for longer than a minute: these partitions take no writes.",
         ),
         Family(
             "kvstore_partitions_short_of_replicas",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Partitions that the node leads and that have a replica on a silent node.",
             _short_of_replicas,
             worry="More than 0 for longer than it takes to restart a node.",
         ),
         Family(
             "kvstore_partitions_moving",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Moves of partitions under way in the whole cluster.",
             _moving,
             worry="It does not reach 0 within hours: `kvstore nodes` says what waits.",
         ),
         Family(
             "kvstore_map_epoch",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "The version of the cluster map that the node has.",
             lambda sources: sources.view.epoch,
             worry="Nodes differ for longer than a minute.",
         ),
         Family(
             "kvstore_feature_level",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "The feature level of the cluster.",
             lambda sources: sources.view.cluster_level,
         ),
@@ -265,14 +265,14 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
     "Raft": (
         Family(
             "kvstore_raft_elections_total",
-            Kind.COUNTER,
+            MetricKind.COUNTER,
             "Elections in the groups of this node, counted from the first time that it was asked.",
             lambda sources: sources.elections.count(sources.view.host.replicas),
             worry="It rises while no node stops or starts: the network or a disk is slow.",
         ),
         Family(
             "kvstore_raft_lag_entries",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "The most log entries that a follower lacks in any group led here.",
             _lags,
             ("follower",),
@@ -280,13 +280,13 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         ),
         Family(
             "kvstore_raft_messages_sent_total",
-            Kind.COUNTER,
+            MetricKind.COUNTER,
             "Messages to other nodes. One carries what there is for all groups.",
             lambda sources: sources.view.host.messages_sent,
         ),
         Family(
             "kvstore_raft_unapplied_entries",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Committed log entries that the engine does not have yet.",
             lambda sources: sum(
                 replica.core.commit - replica.core.applied
@@ -296,14 +296,14 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         ),
         Family(
             "kvstore_round_duration_seconds",
-            Kind.HISTOGRAM,
+            MetricKind.HISTOGRAM,
             "Duration of rounds. A round handles all that has arrived, for all groups.",
             lambda sources: sources.view.host.round_times,
             worry="`rate(…_sum)` comes near 1: the node's core is busy all the time.",
         ),
         Family(
             "kvstore_event_loop_lag_seconds",
-            Kind.HISTOGRAM,
+            MetricKind.HISTOGRAM,
             "How late the event loop ran what was due.",
             lambda sources: sources.view.loop_lag.all,
             worry="The 99th percentile is above 0.1: heartbeats are late.",
@@ -312,33 +312,33 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
     "Commit log": (
         Family(
             "kvstore_log_write_duration_seconds",
-            Kind.HISTOGRAM,
+            MetricKind.HISTOGRAM,
             "Duration of writes to the commit log, sync included.",
             lambda sources: sources.log_times.all,
             worry="The 99th percentile is above 0.1: the disk is slow, and so is every write.",
         ),
         Family(
             "kvstore_log_slowest_write_seconds",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "The slowest of the last minute. A write under way counts as long as it lasts.",
             lambda sources: sources.log_times.slowest_s,
             worry="Above 1. If it rises with time, the disk does not answer.",
         ),
         Family(
             "kvstore_log_written_bytes_total",
-            Kind.COUNTER,
+            MetricKind.COUNTER,
             "Bytes written to the commit log.",
             lambda sources: sources.log.bytes_written,
         ),
         Family(
             "kvstore_log_size_bytes",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "The size of the commit log on disk.",
             lambda sources: sources.log.bytes_on_disk,
         ),
         Family(
             "kvstore_log_waiting_writes",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Bundles of entries on their way to the commit log.",
             lambda sources: sources.view.host.pipeline.waiting,
         ),
@@ -346,73 +346,73 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
     "Disk and engine": (
         Family(
             "kvstore_disk_free_bytes",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Free space on the disk of the data directory.",
             lambda sources: sources.view.host.space.free_bytes or 0,
             worry="It comes near `kvstore_disk_reserve_bytes`.",
         ),
         Family(
             "kvstore_disk_reserve_bytes",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "With less free space the node refuses writes (`--disk-reserve-bytes`).",
             lambda sources: sources.reserve_bytes,
         ),
         Family(
             "kvstore_disk_full",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "1 while the node refuses writes for want of space.",
             lambda sources: int(sources.view.host.space.space is not Space.ENOUGH),
             worry="1.",
         ),
         Family(
             "kvstore_unfit_to_lead",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "1 while the node hands its partitions over, since its disk is full, slow or stuck.",
             lambda sources: int(bool(sources.view.unfit_reason())),
             worry="1: `kvstore status` gives the reason.",
         ),
         Family(
             "kvstore_engine_write_duration_seconds",
-            Kind.HISTOGRAM,
+            MetricKind.HISTOGRAM,
             "Duration of writes to the engine.",
             lambda sources: sources.applies.all,
             worry="The 99th percentile is above 0.05: nothing else runs meanwhile.",
         ),
         Family(
             "kvstore_engine_applied_entries_total",
-            Kind.COUNTER,
+            MetricKind.COUNTER,
             "Log entries of partitions that were applied.",
             lambda sources: sources.view.host.applies.entries_applied,
         ),
         Family(
             "kvstore_engine_refusing",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "1 while the engine takes no writes, because it has no room or cannot keep up.",
             lambda sources: int(sources.view.host.applies.is_refused),
             worry="1 for longer than a few seconds.",
         ),
         Family(
             "kvstore_engine_size_bytes",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "About how much the engine holds, in memory and on disk.",
             lambda sources: sources.engine.approximate_bytes(),
         ),
         Family(
             "kvstore_engine_keys",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "About how many keys the engine holds, its own included.",
             _engine("estimate-num-keys"),
         ),
         Family(
             "kvstore_engine_level0_files",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Files that were flushed and not yet merged with older ones.",
             _engine("num-files-at-level0"),
             worry="It stays above 20: compaction does not keep up.",
         ),
         Family(
             "kvstore_engine_compaction_pending_bytes",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "About how much compaction has to rewrite.",
             _engine("estimate-pending-compaction-bytes"),
         ),
@@ -420,28 +420,28 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
     "Scrubs, moves and streams": (
         Family(
             "kvstore_scrubs_total",
-            Kind.COUNTER,
+            MetricKind.COUNTER,
             "Comparisons of replicas that have ended.",
             lambda sources: sources.view.host.scrubber.ended,
             worry="It stands still for days, unless `--scrub-bytes-per-s` is 0.",
         ),
         Family(
             "kvstore_scrub_mismatches_total",
-            Kind.COUNTER,
+            MetricKind.COUNTER,
             "Comparisons in which replicas differed.",
             lambda sources: sources.view.host.scrubber.mismatches,
             worry="It rises: a disk or memory is damaged.",
         ),
         Family(
             "kvstore_rebuilds",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "How often in a row the node has replaced damaged data.",
             lambda sources: sources.view.rebuilds(),
             worry="More than 0: the disk may be failing.",
         ),
         Family(
             "kvstore_state_streams",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Copies of partitions under way from this node and to it.",
             lambda sources: {
                 ("out",): sources.view.host.sender.streams,
@@ -451,7 +451,7 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         ),
         Family(
             "kvstore_state_sent_bytes_total",
-            Kind.COUNTER,
+            MetricKind.COUNTER,
             "Bytes of copies of partitions sent to other nodes.",
             lambda sources: sources.view.host.sender.sent_bytes,
         ),
@@ -459,20 +459,20 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
     "Process": (
         Family(
             "process_cpu_seconds_total",
-            Kind.COUNTER,
+            MetricKind.COUNTER,
             "Processor time of the process.",
             lambda _sources: process.cpu_s(),
         ),
         Family(
             "process_resident_memory_bytes",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Memory of the process.",
             lambda _sources: process.memory_bytes(),
             worry="It grows for days while the load stays the same.",
         ),
         Family(
             "process_open_fds",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "Open files and connections.",
             lambda _sources: process.open_files(),
             worry="It comes near three quarters of `process_max_fds`: clients are refused from "
@@ -480,13 +480,13 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         ),
         Family(
             "process_max_fds",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "The most files and connections that the process may have open.",
             lambda _sources: process.files_max(),
         ),
         Family(
             "process_start_time_seconds",
-            Kind.GAUGE,
+            MetricKind.GAUGE,
             "When the node started, in seconds since 1970.",
             lambda sources: time.time() - sources.view.uptime_s(),
             worry="It changes: the node has restarted.",

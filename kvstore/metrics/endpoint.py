@@ -13,7 +13,7 @@ from typing import Final, Self
 import structlog
 
 from kvstore.metrics.report import report
-from kvstore.metrics.sources import Sources
+from kvstore.metrics.sources import MetricSources
 from kvstore.service.rpc.listener import bind
 
 _REQUEST_BYTES_MAX: Final = 16 << 10
@@ -33,7 +33,7 @@ class Endpoint:
         self._socket = bind(listen, "--metrics-listen")
         self._server: asyncio.Server
         self._visitors = 0
-        self.node: Sources | None = None
+        self.node: MetricSources | None = None
         """The node to report on; None while no node is running."""
 
     async def __aenter__(self) -> Self:

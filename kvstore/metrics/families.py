@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 
-from kvstore.metrics.sources import Sources
-from kvstore.system.exposition import Figure, Kind, Labels, lines_of
+from kvstore.metrics.sources import MetricSources
+from kvstore.system.exposition import Figure, Labels, MetricKind, lines_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,15 +14,15 @@ class Family:
     """A Prometheus metric family: its name, type, help text, and the function that reads it."""
 
     name: str
-    kind: Kind
+    kind: MetricKind
     help: str
     """One sentence that describes the metric."""
-    read: Callable[[Sources], Figure | Mapping[Labels, Figure]]
+    read: Callable[[MetricSources], Figure | Mapping[Labels, Figure]]
     labels: tuple[str, ...] = ()
     worry: str = ""
     """When an operator should worry; empty if the metric only gives context for others."""
 
-    def lines(self, sources: Sources) -> Iterator[str]:
+    def lines(self, sources: MetricSources) -> Iterator[str]:
         """Reads the current values, and returns their lines in the Prometheus text format."""
         found = self.read(sources)
         figures: Mapping[Labels, Figure] = found if isinstance(found, Mapping) else {(): found}

@@ -7,13 +7,13 @@ from itertools import chain
 from typing import Final
 
 from kvstore.metrics.catalogue import FAMILIES
-from kvstore.metrics.sources import Sources
+from kvstore.metrics.sources import MetricSources
 
 _TURN_S: Final = 0.001
 """Rendering yields to the event loop after this time."""
 
 
-async def report(sources: Sources) -> str:
+async def report(sources: MetricSources) -> str:
     """Returns all metrics of a node in the Prometheus text format."""
     now_s = sources.view.host.monotonic_s
     lines: list[str] = []

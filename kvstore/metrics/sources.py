@@ -32,7 +32,7 @@ class Elections:
 
 
 @dataclass(frozen=True, slots=True)
-class Sources:
+class MetricSources:
     """The parts of a running node that metrics are read from."""
 
     view: NodeView

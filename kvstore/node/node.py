@@ -25,7 +25,7 @@ from kvstore.control.membership import MembershipReconciler
 from kvstore.control.moves import Moves
 from kvstore.control.node_recorder import NodeRecorder
 from kvstore.errors import ConfigurationError, CorruptionError
-from kvstore.metrics.sources import Sources
+from kvstore.metrics.sources import MetricSources
 from kvstore.node.datadir.rebuilds import RebuildWatch
 from kvstore.node.inheritance import Inheritance
 from kvstore.node.local_member import (
@@ -88,7 +88,7 @@ class Node:
         self._local_member: LocalMember
         self.host: Host
         """Runs the node's replicas."""
-        self.sources: Sources
+        self.sources: MetricSources
         """The sources of the node's metrics."""
 
     @classmethod
@@ -249,7 +249,7 @@ class Node:
             weight=named.get("weight"),
             requirements=self._requirements,
         )
-        self.sources = Sources(
+        self.sources = MetricSources(
             view=self._view,
             log=self._storage.log,
             log_times=self._storage.timed_log,

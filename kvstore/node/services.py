@@ -13,7 +13,7 @@ from kvstore.cluster.partition.outlook import PlannerSettings
 from kvstore.control.intent_resolver import IntentResolver
 from kvstore.control.rebalancer import Planning
 from kvstore.metrics.calls import MetricsCalls
-from kvstore.metrics.sources import Sources
+from kvstore.metrics.sources import MetricSources
 from kvstore.node.own_address import local_address
 from kvstore.node.peers import Peers
 from kvstore.node.seams import Seams
@@ -38,7 +38,7 @@ class Services:
         self,
         settings: NodeSettings,
         seams: Seams,
-        sources: Sources,
+        sources: MetricSources,
         peers: Peers,
         cleanup: AsyncExitStack,
     ) -> None:

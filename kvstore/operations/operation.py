@@ -15,10 +15,10 @@ from kvstore.codec.change import (
     INTEGER_MAX,
     INTEGER_MIN,
     Action,
-    Change,
     ChangeAnswer,
     ChangeStatus,
     Fence,
+    Mutation,
     append_of,
     append_operand,
     decode_answer,
@@ -84,7 +84,7 @@ class Write(ABC, Generic[R]):
     key: bytes | str
 
     @abstractmethod
-    def _change(self, fence: Fence | None) -> Change:
+    def _change(self, fence: Fence | None) -> Mutation:
         """Returns the change to send. Raises InvalidArgument; does not check cluster limits."""
 
     @abstractmethod
@@ -112,14 +112,14 @@ class Put(Write[int | PutResult]):
     if_value: bytes | str | None = field(default=None, kw_only=True)
     return_previous: bool = field(default=False, kw_only=True)
 
-    def _change(self, fence: Fence | None) -> Change:
+    def _change(self, fence: Fence | None) -> Mutation:
         if checked_flag("if_absent", self.if_absent) and (
             self.if_revision is not None or self.if_value is not None
         ):
             raise InvalidArgument(
                 "if_absent goes with neither if_revision nor if_value: an absent key has none"
             )
-        return Change(
+        return Mutation(
             Action.PUT,
             as_bytes("value", self.value),
             self.if_absent,
@@ -145,8 +145,8 @@ class Delete(Write[bool | DeleteResult]):
     if_value: bytes | str | None = field(default=None, kw_only=True)
     return_previous: bool = field(default=False, kw_only=True)
 
-    def _change(self, fence: Fence | None) -> Change:
-        return Change(
+    def _change(self, fence: Fence | None) -> Mutation:
+        return Mutation(
             Action.DELETE,
             if_revision=optional_revision("if_revision", self.if_revision),
             if_value=optional_bytes("if_value", self.if_value),
@@ -171,11 +171,11 @@ class Increment(Write[int]):
     ttl: Ttl | None = None
     """The new time to live. None keeps the current expiry."""
 
-    def _change(self, fence: Fence | None) -> Change:
+    def _change(self, fence: Fence | None) -> Mutation:
         by = checked_whole("by", self.by, INTEGER_MIN, INTEGER_MAX)
         initial = checked_whole("initial", self.initial, INTEGER_MIN, INTEGER_MAX)
         operand = increment_operand(by, initial)
-        return Change(Action.INCREMENT, operand, ttl_ms=checked_ttl_ms(self.ttl), fence=fence)
+        return Mutation(Action.INCREMENT, operand, ttl_ms=checked_ttl_ms(self.ttl), fence=fence)
 
     def _result(self, revision: int, answer: ChangeAnswer | None) -> int:
         return revision if answer is None else answer.number
@@ -190,10 +190,10 @@ class Append(Write[int]):
     ttl: Ttl | None = None
     """The new time to live. None keeps the current expiry."""
 
-    def _change(self, fence: Fence | None) -> Change:
+    def _change(self, fence: Fence | None) -> Mutation:
         # `encoded` fills in the maximum value size once the cluster's limits are known.
         operand = append_operand(0, as_bytes("suffix", self.suffix))
-        return Change(Action.APPEND, operand, ttl_ms=checked_ttl_ms(self.ttl), fence=fence)
+        return Mutation(Action.APPEND, operand, ttl_ms=checked_ttl_ms(self.ttl), fence=fence)
 
     def _result(self, revision: int, answer: ChangeAnswer | None) -> int:
         return revision if answer is None else answer.number
@@ -208,8 +208,8 @@ class Touch(Write[bool]):
     if_revision: int | None = field(default=None, kw_only=True)
     if_value: bytes | str | None = field(default=None, kw_only=True)
 
-    def _change(self, fence: Fence | None) -> Change:
-        return Change(
+    def _change(self, fence: Fence | None) -> Mutation:
+        return Mutation(
             Action.TOUCH,
             if_revision=optional_revision("if_revision", self.if_revision),
             if_value=optional_bytes("if_value", self.if_value),
@@ -224,12 +224,12 @@ class Touch(Write[bool]):
 Operation = Put | Delete | Get | Increment | Append | Touch
 
 
-def checked(operation: Write[Any], fence: object = None) -> Change:
+def checked(operation: Write[Any], fence: object = None) -> Mutation:
     """Returns the change for `operation`. Raises InvalidArgument; does not check cluster limits."""
     return operation._change(checked_fence(fence))
 
 
-def encoded(key: bytes, change: Change, limits: Limits) -> tuple[OperationKind, bytes]:
+def encoded(key: bytes, change: Mutation, limits: Limits) -> tuple[OperationKind, bytes]:
     """Returns the wire kind and argument of `change`. Raises InvalidArgument beyond a limit."""
     limits.check_key(key)
     operand = change.operand
@@ -242,7 +242,7 @@ def encoded(key: bytes, change: Change, limits: Limits) -> tuple[OperationKind, 
     if change.if_value is not None:
         _check_size("if_value", change.if_value, 0, limits.value_bytes_max)
     check_fence(change.fence, limits)
-    if change.action in _SHORT_FORMS and change == Change(change.action, operand):
+    if change.action in _SHORT_FORMS and change == Mutation(change.action, operand):
         return _SHORT_FORMS[change.action], operand
     argument = encode_change(change)
     check_operation_bytes(key, argument, limits)

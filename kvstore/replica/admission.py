@@ -19,7 +19,7 @@ from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.quorum import is_majority
 from kvstore.replica.replica import GONE, UNSETTLED, Replica
-from kvstore.replica.requests import Answer, Request, Status, WriteRequest
+from kvstore.replica.requests import Request, SectionResult, Status, WriteRequest
 
 DRAIN_TICKS_MAX: Final = 20
 """The longest retry delay that a refused caller is given."""
@@ -28,7 +28,7 @@ PARTITION_REQUESTS_MIN: Final = 64
 _PACE_SHARE: Final = 1 / 8
 """The weight of the last tick in the moving average of the completion rate."""
 
-STOPPED: Final = Answer(Status.UNAVAILABLE, detail="this node takes no further part")
+STOPPED: Final = SectionResult(Status.UNAVAILABLE, detail="this node takes no further part")
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,19 +149,21 @@ class Admission:
             if isinstance(request, WriteRequest) and request.is_proposed:
                 request.settle(UNSETTLED)
             else:
-                request.settle(Answer(Status.UNAVAILABLE, detail="no majority answered in time"))
+                request.settle(
+                    SectionResult(Status.UNAVAILABLE, detail="no majority answered in time")
+                )
 
-    def refusal(self, replica: Replica | None) -> Answer:
+    def refusal(self, replica: Replica | None) -> SectionResult:
         """Returns the refusal for a replica that is missing or not leading, with a leader hint."""
         if replica is None:
             return GONE
         leader = replica.leader
         if leader is not None and not self.is_silent(leader):
-            return Answer(Status.NOT_LEADER, leader=leader)
+            return SectionResult(Status.NOT_LEADER, leader=leader)
         voters = replica.voters
         reached = self._contacts.reachable(map(replica_of, voters), self._silence_ticks_max + 1)
         said = f"group {replica.group} has no leader; {reached} of {len(voters)} replicas answer"
-        return Answer(Status.UNAVAILABLE, detail=said)
+        return SectionResult(Status.UNAVAILABLE, detail=said)
 
     def silence_ticks(self, peer: ReplicaId) -> int:
         """Returns the ticks since `peer` was last heard from; 0 for this node."""
@@ -192,11 +194,11 @@ class Admission:
             lambda voter: self._contacts.may_store(replica_of(voter), within_ticks),
         )
 
-    def out_of_space(self, replica: Replica) -> Answer:
+    def out_of_space(self, replica: Replica) -> SectionResult:
         """Returns the refusal for a write that too many voters cannot store."""
         voters = replica.voters
         full = sum(not self._contacts.takes_entries(replica_of(voter)) for voter in voters)
-        return Answer(
+        return SectionResult(
             Status.OVERLOADED,
             detail=f"this partition is short of space: {full} of its {len(voters)} replicas are on"
             " disks that are full or do not answer, and without them there is no majority; make"

@@ -2,7 +2,7 @@
 
 - `Participation` tracks whether the host is running. An exception in its `with` block stops it.
 - `Scheduler` tracks which replicas have work, and schedules rounds.
-- `Outbox` batches the node's messages to its peers.
+- `PeerOutbox` batches the node's messages to its peers.
 """
 
 from __future__ import annotations
@@ -255,7 +255,7 @@ class Scheduler:
                 del self.awake[group]
 
 
-class Outbox:
+class PeerOutbox:
     """Batches a node's outgoing messages: one batch per peer and round."""
 
     def __init__(self, transport: Transport, contacts: PeerContacts, scheduler: Scheduler) -> None:
@@ -330,7 +330,7 @@ class Shared:
     replicas: dict[GroupId, Replica]
     participation: Participation
     scheduler: Scheduler
-    outbox: Outbox
+    outbox: PeerOutbox
     admission: Admission
     traces: Traces | None = None
     """None if tracing is off."""

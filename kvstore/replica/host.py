@@ -45,8 +45,8 @@ from kvstore.codec.meta import encode_meta_command
 from kvstore.replica.admission import STOPPED, Admission, AdmissionLimits
 from kvstore.replica.context import (
     HostHooks,
-    Outbox,
     Participation,
+    PeerOutbox,
     Scheduler,
     Shared,
     Stores,
@@ -109,7 +109,7 @@ class Host:
             hooks.call_soon,
             lambda: self._rounds.run(),  # noqa: PLW0108 - made below
         )
-        self._outbox = Outbox(transport, contacts, self._scheduler)
+        self._outbox = PeerOutbox(transport, contacts, self._scheduler)
         shared = Shared(
             me=me,
             config=config,

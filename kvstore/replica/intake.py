@@ -15,7 +15,7 @@ from kvstore.replica.context import Shared
 from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.reads.leadership_checks import LeadershipChecks
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import Answer, ReadRequest, Status, WriteRequest
+from kvstore.replica.requests import ReadRequest, SectionResult, Status, WriteRequest
 from kvstore.replica.reservations import Reservations
 
 
@@ -136,9 +136,9 @@ class Intake:
             return None
         if self._admission.is_greedy(replica):
             said = f"{replica.requests} requests for this partition are under way: try again"
-            request.settle(Answer(Status.OVERLOADED, detail=said))
+            request.settle(SectionResult(Status.OVERLOADED, detail=said))
             return None
         return replica
 
-    def _out_of_space(self) -> Answer:
-        return Answer(Status.OVERLOADED, detail=self._space.reason)
+    def _out_of_space(self) -> SectionResult:
+        return SectionResult(Status.OVERLOADED, detail=self._space.reason)

@@ -12,7 +12,7 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import decode_configuration
 from kvstore.cluster.raft.core import Raft
 from kvstore.cluster.raft.ready import HardState
-from kvstore.commitlog.commit_log import CommitLog, Position, Record
+from kvstore.commitlog.commit_log import CommitLog, LogPosition, LogRecord
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.replica.log.log_records import (
     Bounds,
@@ -44,7 +44,7 @@ class RecoveredLogs:
         self._hard_states: dict[GroupId, HardState] = {}
         self._member_epochs: dict[GroupId, MemberEpoch] = {}
 
-    def visit(self, record: Record, position: Position) -> None:
+    def visit(self, record: LogRecord, position: LogPosition) -> None:
         """Replays one record. Records must arrive in the order in which they were written.
 
         Raises CorruptionError if the record contradicts earlier ones, and ConfigurationError if a

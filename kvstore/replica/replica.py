@@ -11,14 +11,14 @@ from kvstore.cluster.raft.core import Raft
 from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.raft.ready import ReadState, Ready, Role
 from kvstore.replica.log.log_store import LogStore
-from kvstore.replica.requests import Answer, LevelRead, ReadRequest, Status, WriteRequest
+from kvstore.replica.requests import LevelRead, ReadRequest, SectionResult, Status, WriteRequest
 from kvstore.storage.state.partition_state import PartitionState
 
-UNSETTLED = Answer(
+UNSETTLED = SectionResult(
     Status.UNKNOWN, detail="leadership changed while the write was under way: it may be applied"
 )
 
-GONE = Answer(Status.NOT_LEADER, detail="this node has no replica of the partition")
+GONE = SectionResult(Status.NOT_LEADER, detail="this node has no replica of the partition")
 
 
 class Replica:
@@ -139,9 +139,9 @@ class Replica:
         try:
             self.core.read_index(context, now_us)
         except NotLeader:
-            self._refuse(reads, Answer(Status.NOT_LEADER, leader=self.leader))
+            self._refuse(reads, SectionResult(Status.NOT_LEADER, leader=self.leader))
         except ProposalRefused as refusal:
-            self._refuse(reads, Answer(Status.OVERLOADED, detail=str(refusal)))
+            self._refuse(reads, SectionResult(Status.OVERLOADED, detail=str(refusal)))
         else:
             self._asked_reads[context] = reads
             self._asked_count += len(reads)
@@ -166,16 +166,16 @@ class Replica:
         lost, self._was_leader_in = self._was_leader_in is not None, leads_in
         if not lost:
             return []
-        self.refuse_waiting(Answer(Status.NOT_LEADER, leader=self.leader))
+        self.refuse_waiting(SectionResult(Status.NOT_LEADER, leader=self.leader))
         return [request for _term, request in self._proposed.values()]
 
-    def refuse_writes(self, answer: Answer) -> None:
+    def refuse_writes(self, answer: SectionResult) -> None:
         """Refuses the writes that were not proposed."""
         writes = list(self.waiting_writes)
         self.waiting_writes.clear()
         self._refuse(writes, answer)
 
-    def refuse_waiting(self, answer: Answer) -> None:
+    def refuse_waiting(self, answer: SectionResult) -> None:
         """Refuses waiting writes, and reads that are not confirmed."""
         self.refuse_writes(answer)
         reads = self.waiting_reads
@@ -193,7 +193,7 @@ class Replica:
         self.refuse_waiting(GONE)
         for _index, reads in self.confirmed_reads:
             self._refuse(reads, GONE)
-        gone = Answer(Status.UNAVAILABLE, detail=GONE.detail)
+        gone = SectionResult(Status.UNAVAILABLE, detail=GONE.detail)
         self._refuse([request for _tick, request in self.level_reads], gone)
         self._refuse([request for _term, request in self._proposed.values()], UNSETTLED)
         self.confirmed_reads.clear()
@@ -208,10 +208,10 @@ class Replica:
         term, request = proposed
         if term == entry.term:
             revision = 0 if self.state is None else self.state.revision
-            request.settle(Answer(Status.OK, result, "", None, entry.index, term, revision))
+            request.settle(SectionResult(Status.OK, result, "", None, entry.index, term, revision))
         else:
             # Another leader's entry committed at this index, so ours never will.
-            request.settle(Answer(Status.NOT_LEADER, leader=self.leader))
+            request.settle(SectionResult(Status.NOT_LEADER, leader=self.leader))
 
     def on_state_replaced(self, index: Index) -> None:
         """Reloads the state after a snapshot at `index`. Writes that it covers end UNKNOWN."""
@@ -260,6 +260,6 @@ class Replica:
             confirmed.insert(place, (state.index, requests))
 
     @staticmethod
-    def _refuse(requests: Sequence[WriteRequest | ReadRequest], answer: Answer) -> None:
+    def _refuse(requests: Sequence[WriteRequest | ReadRequest], answer: SectionResult) -> None:
         for request in requests:
             request.settle(answer)

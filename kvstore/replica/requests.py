@@ -37,7 +37,7 @@ class Status(IntEnum):
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
-class Answer:
+class SectionResult:
     """The response to a request."""
 
     status: Status
@@ -74,7 +74,7 @@ class Answer:
 class Reply(Protocol):
     """Collects the responses to the requests of one batch."""
 
-    def settle(self, slot: int, answer: Answer) -> None:
+    def settle(self, slot: int, answer: SectionResult) -> None:
         """Receives the response to the request in `slot`. Called once per slot."""
 
 
@@ -97,7 +97,7 @@ class Request:
         """Whether the request was answered or abandoned."""
         return self._reply is None
 
-    def settle(self, answer: Answer) -> None:
+    def settle(self, answer: SectionResult) -> None:
         """Responds with `answer`, unless the request is already settled."""
         reply, self._reply = self._reply, None
         self._release()

@@ -38,7 +38,7 @@ from kvstore.replica.snapshot.installer import SnapshotInstaller
 from kvstore.replica.snapshot.receiver import SnapshotReceiver
 from kvstore.replica.snapshot.sender import SnapshotSender
 from kvstore.replica.turn_budget import TurnBudget
-from kvstore.replica.watch.feeds import Feeds
+from kvstore.replica.watch.feeds import PartitionFeeds
 from kvstore.replica.watch.history import Histories, HistoryLimits
 from kvstore.system.histogram import Histogram
 
@@ -88,7 +88,7 @@ class Rounds:
         )
         self.follower_reads: Final = FollowerReads(shared, random, read, self.applies.catch_up)
         self.histories: Final = Histories(shared, self.expirer, history)
-        self.feeds: Final = Feeds(shared, call_soon, self.applies.catch_up, self.histories)
+        self.feeds: Final = PartitionFeeds(shared, call_soon, self.applies.catch_up, self.histories)
         self._watched = self.feeds.parked
         self.scrubber: Final = Scrubber(shared, scrub)
         self.sender: Final = SnapshotSender(shared, random)

@@ -17,7 +17,7 @@ from kvstore.cluster.raft.messages import Entry
 from kvstore.codec.host_messages import TracedEntry
 from kvstore.replica.log.log_pipeline import Pending
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import Answer, Request, Status, WriteRequest
+from kvstore.replica.requests import Request, SectionResult, Status, WriteRequest
 from kvstore.storage.apply.applier import RoundWork
 
 OPEN_MAX: Final = 1024
@@ -118,7 +118,7 @@ class Traces:
             self._waiting.append(traced)
         return traced
 
-    def end(self, traced: Traced, answer: Answer | None) -> None:
+    def end(self, traced: Traced, answer: SectionResult | None) -> None:
         """Ends the spans of a request. `answer` is None if the caller has gone."""
         now_s = self._monotonic_s()
         self._open -= 1

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final, TypeVar
 
 from kvstore.errors import InvalidArgument
-from kvstore.security.spans import Spans
+from kvstore.security.spans import KeyRangeSet
 
 USERS_MAX: Final = 1000
 ROLES_MAX: Final = 1000
@@ -99,8 +99,8 @@ class User:
 class Rights:
     """The combined permissions of all roles of a user."""
 
-    reads: Spans
-    writes: Spans
+    reads: KeyRangeSet
+    writes: KeyRangeSet
     is_admin: bool = False
     may_end: bool = False
     """Whether the caller may resolve transactions that others have abandoned."""
@@ -111,8 +111,8 @@ class Rights:
         return self.reads.are_all and self.writes.are_all
 
 
-NO_RIGHTS: Final = Rights(Spans(()), Spans(()))
-NODE_RIGHTS: Final = Rights(Spans(()), Spans(()), may_end=True)
+NO_RIGHTS: Final = Rights(KeyRangeSet(()), KeyRangeSet(()))
+NODE_RIGHTS: Final = Rights(KeyRangeSet(()), KeyRangeSet(()), may_end=True)
 """A node's certificate gives no access to keys."""
 
 
@@ -166,8 +166,8 @@ class Access:
                 return NO_RIGHTS
             roles = [self.roles[name] for name in self.users[user].roles if name in self.roles]
             known = self._rights[user] = Rights(
-                Spans(prefix for role in roles for prefix in role.read),
-                Spans(prefix for role in roles for prefix in role.write),
+                KeyRangeSet(prefix for role in roles for prefix in role.read),
+                KeyRangeSet(prefix for role in roles for prefix in role.write),
                 any(role.is_admin for role in roles),
             )
         return known

@@ -13,7 +13,7 @@ _LEAST_KEY: Final = b"\0"
 progress."""
 
 
-class Spans:
+class KeyRangeSet:
     """The keys that have one of the given prefixes. The empty prefix covers all keys.
 
     They are stored as sorted ranges that neither touch nor overlap, so one binary search checks a

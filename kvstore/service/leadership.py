@@ -12,7 +12,7 @@ from collections.abc import Callable
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.scan import Scan
 from kvstore.errors import ResourceExhausted, Unavailable
-from kvstore.replica.requests import Answer, ReadRequest, Status
+from kvstore.replica.requests import ReadRequest, SectionResult, Status
 from kvstore.service.node_view import NodeView
 
 
@@ -23,7 +23,7 @@ class _Confirmation:
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._action = action
 
-    def settle(self, slot: int, answer: Answer) -> None:
+    def settle(self, slot: int, answer: SectionResult) -> None:
         """Implements `Reply.settle`: runs the action if the read succeeded, and completes
         `done`."""
         if self.done.done():
@@ -60,7 +60,7 @@ async def confirm_leadership(
         request.abandon()
 
 
-def _refusal(answer: Answer) -> str:
+def _refusal(answer: SectionResult) -> str:
     if answer.status is Status.NOT_LEADER:
         return "this node does not lead the group"
     return answer.detail or answer.status.name

@@ -23,7 +23,7 @@ from kvstore.codec.byteslist import ABSENT, length_at, string_at
 from kvstore.codec.command import BODY_AT
 from kvstore.codec.results import REVISIONS_AT
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.replica.requests import Answer, Status
+from kvstore.replica.requests import SectionResult, Status
 from kvstore.service.hot_keys import HotKeys, places_of
 from kvstore.system.histogram import Histogram
 
@@ -127,7 +127,7 @@ class Load:
     def note(
         self,
         request: pb.BatchRequest,
-        answers: Sequence[Answer | None],
+        answers: Sequence[SectionResult | None],
         began_s: float,
         now_s: float,
     ) -> None:

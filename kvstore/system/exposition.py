@@ -16,7 +16,7 @@ Labels = tuple[str, ...]
 
 
 @unique
-class Kind(StrEnum):
+class MetricKind(StrEnum):
     """The type of a Prometheus metric."""
 
     COUNTER = "counter"
@@ -29,7 +29,7 @@ class Kind(StrEnum):
 
 def lines_of(
     name: str,
-    kind: Kind,
+    kind: MetricKind,
     about: str,
     label_names: tuple[str, ...],
     figures: Mapping[Labels, Figure],

@@ -10,9 +10,9 @@ from kvstore.codec.change import (
     INTEGER_MAX,
     INTEGER_MIN,
     Action,
-    Change,
     ChangeAnswer,
     ChangeStatus,
+    Mutation,
     append_of,
     decode_change,
     encode_answer,
@@ -138,7 +138,7 @@ class FakeState:
 
     # --- changes
 
-    def _change(self, key: bytes, change: Change) -> tuple[int, ChangeAnswer]:
+    def _change(self, key: bytes, change: Mutation) -> tuple[int, ChangeAnswer]:
         old = self._record(key)
         refusal = self._refusal(old, change)
         if refusal is not None:
@@ -164,7 +164,7 @@ class FakeState:
         answer = ChangeAnswer(ChangeStatus.DONE, number, previous)
         return self._store(key, value, expiry_ms), answer
 
-    def _refusal(self, old: Record | None, change: Change) -> ChangeAnswer | None:
+    def _refusal(self, old: Record | None, change: Mutation) -> ChangeAnswer | None:
         """Why `change` is not done."""
         if change.fence is not None and change.fence.token < self.fences.get(change.fence.lock, 0):
             return ChangeAnswer(ChangeStatus.FENCED, self.fences[change.fence.lock])
@@ -190,7 +190,7 @@ class FakeState:
                 return ChangeAnswer(ChangeStatus.TOO_LARGE, size)
         return None
 
-    def _sum(self, old: Record | None, change: Change) -> tuple[bytes, int]:
+    def _sum(self, old: Record | None, change: Mutation) -> tuple[bytes, int]:
         if change.action is Action.INCREMENT:
             by, initial = increment_of(change.operand)
             number = (initial if old is None else int(old.value)) + by
@@ -237,7 +237,7 @@ class FakeState:
         }[comparison.relation]
 
 
-def _cannot_add(old: Record | None, change: Change) -> ChangeAnswer | None:
+def _cannot_add(old: Record | None, change: Mutation) -> ChangeAnswer | None:
     by, initial = increment_of(change.operand)
     there = initial
     if old is not None:

@@ -8,7 +8,7 @@ from kvstore.client import AsyncClient
 from kvstore.client.admin.node_metrics import NodeMetrics, figures_in
 from kvstore.client.metrics import ClientMetrics
 from kvstore.cluster.ids import NodeId
-from kvstore.system.exposition import Kind, lines_of
+from kvstore.system.exposition import MetricKind, lines_of
 from kvstore.system.histogram import Histogram
 from tests.client.fake_cluster import FakeCluster
 
@@ -40,7 +40,7 @@ def test_figures_are_read_as_they_were_written() -> None:
     quick.observe(0.001, 7)
     lines = lines_of(
         "f_seconds",
-        Kind.HISTOGRAM,
+        MetricKind.HISTOGRAM,
         "Help.",
         ("kind", "who"),
         {("a", 'x"\\\n'): slow, ("b", ""): quick},

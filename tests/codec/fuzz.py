@@ -20,7 +20,7 @@ from kvstore.cluster.ids import PartitionId
 from kvstore.codec import change, events, history, results, scan, steps, tokens, transaction
 from kvstore.codec.backup import encode_rows
 from kvstore.codec.byteslist import CodecError, checksum, encode_optional_list
-from kvstore.codec.change import Action, Change, ChangeStatus
+from kvstore.codec.change import Action, ChangeStatus, Mutation
 from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.limits import Limits
 from kvstore.codec.read_level import encode_level_read
@@ -40,10 +40,10 @@ RECORD = encode_record(b"value", 1, 2, 3, 4)
 CHANGES = [
     change.encode_change(each)
     for each in (
-        Change(Action.PUT, b"v", if_revision=1, ttl_ms=5, fence=change.Fence(b"lock", 7)),
-        Change(Action.INCREMENT, change.increment_operand(1, -1)),
-        Change(Action.APPEND, change.append_operand(9, b"more")),
-        Change(Action.DELETE, if_value=b"old", returns_previous=True),
+        Mutation(Action.PUT, b"v", if_revision=1, ttl_ms=5, fence=change.Fence(b"lock", 7)),
+        Mutation(Action.INCREMENT, change.increment_operand(1, -1)),
+        Mutation(Action.APPEND, change.append_operand(9, b"more")),
+        Mutation(Action.DELETE, if_value=b"old", returns_previous=True),
     )
 ]
 TRANSACTION = Transaction(

@@ -14,10 +14,10 @@ from kvstore.codec.change import (
     INTEGER_MIN,
     TTL_MS_MAX,
     Action,
-    Change,
     ChangeAnswer,
     ChangeStatus,
     Fence,
+    Mutation,
     append_of,
     append_operand,
     decode_answer,
@@ -43,16 +43,16 @@ increments = st.builds(increment_operand, i64s, i64s)
 appends = st.builds(append_operand, st.integers(0, 2**32 - 1), byte_strings)
 
 
-def changes_of(actions: st.SearchStrategy[Action]) -> st.SearchStrategy[Change]:
+def changes_of(actions: st.SearchStrategy[Action]) -> st.SearchStrategy[Mutation]:
     @st.composite
-    def some(draw: st.DrawFn) -> Change:
+    def some(draw: st.DrawFn) -> Mutation:
         action = draw(actions)
         operand = {
             Action.PUT: byte_strings,
             Action.INCREMENT: increments,
             Action.APPEND: appends,
         }.get(action, st.just(b""))
-        return Change(
+        return Mutation(
             action,
             draw(operand),
             draw(st.booleans()),
@@ -72,21 +72,23 @@ answers = st.builds(
     ChangeAnswer, st.sampled_from(ChangeStatus), i64s, st.none() | st.binary(max_size=40)
 )
 
-EVERYTHING = Change(Action.PUT, b"new", True, 7, b"old", 1500, True, Fence(b"lk", 9))
+EVERYTHING = Mutation(Action.PUT, b"new", True, 7, b"old", 1500, True, Fence(b"lk", 9))
 GOLDEN = {
-    "01 00 6e6577": Change(Action.PUT, b"new"),
-    "02 00": Change(Action.DELETE),
-    "02 02 0700000000000000": Change(Action.DELETE, if_revision=7),
-    "03 00 ffffffffffffffff 0a00000000000000": Change(Action.INCREMENT, increment_operand(-1, 10)),
-    "04 00 00001000 6d6f7265": Change(Action.APPEND, append_operand(1 << 20, b"more")),
-    "05 08 e803000000000000": Change(Action.TOUCH, ttl_ms=1000),
+    "01 00 6e6577": Mutation(Action.PUT, b"new"),
+    "02 00": Mutation(Action.DELETE),
+    "02 02 0700000000000000": Mutation(Action.DELETE, if_revision=7),
+    "03 00 ffffffffffffffff 0a00000000000000": Mutation(
+        Action.INCREMENT, increment_operand(-1, 10)
+    ),
+    "04 00 00001000 6d6f7265": Mutation(Action.APPEND, append_operand(1 << 20, b"more")),
+    "05 08 e803000000000000": Mutation(Action.TOUCH, ttl_ms=1000),
     "01 3f 0700000000000000 03000000 6f6c64 dc05000000000000 0200 6c6b 0900000000000000"
     "6e6577": EVERYTHING,
 }
 
 
 @pytest.mark.parametrize(("golden", "change"), GOLDEN.items())
-def test_the_bytes_of_a_change_are_as_documented(golden: str, change: Change) -> None:
+def test_the_bytes_of_a_change_are_as_documented(golden: str, change: Mutation) -> None:
     assert encode_change(change) == bytes.fromhex(golden)
     assert decode_change(bytes.fromhex(golden)) == change
 
@@ -114,7 +116,7 @@ def test_the_numbers_of_actions_and_statuses_are_forever() -> None:
 
 
 @given(changes)
-def test_a_change_comes_back(change: Change) -> None:
+def test_a_change_comes_back(change: Mutation) -> None:
     data = encode_change(change)
     assert decode_change(data) == change
     assert needs_clock(data) is (change.ttl_ms is not None)
@@ -137,14 +139,14 @@ def test_an_answer_comes_back(answer: ChangeAnswer) -> None:
 
 @given(of_fixed_length)
 def test_every_truncation_and_any_more_byte_of_what_has_a_length_is_refused(
-    change: Change,
+    change: Mutation,
 ) -> None:
     assert_every_truncation_is_refused(decode_change, encode_change(change))
     assert_more_bytes_are_refused(decode_change, encode_change(change))
 
 
 @given(changes)
-def test_only_the_bytes_that_are_put_or_appended_may_be_cut(change: Change) -> None:
+def test_only_the_bytes_that_are_put_or_appended_may_be_cut(change: Mutation) -> None:
     data = encode_change(change)
     head = len(data) - len(change.operand)
     if change.action is Action.APPEND:
@@ -207,7 +209,7 @@ def test_an_answer_that_makes_no_sense_is_refused(data: str) -> None:
 
 
 def test_the_longest_ttl_is_taken_and_one_more_is_not() -> None:
-    longest = Change(Action.TOUCH, ttl_ms=TTL_MS_MAX)
+    longest = Mutation(Action.TOUCH, ttl_ms=TTL_MS_MAX)
     assert decode_change(encode_change(longest)) == longest
     with pytest.raises(CodecError, match=f"the limit is {TTL_MS_MAX}"):
         decode_change(encode_change(replace(longest, ttl_ms=TTL_MS_MAX + 1)))

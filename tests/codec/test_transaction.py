@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.change import Action, Change, encode_change
+from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind
 from kvstore.codec.results import encode_results
 from kvstore.codec.transaction import (
@@ -76,7 +76,7 @@ TRANSACTION = Transaction(
         Comparison(b"a", Subject.MOD_REVISION, Relation.LESS, number_operand(9)),
     ],
     Operations(bytes((PUT, GET)), [b"a", b"b"], [b"y", b""]),
-    Operations(bytes((CHANGE,)), [b"c"], [encode_change(Change(Action.TOUCH, ttl_ms=1000))]),
+    Operations(bytes((CHANGE,)), [b"c"], [encode_change(Mutation(Action.TOUCH, ttl_ms=1000))]),
 )
 GOLDEN = bytes.fromhex(
     "01 0200"  # format, two comparisons
@@ -145,7 +145,7 @@ def test_it_names_all_its_keys(transaction: Transaction) -> None:
 def test_it_is_timed_when_a_change_of_either_branch_begins_a_ttl(
     ttl_ms: int | None, taken: bool
 ) -> None:
-    change = encode_change(Change(Action.TOUCH, ttl_ms=ttl_ms))
+    change = encode_change(Mutation(Action.TOUCH, ttl_ms=ttl_ms))
     # A put of the same bytes begins none.
     some = Operations(bytes((PUT, CHANGE)), [b"k", b"k"], [b"\5\x08", change])
     branches = (some, NOTHING) if taken else (NOTHING, some)

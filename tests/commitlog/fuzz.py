@@ -21,8 +21,8 @@ from kvstore.commitlog.log_format import (
     FRAME_HEADER_BYTES,
     MAGIC,
     SEGMENT_HEADER_BYTES,
-    Position,
-    Record,
+    LogPosition,
+    LogRecord,
     SegmentHeader,
     crc32c,
     decode_payload,
@@ -70,7 +70,7 @@ class BytesFile:
         pass
 
 
-Written = dict[tuple[int, int], Record]
+Written = dict[tuple[int, int], LogRecord]
 """The records of a log by offset and length."""
 
 
@@ -101,7 +101,7 @@ class Fuzzer:
             self.outcomes[type(problem).__name__] += 1
             return
         file = BytesFile(data)
-        found: list[tuple[Record, Position]] = []
+        found: list[tuple[LogRecord, LogPosition]] = []
         reader = SegmentReader(file, header)
         walk = reader.walk(lambda record, position: found.append((record, position)), None)
         tail = reader.tail(walk)
@@ -128,7 +128,7 @@ class Fuzzer:
         offset = SEGMENT_HEADER_BYTES
         for batch in range(random.randint(0, 8)):
             records = [
-                Record(random.randrange(9), random.randrange(4), random.randbytes(length))
+                LogRecord(random.randrange(9), random.randrange(4), random.randbytes(length))
                 for length in (random.randrange(60) for _ in range(random.randint(1, 3)))
             ]
             frames, positions, offset = encode_batch(
@@ -139,7 +139,7 @@ class Fuzzer:
                 written[position.offset, position.length] = record
         if header.is_recycled:
             old = SegmentHeader(1, 1, 1, number, PAYLOAD_BYTES_MAX)
-            parts += encode_batch(old, offset, 1, [Record(1, 1, bytes(40))] * 3)[0]
+            parts += encode_batch(old, offset, 1, [LogRecord(1, 1, bytes(40))] * 3)[0]
         return b"".join(parts) + bytes(random.choice((0, 8, 100))), written
 
     def _noise(self) -> bytes:

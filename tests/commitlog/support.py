@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, Position, Record
+from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, LogPosition, LogRecord
 from kvstore.commitlog.file_names import segment_name
 from kvstore.commitlog.log_format import FRAME_HEADER_BYTES, SEGMENT_HEADER_BYTES, frame_bytes
 from kvstore.commitlog.sync_mark import MARK_NAME
@@ -32,37 +32,37 @@ STICKY_OPTIONS = CommitLogOptions(
 class Visited:
     """Collects what a log hands over when it is opened."""
 
-    records: list[Record] = field(default_factory=list)
-    positions: list[Position] = field(default_factory=list)
+    records: list[LogRecord] = field(default_factory=list)
+    positions: list[LogPosition] = field(default_factory=list)
 
-    def __call__(self, record: Record, position: Position) -> None:
+    def __call__(self, record: LogRecord, position: LogPosition) -> None:
         self.records.append(record)
         self.positions.append(position)
 
 
 def open_log(
     files: MemoryFileSystem, options: CommitLogOptions = OPTIONS
-) -> tuple[CommitLog, list[Record]]:
+) -> tuple[CommitLog, list[LogRecord]]:
     """The log, and the records it found."""
     visited = Visited()
     log = CommitLog.open(files, FOLDER, options, visited)
     return log, visited.records
 
 
-def found(files: MemoryFileSystem, options: CommitLogOptions = OPTIONS) -> list[Record]:
+def found(files: MemoryFileSystem, options: CommitLogOptions = OPTIONS) -> list[LogRecord]:
     """The records that a log opened now would find; the files stay as they are."""
     log, records = open_log(files.copy(), options)
     log.close()
     return records
 
 
-def write_without_sync(log: CommitLog, records: Sequence[Record]) -> None:
+def write_without_sync(log: CommitLog, records: Sequence[LogRecord]) -> None:
     """What an append has done when the power goes right before its sync."""
     log._active().append(records, log._next_batch)
 
 
-def record(text: str, group: int = 1, kind: int = 1) -> Record:
-    return Record(group, kind, text.encode())
+def record(text: str, group: int = 1, kind: int = 1) -> LogRecord:
+    return LogRecord(group, kind, text.encode())
 
 
 def path_of(segment: int) -> str:
@@ -85,13 +85,13 @@ def bytes_of(files: MemoryFileSystem) -> int:
     return sum(len(files.contents(f"{FOLDER}/{name}")) for name in log_files(files))
 
 
-def frame_end(position: Position) -> int:
+def frame_end(position: LogPosition) -> int:
     return position.offset + frame_bytes(position.length)
 
 
 def written(
-    *batches: list[Record], options: CommitLogOptions = OPTIONS
-) -> tuple[MemoryFileSystem, list[list[Position]]]:
+    *batches: list[LogRecord], options: CommitLogOptions = OPTIONS
+) -> tuple[MemoryFileSystem, list[list[LogPosition]]]:
     """A closed log with `batches` in it, and where their records stand; without the mark of what
     was synced, as a power loss may leave it."""
     files = MemoryFileSystem()

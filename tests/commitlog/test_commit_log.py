@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, Position, Record
+from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, LogPosition, LogRecord
 from kvstore.commitlog.log_format import FRAME_HEADER_BYTES, frame_bytes
 from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
@@ -46,7 +46,7 @@ def test_what_was_appended_is_found_in_order() -> None:
 
 
 def test_groups_and_kinds_keep_their_whole_range() -> None:
-    records = [Record(0, 0, b"x"), Record((1 << 32) - 1, 255, b"y")]
+    records = [LogRecord(0, 0, b"x"), LogRecord((1 << 32) - 1, 255, b"y")]
     files, _ = written(records)
     assert found(files) == records
 
@@ -122,15 +122,17 @@ def test_only_so_many_segments_are_open_for_reading(monkeypatch: pytest.MonkeyPa
 @pytest.mark.parametrize(
     ("change", "error"),
     [
-        (Position(9, HEADER_END, 5), "no such segment"),
-        (Position(1, HEADER_END, 4), "damage at byte 56"),
-        (Position(1, HEADER_END + 8, 5), "damage at byte 64"),
-        (Position(1, 1 << 20, 5), "damage at byte 1048576"),
+        (LogPosition(9, HEADER_END, 5), "no such segment"),
+        (LogPosition(1, HEADER_END, 4), "damage at byte 56"),
+        (LogPosition(1, HEADER_END + 8, 5), "damage at byte 64"),
+        (LogPosition(1, 1 << 20, 5), "damage at byte 1048576"),
     ],
 )
-def test_a_position_that_holds_no_such_record_is_corruption(change: Position, error: str) -> None:
+def test_a_position_that_holds_no_such_record_is_corruption(
+    change: LogPosition, error: str
+) -> None:
     files, positions = written([record("hello")])
-    assert positions == [[Position(1, HEADER_END, 5)]]
+    assert positions == [[LogPosition(1, HEADER_END, 5)]]
     log, _ = open_log(files)
     with pytest.raises(CorruptionError, match=error):
         log.read(change)
@@ -141,7 +143,7 @@ def test_a_position_beyond_the_limit_is_refused_before_anything_is_read(length: 
     files, _ = written([record("hello")])
     log, _ = open_log(files)
     with pytest.raises(InvalidArgument, match=f"{length} bytes"):
-        log.read(Position(1, HEADER_END, length))
+        log.read(LogPosition(1, HEADER_END, length))
 
 
 def test_every_flipped_bit_of_a_record_is_noticed_by_read() -> None:
@@ -161,12 +163,12 @@ def test_reading_goes_on_while_another_thread_appends(tmp_path: Path) -> None:
         segment_bytes=1024, payload_bytes_max=4096, batch_bytes_max=16384, open_files_max=2
     )
     log = CommitLog.open(SystemFileSystem(), str(tmp_path / "log"), options, Visited())
-    positions: list[tuple[Position, bytes]] = []
+    positions: list[tuple[LogPosition, bytes]] = []
 
     def write() -> None:
         for number in range(300):
             payload = b"%d" % number * 20
-            positions.append((log.append([Record(1, 1, payload)])[0], payload))
+            positions.append((log.append([LogRecord(1, 1, payload)])[0], payload))
 
     writer = threading.Thread(target=write)
     writer.start()
@@ -265,7 +267,7 @@ def test_a_batch_that_does_not_fit_begins_a_new_segment() -> None:
     log, _ = open_log(files)
     room = OPTIONS.segment_bytes - HEADER_END - SEAL_BYTES
     assert log.append([record("x" * (room - FRAME_HEADER_BYTES))])[0].segment == 1
-    assert log.append([record("a")])[0] == Position(2, HEADER_END, 1)
+    assert log.append([record("a")])[0] == LogPosition(2, HEADER_END, 1)
     assert log.segments == 2
     assert log.bytes_on_disk == 2 * OPTIONS.segment_bytes
 
@@ -305,7 +307,7 @@ def test_other_files_in_the_folder_are_left_alone() -> None:
 # Checkpoints
 
 
-def sticky(text: str, group: int = 1) -> Record:
+def sticky(text: str, group: int = 1) -> LogRecord:
     return record(text, group, STICKY)
 
 

@@ -20,8 +20,8 @@ from kvstore.commitlog.commit_log import (
     CommitLog,
     CommitLogFailed,
     CommitLogOptions,
-    Position,
-    Record,
+    LogPosition,
+    LogRecord,
 )
 from kvstore.commitlog.log_format import decode_segment_header
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
@@ -42,7 +42,7 @@ Sticky = dict[tuple[int, int], bytes]
 
 @dataclass
 class Batch:
-    records: list[Record]
+    records: list[LogRecord]
     segment: int | None = None
     """Where it stands; None until that is known."""
 
@@ -57,7 +57,7 @@ class Model:
     serial: int = 0
     released: int = 0
     """Segments below it may be gone."""
-    gone: list[Record] = field(default_factory=list)
+    gone: list[LogRecord] = field(default_factory=list)
     """What stood in segments that are gone."""
 
     def batch(self, sizes: Sequence[int]) -> Batch:
@@ -69,7 +69,7 @@ class Model:
             # Small ones, as a rule: each segment repeats them.
             length = size % 70 if kind == STICKY else size
             payload = b"%08d" % self.serial + b"p" * length
-            records.append(Record(self.serial % 4, kind, payload))
+            records.append(LogRecord(self.serial % 4, kind, payload))
         return Batch(records)
 
     def settle(self, visited: Visited, oldest: int) -> None:
@@ -97,11 +97,11 @@ class Model:
             self.gone += self.batches.pop(0).records
             self.synced = max(self.synced - 1, 0)
 
-    def _without_checkpoints(self, visited: Visited) -> list[tuple[Record, Position]]:
+    def _without_checkpoints(self, visited: Visited) -> list[tuple[LogRecord, LogPosition]]:
         """A checkpoint repeats a sticky record that was there before, the latest of its kind."""
         seen = {record.payload for record in self.gone}
         state = sticky_of(self.gone)
-        found: list[tuple[Record, Position]] = []
+        found: list[tuple[LogRecord, LogPosition]] = []
         for record, position in zip(visited.records, visited.positions, strict=True):
             if record.payload in seen:
                 assert state.get((record.group, record.kind)) == record.payload
@@ -112,7 +112,7 @@ class Model:
         return found
 
 
-def sticky_of(records: Sequence[Record]) -> Sticky:
+def sticky_of(records: Sequence[LogRecord]) -> Sticky:
     return {(each.group, each.kind): each.payload for each in records if each.kind == STICKY}
 
 
@@ -126,7 +126,7 @@ def start(files: MemoryFileSystem, model: Model) -> CommitLog:
     return log
 
 
-def check_reads(log: CommitLog, positions: list[Position], records: list[Record]) -> None:
+def check_reads(log: CommitLog, positions: list[LogPosition], records: list[LogRecord]) -> None:
     for position, record in zip(positions, records, strict=True):
         assert log.read(position) == record.payload
 

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from kvstore.commitlog.commit_log import CommitLog, CommitLogFailed, CommitLogOptions
-from kvstore.commitlog.log_format import Record
+from kvstore.commitlog.log_format import LogRecord
 from kvstore.errors import Outcome, ResourceExhausted
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.system.real import SystemFileSystem
@@ -180,7 +180,7 @@ def test_a_process_without_descriptors_begins_no_segment_and_loses_nothing(tmp_p
     with descriptors_left(1):
         log.append(LARGE)  # its folder is open already
     log.close()
-    records: list[Record] = []
+    records: list[LogRecord] = []
     CommitLog.open(files, folder, OPTIONS, lambda each, _position: records.append(each)).close()
     assert records == [*LARGE, *LARGE, *LARGE]
 

@@ -15,7 +15,7 @@ from kvstore.commitlog.log_format import (
     MAGIC,
     SEGMENT_HEADER_BYTES,
     FrameHeader,
-    Record,
+    LogRecord,
     SegmentHeader,
     crc32c,
     decode_frame_header,
@@ -31,7 +31,7 @@ from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 HEADER = SegmentHeader(
     segment=3, oldest_segment=1, first_batch=10, salt=77, payload_bytes_max=1 << 20
 )
-RECORDS = [Record(7, 2, b"hello"), Record(8, 255, b"")]
+RECORDS = [LogRecord(7, 2, b"hello"), LogRecord(8, 255, b"")]
 
 
 def test_the_documented_segment_header_is_what_is_written() -> None:
@@ -136,11 +136,11 @@ def test_a_segment_of_random_bytes_holds_no_record(data: bytes) -> None:
 
 @given(st.lists(st.tuples(st.integers(0, 99), st.integers(0, 255), st.binary(max_size=50))))
 def test_any_batch_comes_back(fields: list[tuple[int, int, bytes]]) -> None:
-    records = [Record(*each) for each in fields]
+    records = [LogRecord(*each) for each in fields]
     parts, positions, end = encode_batch(HEADER, 56, 10, records)
     files = MemoryFileSystem()
     files.put("/segment", encode_segment_header(HEADER) + b"".join(parts))
-    found: list[Record] = []
+    found: list[LogRecord] = []
     walk = SegmentReader(files.open("/segment"), HEADER).walk(
         lambda record, position: found.append(record), None
     )
@@ -152,7 +152,7 @@ def test_any_batch_comes_back(fields: list[tuple[int, int, bytes]]) -> None:
 def test_a_length_beyond_the_limit_is_not_read() -> None:
     """The header of such a frame is right only if another limit held when it was written."""
     small = SegmentHeader(3, 1, 10, 77, payload_bytes_max=100)
-    parts, _, _ = encode_batch(small, 56, 10, [Record(1, 1, b"x" * 101)])
+    parts, _, _ = encode_batch(small, 56, 10, [LogRecord(1, 1, b"x" * 101)])
     files = MemoryFileSystem()
     files.put("/segment", encode_segment_header(small) + b"".join(parts))
     walk = SegmentReader(files.open("/segment"), small).walk(
@@ -162,7 +162,7 @@ def test_a_length_beyond_the_limit_is_not_read() -> None:
 
 
 def test_fields_are_little_endian() -> None:
-    data = b"".join(encode_batch(HEADER, 56, 0x0102, [Record(1, 1, b"")])[0])
+    data = b"".join(encode_batch(HEADER, 56, 0x0102, [LogRecord(1, 1, b"")])[0])
     assert unpack_from("<Q", data, 16) == (0x0102,)
     assert data[16:18] == b"\x02\x01"
 
@@ -181,7 +181,7 @@ def test_a_batch_out_of_turn_is_not_handed_over(batch: int) -> None:
     """Batch 10 is due; whole frames of another one do not stand in for it."""
     parts, _, _ = encode_batch(HEADER, 56, batch, RECORDS)
     reader = segment_of(parts)
-    found: list[Record] = []
+    found: list[LogRecord] = []
     walk = reader.walk(lambda record, position: found.append(record), None)
     assert (found, walk.next_batch) == ([], 10)
     assert (reader.tail(walk).proof is not None) == (batch > 10)
@@ -189,10 +189,10 @@ def test_a_batch_out_of_turn_is_not_handed_over(batch: int) -> None:
 
 def test_a_batch_whose_frames_do_not_follow_each_other_is_not_handed_over() -> None:
     """Two beginnings of one batch: its first frame says two follow, and so does its second."""
-    three = [Record(1, 1, b"a"), Record(1, 1, b"b"), Record(1, 1, b"c")]
+    three = [LogRecord(1, 1, b"a"), LogRecord(1, 1, b"b"), LogRecord(1, 1, b"c")]
     first, _, _ = encode_batch(HEADER, 56, 10, three)
     rest, _, _ = encode_batch(HEADER, 56 + frame_bytes(1), 10, three)
-    found: list[Record] = []
+    found: list[LogRecord] = []
     walk = segment_of(first[:3], rest).walk(lambda record, position: found.append(record), None)
     assert (found, walk.next_batch, walk.stopped) == ([], 10, 56 + frame_bytes(1))
 

@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, Position, Record
+from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, LogPosition, LogRecord
 from kvstore.commitlog.file_names import spare_name
 from kvstore.commitlog.log_format import (
     FRAME_HEADER_BYTES,
@@ -45,7 +45,7 @@ BATCHES = [
 ]
 
 
-def records_of(batches: list[list[Record]]) -> list[Record]:
+def records_of(batches: list[list[LogRecord]]) -> list[LogRecord]:
     return [each for batch in batches for each in batch]
 
 
@@ -54,7 +54,7 @@ def header_of(files: MemoryFileSystem, segment: int) -> SegmentHeader:
     return decode_segment_header(files.contents(path), path, segment)
 
 
-def goes_on_after(files: MemoryFileSystem, before: list[Record]) -> None:
+def goes_on_after(files: MemoryFileSystem, before: list[LogRecord]) -> None:
     """Opening finds `before`; what is appended then is found after it, at every later start."""
     log, records = open_log(files)
     assert records == before
@@ -125,7 +125,7 @@ def test_after_a_cut_the_torn_space_is_given_back_and_the_log_goes_on_in_a_new_s
     left = positions[3][0].offset + SEAL_BYTES
     assert (log.segments, log.bytes_on_disk) == (1, left)
     assert files.contents(path_of(1))[positions[3][0].offset :] == bytes(SEAL_BYTES)
-    assert log.append([record("a")]) == [Position(2, HEADER_END, 1)]
+    assert log.append([record("a")]) == [LogPosition(2, HEADER_END, 1)]
     assert log.bytes_on_disk == left + OPTIONS.segment_bytes
     assert header_of(files, 2).first_batch == 4
 
@@ -211,7 +211,7 @@ def test_a_start_leaves_no_trace_where_nothing_was_torn() -> None:
 # Damage
 
 
-def outcome_of(files: MemoryFileSystem) -> tuple[str, list[Record]]:
+def outcome_of(files: MemoryFileSystem) -> tuple[str, list[LogRecord]]:
     """ "whole", "cut" or "corrupt", and the records that were handed over."""
     visited = Visited()
     try:
@@ -222,7 +222,7 @@ def outcome_of(files: MemoryFileSystem) -> tuple[str, list[Record]]:
     return ("cut" if log.recovery.cut else "whole"), visited.records
 
 
-def is_padding(byte: int, positions: list[Position]) -> bool:
+def is_padding(byte: int, positions: list[LogPosition]) -> bool:
     return any(
         each.offset + FRAME_HEADER_BYTES + each.length <= byte < frame_end(each)
         for each in positions
@@ -241,7 +241,7 @@ OUTCOMES = {
 }
 
 
-def place_of(byte: int, positions: list[list[Position]]) -> str:
+def place_of(byte: int, positions: list[list[LogPosition]]) -> str:
     if byte < HEADER_END:
         return "segment header"
     if is_padding(byte, [each for batch in positions for each in batch]):
@@ -339,7 +339,7 @@ def test_a_value_that_looks_like_a_later_batch_is_not_taken_for_one() -> None:
         fake = b"".join(encode_batch(header, offset, 3, [record("fake")])[0])
         twin = files.copy()
         log, _ = open_log(twin)
-        (torn,) = log.append([Record(1, 1, fake)])
+        (torn,) = log.append([LogRecord(1, 1, fake)])
         assert torn.offset + FRAME_HEADER_BYTES == offset
         log.close()
         forget_mark(twin)
@@ -440,7 +440,7 @@ def test_batches_missing_at_a_segments_end_are_corruption() -> None:
 def test_what_the_visitor_raises_comes_through() -> None:
     files, _ = written(*BATCHES)
 
-    def refuse(record: Record, position: Position) -> None:
+    def refuse(record: LogRecord, position: LogPosition) -> None:
         raise RuntimeError("not mine")
 
     with pytest.raises(RuntimeError, match="not mine"):
@@ -450,7 +450,7 @@ def test_what_the_visitor_raises_comes_through() -> None:
 def test_large_records_come_back_across_the_pieces_that_are_read() -> None:
     options = CommitLogOptions(segment_bytes=8 << 20)
     sizes = [0, 1, (1 << 20) - 33, 1 << 20, (1 << 20) + 1, 3 << 20, 5]
-    batch = [Record(1, 1, bytes([index]) * size) for index, size in enumerate(sizes)]
+    batch = [LogRecord(1, 1, bytes([index]) * size) for index, size in enumerate(sizes)]
     files, _ = written(batch, batch[::-1], options=options)
     log, records = open_log(files, options)
     assert log.segments == 2

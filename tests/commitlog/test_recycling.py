@@ -10,8 +10,8 @@ import pytest
 from kvstore.commitlog.commit_log import (
     CommitLog,
     CommitLogOptions,
-    Position,
-    Record,
+    LogPosition,
+    LogRecord,
 )
 from kvstore.commitlog.file_names import spare_name
 from kvstore.commitlog.log_format import (
@@ -48,7 +48,7 @@ BATCHES = [[record(f"{number}" * 10), record(f"{number}" * 20, 2)] for number in
 class RecycledLog:
     """A log that goes on in a segment that was another one, full of frames, before."""
 
-    def __init__(self, *batches: list[Record]) -> None:
+    def __init__(self, *batches: list[LogRecord]) -> None:
         self.files = MemoryFileSystem()
         log, _ = open_log(self.files)
         for batch in BATCHES:
@@ -67,13 +67,13 @@ class RecycledLog:
         assert header.is_recycled
         self.header = header
 
-    def found(self) -> list[Record]:
+    def found(self) -> list[LogRecord]:
         records = found(self.files)
         assert records[:2] == self.before
         return records[2:]
 
 
-def records_of(batches: list[list[Record]]) -> list[Record]:
+def records_of(batches: list[list[LogRecord]]) -> list[LogRecord]:
     return [each for batch in batches for each in batch]
 
 
@@ -189,7 +189,7 @@ def frame_padding(length: int) -> int:
     return -length % 8
 
 
-def is_unused(byte: int, positions: list[list[Position]]) -> bool:
+def is_unused(byte: int, positions: list[list[LogPosition]]) -> bool:
     frames = [each for batch in positions for each in batch]
     if byte >= frame_end(frames[-1]):
         return True

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvstore.commitlog.commit_log import CommitLog, CommitLogFailed, CommitLogOptions, Position
+from kvstore.commitlog.commit_log import CommitLog, CommitLogFailed, CommitLogOptions, LogPosition
 from kvstore.commitlog.file_names import spare_name
 from kvstore.commitlog.segment_files import SegmentFiles
 from kvstore.errors import (
@@ -43,7 +43,7 @@ def full(number: int) -> list[str]:
 
 def filled(
     segments: int, options: CommitLogOptions = OPTIONS
-) -> tuple[MemoryFileSystem, CommitLog, list[Position]]:
+) -> tuple[MemoryFileSystem, CommitLog, list[LogPosition]]:
     """A log of so many segments, each with one record."""
     files = MemoryFileSystem()
     log, _ = open_log(files, options)

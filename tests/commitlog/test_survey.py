@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, Position, Record
+from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, LogPosition, LogRecord
 from kvstore.commitlog.file_names import spare_name
 from kvstore.commitlog.survey import LogSurvey, LogSurveyor, SegmentState
 from kvstore.errors import ConfigurationError, CorruptionError
@@ -26,7 +26,7 @@ from tests.commitlog.support import (
 SMALL = CommitLogOptions(segment_bytes=256, payload_bytes_max=4096, batch_bytes_max=16384, salt=9)
 
 
-def survey_of(files: MemoryFileSystem) -> tuple[LogSurvey, list[Record]]:
+def survey_of(files: MemoryFileSystem) -> tuple[LogSurvey, list[LogRecord]]:
     """Also checks that nothing on the disk was changed."""
     before = {name: files.contents(f"{FOLDER}/{name}") for name in log_files(files)}
     operations = files.operations
@@ -189,7 +189,7 @@ def test_a_record_that_was_damaged_meanwhile_is_not_read() -> None:
     files, positions = written([record("a")])
     surveyor = LogSurveyor(files, FOLDER)
     surveyor.survey(Visited())
-    position: Position = positions[0][0]
+    position: LogPosition = positions[0][0]
     flip(files, path_of(1), 8 * position.offset)
     with pytest.raises(CorruptionError, match=f"damage at byte {position.offset}"):
         surveyor.read(position)

@@ -17,7 +17,7 @@ from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.ids import NodeId, PartitionId
 from kvstore.dashboard.server import serving
 from kvstore.errors import Unavailable
-from kvstore.system.exposition import Kind, lines_of
+from kvstore.system.exposition import MetricKind, lines_of
 from kvstore.system.histogram import Histogram
 from tests.dashboard.clusters import cluster_of
 from tests.support.turns import settled
@@ -79,8 +79,8 @@ class Canned:
         family = "kvstore_operation_duration_seconds"
         log_writes = "kvstore_log_write_duration_seconds"
         lines = [
-            *lines_of(family, Kind.HISTOGRAM, "Help.", ("operation", "level"), histograms),
-            *lines_of(log_writes, Kind.HISTOGRAM, "Help.", (), {(): synced}),
+            *lines_of(family, MetricKind.HISTOGRAM, "Help.", ("operation", "level"), histograms),
+            *lines_of(log_writes, MetricKind.HISTOGRAM, "Help.", (), {(): synced}),
             f"process_cpu_seconds_total {passed_s * (0.3 + place % 7 / 50)}",
             f"process_resident_memory_bytes {(180 + place) << 20}",
             f"kvstore_connections {70 + place}",

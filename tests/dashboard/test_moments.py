@@ -7,7 +7,7 @@ import pytest
 from kvstore.client.admin.node_metrics import NodeMetrics, figures_in
 from kvstore.cluster.ids import NodeId
 from kvstore.dashboard.moments import Answers, moment_between
-from kvstore.system.exposition import Kind, lines_of
+from kvstore.system.exposition import MetricKind, lines_of
 from kvstore.system.histogram import Histogram
 
 N1, N2 = NodeId("n1"), NodeId("n2")
@@ -22,7 +22,7 @@ def node(
     lines = [
         *lines_of(
             "kvstore_operation_duration_seconds",
-            Kind.HISTOGRAM,
+            MetricKind.HISTOGRAM,
             "Help.",
             ("operation", "level"),
             {("write", "linearizable"): done},

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.net.http2 import frames
-from kvstore.net.http2.frames import ErrorCode, FrameType, Setting, Violation
+from kvstore.net.http2.frames import ErrorCode, FrameType, ProtocolViolation, Setting
 
 
 def test_a_frame_is_length_type_flags_stream_and_payload() -> None:
@@ -27,7 +27,7 @@ def test_settings_are_pairs_of_a_name_and_a_value() -> None:
 
 @pytest.mark.parametrize("length", [1, 5, 7, 13])
 def test_settings_of_another_length_are_refused(length: int) -> None:
-    with pytest.raises(Violation, match="SETTINGS has") as caught:
+    with pytest.raises(ProtocolViolation, match="SETTINGS has") as caught:
         frames.read_settings(bytes(length))
     assert caught.value.code is ErrorCode.FRAME_SIZE_ERROR
 
@@ -61,13 +61,13 @@ def test_the_reason_in_a_goaway_is_bounded() -> None:
 
 @pytest.mark.parametrize("length", [0, 3, 5, 8])
 def test_numbers_of_another_length_are_refused(length: int) -> None:
-    with pytest.raises(Violation) as caught:
+    with pytest.raises(ProtocolViolation) as caught:
         frames.read_uint32(bytes(length))
     assert caught.value.code is ErrorCode.FRAME_SIZE_ERROR
 
 
 def test_a_goaway_that_is_too_short_is_refused() -> None:
-    with pytest.raises(Violation, match="GOAWAY has 7 bytes"):
+    with pytest.raises(ProtocolViolation, match="GOAWAY has 7 bytes"):
         frames.read_goaway(bytes(7))
 
 

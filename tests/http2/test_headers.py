@@ -6,7 +6,7 @@ import pytest
 from hpack import Decoder, Encoder
 
 from kvstore.net.http2 import headers as blocks
-from kvstore.net.http2.frames import ErrorCode, Violation
+from kvstore.net.http2.frames import ErrorCode, ProtocolViolation
 
 
 def read(block: bytes) -> list[tuple[str, str]]:
@@ -52,7 +52,7 @@ def test_the_last_of_two_headers_of_one_name_counts() -> None:
     ids=["half", "index 0", "no entry", "length", "string", "table", "added", "number"],
 )
 def test_blocks_that_cannot_be_read_are_refused(block: bytes) -> None:
-    with pytest.raises(Violation, match="headers cannot be read") as caught:
+    with pytest.raises(ProtocolViolation, match="headers cannot be read") as caught:
         blocks.decode(block)
     assert caught.value.code is ErrorCode.COMPRESSION_ERROR
 

@@ -12,7 +12,7 @@ import pytest
 
 from kvstore.metrics.catalogue import FAMILIES
 from kvstore.metrics.families import Family
-from kvstore.system.exposition import Kind
+from kvstore.system.exposition import MetricKind
 
 ROOT = Path(__file__).parents[2]
 FILES = ROOT / "monitoring"
@@ -23,7 +23,7 @@ METRIC = re.compile(r"\b(?:kvstore|process)_[a-z0-9_]+")
 
 def names_of(family: Family) -> set[str]:
     """The names under which Prometheus stores a family."""
-    if family.kind is not Kind.HISTOGRAM:
+    if family.kind is not MetricKind.HISTOGRAM:
         return {family.name}
     return {f"{family.name}_{part}" for part in ("bucket", "sum", "count")}
 

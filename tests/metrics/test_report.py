@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.metrics import report
 from kvstore.metrics.families import Family
-from kvstore.system.exposition import Kind
+from kvstore.system.exposition import MetricKind
 
 PARTITIONS = 1000
 LINE_S = 0.0001
@@ -20,7 +20,7 @@ LINE_S = 0.0001
 
 async def test_rounds_go_on_while_a_long_report_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
     figures: Any = {(str(partition),): 1 for partition in range(PARTITIONS)}
-    family = Family("f", Kind.GAUGE, "Help.", lambda _: figures, ("partition",))
+    family = Family("f", MetricKind.GAUGE, "Help.", lambda _: figures, ("partition",))
     monkeypatch.setattr(report, "FAMILIES", {"topic": (family,)})
     clock = count()
     host = SimpleNamespace(monotonic_s=lambda: next(clock) * LINE_S)

@@ -23,7 +23,7 @@ from hypothesis import strategies as st
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.byteslist import encode_list
-from kvstore.codec.change import Action, Change, ChangeStatus, encode_change
+from kvstore.codec.change import Action, ChangeStatus, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.limits import (
     KEY_BYTES_MAX,
@@ -317,7 +317,7 @@ def test_refused_requests_leave_no_memory_behind(nodes: Nodes) -> None:
 
 # --- transactions and sections
 
-CHANGE: Final = encode_change(Change(Action.PUT, b"v", returns_previous=True))
+CHANGE: Final = encode_change(Mutation(Action.PUT, b"v", returns_previous=True))
 
 
 def command(kind: OperationKind, argument: bytes, count: int) -> tuple[int, bytes]:

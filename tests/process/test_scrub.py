@@ -17,7 +17,7 @@ from kvstore.cluster.ids import GroupId, ReplicaId, group_of
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.record import HEADER_BYTES
 from kvstore.local import LocalCluster
-from kvstore.storage.engine.keys import Section, section_end, section_prefix
+from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from tests.conftest import Command
 
@@ -29,8 +29,8 @@ GROUP = GroupId(1)
 def change_a_value(folder: Path) -> None:
     """Writes one value of partition 0 anew, as RocksDB would: all its checksums are right."""
     engine = RocksEngine(str(folder / "engine"))
-    start = section_prefix(GROUP, 0, Section.DATA)
-    end = section_end(GROUP, 0, Section.DATA)
+    start = section_prefix(GROUP, 0, Keyspace.DATA)
+    end = section_end(GROUP, 0, Keyspace.DATA)
     page = engine.scan(start, end, limit=1, bytes_max=1 << 20)
     record = page.values[0]
     batch = engine.new_batch()

@@ -35,7 +35,7 @@ from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.replica.replica import Replica
 from kvstore.replica.snapshot.receiver import STREAMS_MAX, SnapshotReceiver
 from kvstore.replica.space import SpaceWatch
-from kvstore.storage.engine.keys import Section, replica_end, replica_prefix, section_prefix
+from kvstore.storage.engine.keys import Keyspace, replica_end, replica_prefix, section_prefix
 from kvstore.storage.state.position import encode_position
 from kvstore.system.environment import GroupMessage
 
@@ -55,14 +55,14 @@ class State:
         )
         prefix = replica_prefix(group, 0)
         sections = {
-            section_prefix(group, 0, Section.STATE)[len(prefix) :]: encode_position(
+            section_prefix(group, 0, Keyspace.STATE)[len(prefix) :]: encode_position(
                 self.meta.index, 7, self.meta.term
             ),
-            section_prefix(group, 0, Section.CONFIGURATION)[len(prefix) :]: encode_configuration(
+            section_prefix(group, 0, Keyspace.CONFIGURATION)[len(prefix) :]: encode_configuration(
                 CONFIGURATION
             ),
         }
-        data = section_prefix(group, 0, Section.DATA)[len(prefix) :]
+        data = section_prefix(group, 0, Keyspace.DATA)[len(prefix) :]
         self.records = sections | {
             data + random.randbytes(4): random.randbytes(random.randrange(90))
             for _ in range(random.randrange(12))

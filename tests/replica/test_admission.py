@@ -17,7 +17,7 @@ from kvstore.replica.admission import (
     AdmissionLimits,
 )
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import Answer, ReadRequest, Status, WriteRequest
+from kvstore.replica.requests import ReadRequest, SectionResult, Status, WriteRequest
 from tests.replica.world import Answers
 
 ME, PEER = ReplicaId(1), ReplicaId(2)
@@ -157,7 +157,7 @@ def test_a_settled_request_is_not_answered_again_and_holds_no_payload() -> None:
     answers = Answers()
     request = WriteRequest(answers, 0, b"command")
     door.expire_in(request, 1)
-    request.settle(Answer(Status.OK, b"result"))
+    request.settle(SectionResult(Status.OK, b"result"))
     assert request.command == b""
     door.tick()
     assert answers.status is Status.OK
@@ -167,5 +167,5 @@ def test_an_abandoned_request_is_never_answered() -> None:
     answers = Answers()
     request = WriteRequest(answers, 0, b"command")
     request.abandon()
-    request.settle(Answer(Status.OK))
+    request.settle(SectionResult(Status.OK))
     assert answers.answer is None

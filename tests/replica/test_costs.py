@@ -17,7 +17,7 @@ import pytest
 from kvstore.cluster.ids import META_GROUP, ReplicaId, group_of
 from kvstore.codec.command import ORDER, OperationKind, encode_command
 from kvstore.codec.history import HistoryOrder, encode_order
-from kvstore.commitlog.commit_log import Position, Record
+from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.net.wire.peer import Introduction, encode_round
 from kvstore.replica.log.log_pipeline import AppendLog
 from kvstore.replica.requests import ReadRequest, Status
@@ -36,7 +36,7 @@ class CountingLog:
         self._log = log
         self.bytes = 0
 
-    def append(self, records: Sequence[Record]) -> list[Position]:
+    def append(self, records: Sequence[LogRecord]) -> list[LogPosition]:
         self.bytes += sum(len(record.payload) for record in records)
         return self._log.append(records)
 

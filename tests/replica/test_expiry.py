@@ -7,7 +7,7 @@ from collections import defaultdict
 import pytest
 
 from kvstore.cluster.ids import PartitionId, ReplicaId, group_of
-from kvstore.codec.change import Action, Change, encode_change
+from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.replica.expiry import CLOCK_BEHIND_MS_MAX, ENDED_PER_TICK_MAX
@@ -34,7 +34,7 @@ def leader(world: World) -> ReplicaId:
 
 def put(world: World, keys: list[bytes], ttl_ms: int) -> None:
     """Puts the keys into the partition of the first."""
-    change = encode_change(Change(Action.PUT, b"value", ttl_ms=ttl_ms))
+    change = encode_change(Mutation(Action.PUT, b"value", ttl_ms=ttl_ms))
     kinds = bytes([OperationKind.CHANGE]) * len(keys)
     command = encode_command(kinds, keys, [change] * len(keys), timed=True)
     group = group_of(world.partition_of(keys[0]))

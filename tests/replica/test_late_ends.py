@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from kvstore.cluster.ids import PartitionId, ReplicaId, group_of
-from kvstore.codec.change import Action, Change, decode_answer, encode_change, increment_operand
+from kvstore.codec.change import Action, Mutation, decode_answer, encode_change, increment_operand
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.results import Results, decode_results
 from kvstore.codec.scan import Page, Scan, ViewAction, decode_page
@@ -47,7 +47,7 @@ def world(monkeypatch: pytest.MonkeyPatch) -> World:
     world = World(partitions=1)
     world.until(world.serves)
     world.tick(RAFT.election_ticks_max)
-    put = encode_change(Change(Action.PUT, b"1", ttl_ms=TTL_TICKS * TICK_MS))
+    put = encode_change(Mutation(Action.PUT, b"1", ttl_ms=TTL_TICKS * TICK_MS))
     keys = [b"%06d" % number for number in range(KEYS)]
     assert write(world, OperationKind.CHANGE, keys, put).revisions[-1]
     write(world, OperationKind.CHANGE, [LATE], put)
@@ -134,13 +134,13 @@ def test_a_read_of_other_keys_does_not_wait_for_the_end_of_one(world: World) -> 
 
 
 def test_a_lock_whose_time_is_over_is_free(world: World) -> None:
-    take = encode_change(Change(Action.PUT, b"mine", if_absent=True, ttl_ms=60_000))
+    take = encode_change(Mutation(Action.PUT, b"mine", if_absent=True, ttl_ms=60_000))
     assert write(world, OperationKind.CHANGE, [LATE], take).revisions != [0]
     assert get(world) == b"mine"
 
 
 def test_a_counter_whose_time_is_over_begins_anew(world: World) -> None:
-    add = encode_change(Change(Action.INCREMENT, increment_operand(1, 0)))
+    add = encode_change(Mutation(Action.INCREMENT, increment_operand(1, 0)))
     (answer,) = write(world, OperationKind.CHANGE, [LATE], add).extras or ()
     assert decode_answer(answer or b"").number == 1
     world.tick(2 * KEYS // PER_TICK)

@@ -9,7 +9,7 @@ import pytest
 from kvstore.cluster.ids import GroupId, Index
 from kvstore.cluster.levels import ELASTIC, VERSIONED_RULES
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.codec.change import Action, Change, encode_change
+from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, RequestId, encode_command, with_rules
 from kvstore.codec.results import LARGE_BYTES, CommandOutcome, Refusal, decode_results
 from kvstore.proof.simulation.fingerprint import fingerprint
@@ -25,7 +25,7 @@ LARGE = b"v" * LARGE_BYTES
 
 def swap(client: int, sequence: int, value: bytes) -> bytes:
     """A put that returns the previous value, and releases the client's earlier results."""
-    change = encode_change(Change(Action.PUT, value, returns_previous=True))
+    change = encode_change(Mutation(Action.PUT, value, returns_previous=True))
     request_id = RequestId(client.to_bytes(16), sequence, sequence, 0)
     return encode_command(bytes([OperationKind.CHANGE]), [b"key"], [change], request_id)
 

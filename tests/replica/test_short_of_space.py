@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.cluster.ids import GroupId
-from kvstore.codec.change import Action, Change, encode_change
+from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.steps import Prepare, encode_abort, encode_prepare
 from kvstore.codec.transaction import Operations, Transaction, encode_transaction
@@ -20,7 +20,7 @@ RESERVE_BYTES = 1 << 20
 
 
 def change(action: Action, operand: bytes = b"", ttl_ms: int | None = None) -> Operation:
-    argument = encode_change(Change(action, operand, ttl_ms=ttl_ms, if_value=b"old"))
+    argument = encode_change(Mutation(action, operand, ttl_ms=ttl_ms, if_value=b"old"))
     return OperationKind.CHANGE, KEY, argument
 
 

@@ -9,7 +9,7 @@ from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.host_messages import TracedEntry
 from kvstore.replica import traces as module
 from kvstore.replica.log.log_pipeline import Pending
-from kvstore.replica.requests import Answer, Status, WriteRequest
+from kvstore.replica.requests import SectionResult, Status, WriteRequest
 from kvstore.replica.traces import Traces
 from kvstore.service.kv.batch import BatchReply
 
@@ -96,13 +96,13 @@ def test_what_is_beyond_the_bound_is_dropped_and_counted(
 @pytest.mark.parametrize(
     ("answer", "told"),
     [
-        (Answer(Status.OK), "write"),
-        (Answer(Status.NOT_LEADER), "write NOT_LEADER"),
+        (SectionResult(Status.OK), "write"),
+        (SectionResult(Status.NOT_LEADER), "write NOT_LEADER"),
         (None, "write ABANDONED"),
     ],
 )
 def test_a_span_says_how_its_request_ended(
-    traces: Traces, spans: Spans, answer: Answer | None, told: str
+    traces: Traces, spans: Spans, answer: SectionResult | None, told: str
 ) -> None:
     traced = traces.begin(UNDER, "write", GROUP, request(), 0.0)
     assert traced is not None

@@ -7,7 +7,7 @@ from itertools import count, pairwise
 import pytest
 
 from kvstore.cluster.ids import ReplicaId, group_of
-from kvstore.codec.change import Action, Change, encode_change
+from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.replica.apply_queue import LEFT_TICKS, TURN_BYTES_MAX
 from kvstore.replica.host import Host
@@ -106,7 +106,7 @@ def test_small_commands_that_rewrite_large_values_take_several_turns(
     for key in keys:
         world.put(key, bytes(1000), LEADER)
     world.run()
-    touch, kinds = encode_change(Change(Action.TOUCH)), bytes([OperationKind.CHANGE])
+    touch, kinds = encode_change(Mutation(Action.TOUCH)), bytes([OperationKind.CHANGE])
     touches = [
         world.write(
             group_of(world.partition_of(key)), encode_command(kinds, [key], [touch]), LEADER

@@ -52,8 +52,8 @@ from kvstore.replica.host import Host
 from kvstore.replica.log.log_records import STICKY_KINDS
 from kvstore.replica.recovery import RecoveredLogs, ReplicaMaker
 from kvstore.replica.requests import (
-    Answer,
     ReadRequest,
+    SectionResult,
     SessionRead,
     StaleRead,
     Status,
@@ -78,9 +78,9 @@ class Answers:
     """A reply that remembers."""
 
     def __init__(self) -> None:
-        self.answer: Answer | None = None
+        self.answer: SectionResult | None = None
 
-    def settle(self, slot: int, answer: Answer) -> None:
+    def settle(self, slot: int, answer: SectionResult) -> None:
         assert self.answer is None, "answered twice"
         self.answer = answer
 

@@ -11,7 +11,7 @@ from kvstore.codec.byteslist import encode_list, encode_optional_list
 from kvstore.codec.routing import key_hash
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.proof.bench.generators import Zipfian
-from kvstore.replica.requests import Answer, Status
+from kvstore.replica.requests import SectionResult, Status
 from kvstore.service.hot_keys import NAMED_MAX, HotKeys, places_of
 from kvstore.service.load import HotBy, Load
 
@@ -27,7 +27,9 @@ def test_the_ten_hottest_of_a_million_keys() -> None:
     draw = Zipfian(KEYS, Random(1))
     loads = [Load() for _ in range(NODES)]
     asked: list[list[bytes]] = [[] for _ in loads]
-    found: list[Answer | None] = [Answer(Status.OK, encode_optional_list([b"value"] * PER_CALL))]
+    found: list[SectionResult | None] = [
+        SectionResult(Status.OK, encode_optional_list([b"value"] * PER_CALL))
+    ]
     now_s = 1000.0
     for _ in range(SECONDS * READS_PER_S):
         now_s += 1 / READS_PER_S

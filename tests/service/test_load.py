@@ -12,7 +12,7 @@ from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.read_level import encode_level_read, with_bound
 from kvstore.codec.results import CommandOutcome, encode_refusal, encode_results
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.replica.requests import Answer, Status
+from kvstore.replica.requests import SectionResult, Status
 from kvstore.service.load import WINDOW_S, HotBy, Load
 
 NOW_S = 1000.0
@@ -29,8 +29,8 @@ def puts(keys: Sequence[bytes], value: bytes = b"value") -> bytes:
     return encode_command(bytes([OperationKind.PUT]) * count, keys, [value] * count)
 
 
-def done(result: bytes) -> list[Answer | None]:
-    return [Answer(Status.OK, result)]
+def done(result: bytes) -> list[SectionResult | None]:
+    return [SectionResult(Status.OK, result)]
 
 
 def test_each_write_counts_for_its_partition_its_key_and_the_latencies() -> None:
@@ -72,7 +72,7 @@ def test_reads_of_all_levels_count_with_what_they_found(
 def test_what_was_not_done_counts_by_its_reason_alone() -> None:
     load = Load()
     request = call(pb.SECTION_KIND_WRITE, puts(KEYS))
-    load.note(request, [Answer(Status.OVERLOADED)], NOW_S, NOW_S)
+    load.note(request, [SectionResult(Status.OVERLOADED)], NOW_S, NOW_S)
     load.note(request, done(encode_refusal(CommandOutcome.SESSION_UNKNOWN, 1 << 20)), NOW_S, NOW_S)
     assert load.refused[Status.OVERLOADED] == 1
     assert not any(load.writes)

@@ -24,7 +24,7 @@ from kvstore.proof.simulation.runtime.trace import Report, Trace
 from kvstore.proof.simulation.shape import Profile, Shape
 from kvstore.proof.workloads.mixed import workload
 from kvstore.replica.reads.read_server import ScanViews
-from kvstore.replica.requests import Answer, ReadRequest
+from kvstore.replica.requests import ReadRequest, SectionResult
 from kvstore.replica.reservations import Reservations
 from kvstore.storage.apply.changes import PartitionChanges
 from kvstore.storage.apply.two_phase import Pass
@@ -178,9 +178,9 @@ def test_a_scan_that_shows_an_effect_before_its_cause_is_found(
 def test_a_scan_that_does_not_advance_the_session_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     answer = ScanViews.answer
 
-    def without_index(*arguments: Any) -> Answer:
+    def without_index(*arguments: Any) -> SectionResult:
         given = answer(*arguments)
-        return Answer(given.status, given.result, given.detail)
+        return SectionResult(given.status, given.result, given.detail)
 
     monkeypatch.setattr(ScanViews, "answer", without_index)
     features = (Feature.PUT, Feature.CONSISTENT_SCAN, Feature.SESSION_READ)

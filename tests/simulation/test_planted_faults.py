@@ -22,7 +22,7 @@ from kvstore.proof.simulation.runtime.trace import Failure
 from kvstore.replica.host import Host
 from kvstore.replica.intake import Intake
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import Answer, ReadRequest, Status
+from kvstore.replica.requests import ReadRequest, SectionResult, Status
 from kvstore.replica.scrub import scrub_rounds
 from tests.replica.world import World
 
@@ -60,7 +60,7 @@ def test_a_write_that_is_answered_by_what_took_its_place_is_found(
     def settle_applied(replica: Replica, entry: Entry, result: bytes) -> None:
         proposed = replica._proposed.pop(entry.index, None)
         if proposed is not None:
-            proposed[1].settle(Answer(Status.OK, result))
+            proposed[1].settle(SectionResult(Status.OK, result))
 
     answer_of_a_deposed_leader()
     monkeypatch.setattr(Replica, "settle_applied", settle_applied)

@@ -10,7 +10,7 @@ from copy import copy
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from kvstore.codec.change import Action, Change, ChangeStatus, append_of, increment_of
+from kvstore.codec.change import Action, ChangeStatus, Mutation, append_of, increment_of
 from kvstore.codec.record import Record
 from kvstore.codec.steps import StepStatus
 from kvstore.codec.transaction import Branch, Comparison
@@ -20,7 +20,7 @@ DONE, HELD = ChangeStatus.DONE, ChangeStatus.HELD
 
 class Write(NamedTuple):
     key: bytes
-    change: Change
+    change: Mutation
 
 
 class Get(NamedTuple):

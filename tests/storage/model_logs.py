@@ -7,8 +7,8 @@ from struct import pack
 from kvstore.codec import steps
 from kvstore.codec.change import (
     Action,
-    Change,
     Fence,
+    Mutation,
     append_operand,
     encode_change,
     increment_operand,
@@ -57,7 +57,7 @@ class Draws:
         if self._has("TTLs"):
             operands[Action.TOUCH] = b""
         action = choice([Action.PUT, *operands])
-        change = Change(action, operands[action])
+        change = Mutation(action, operands[action])
         if self._has("conditions", 0.4):
             conditions = [("if_revision", self._revision(key))] * 3
             conditions += [("if_absent", True), ("if_value", b"1"), ("returns_previous", True)]
@@ -127,7 +127,7 @@ def _transaction(part):
 
 
 def _write(key, change):
-    if change == Change(change.action, change.operand) and change.action <= Action.DELETE:
+    if change == Mutation(change.action, change.operand) and change.action <= Action.DELETE:
         return OperationKind[change.action.name], key, change.operand
     return OperationKind.CHANGE, key, encode_change(change)
 

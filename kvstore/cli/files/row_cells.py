@@ -12,7 +12,7 @@ from typing import Final
 
 from kvstore.cli.files.row_formulas import unescaped
 from kvstore.cli.files.row_json import LineError, Record, from_text
-from kvstore.cli.files.row_layout import COLUMNS_MAX, PACKED, TTL, Format, Layout, Shape, shown
+from kvstore.cli.files.row_layout import COLUMNS_MAX, PACKED, TTL, Format, Layout, RowShape, shown
 
 ROW_CHARACTERS_MAX: Final = 34 << 20
 """Fits the largest value (16 MiB) made of double quotes, with its key and the framing."""
@@ -29,7 +29,7 @@ _APOSTROPHES: Final = (
 
 
 def cell_rows(
-    lines: Iterator[str], kind: Format, layout: Layout, shape: Shape, warn: Callable[[str], None]
+    lines: Iterator[str], kind: Format, layout: Layout, shape: RowShape, warn: Callable[[str], None]
 ) -> Iterator[Record]:
     """Yields the rows of CSV or TSV, as cells by the names of their columns."""
     rows = _without_apostrophes(_cells(lines, kind, layout), layout, warn)
@@ -172,7 +172,7 @@ def _delimiter(first: str, line: int) -> str:
     return found or ","
 
 
-def _names(row: list[str], line: int, shape: Shape) -> list[str]:
+def _names(row: list[str], line: int, shape: RowShape) -> list[str]:
     """Returns the column names in `row`. Raises LineError if one is missing or repeated."""
     names = [name.strip() for name in row]
     while names and not names[-1]:

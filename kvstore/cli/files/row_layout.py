@@ -104,7 +104,7 @@ class Layout:
             raise ConfigurationError(f"{option} is for CSV and TSV, not for JSON")
 
 
-class Shape:
+class RowShape:
     """Converts the fields of a row to a key, a value and a TTL, and back."""
 
     def __init__(self, layout: Layout) -> None:

@@ -14,7 +14,7 @@ from kvstore.cli.files.importer import Row
 from kvstore.cli.files.packed_file import DAMAGED, PackedFile
 from kvstore.cli.files.row_dumps import dump_hint, dump_rows
 from kvstore.cli.files.row_json import LineError, Record, json_rows
-from kvstore.cli.files.row_layout import Format, Layout, Shape, format_of
+from kvstore.cli.files.row_layout import Format, Layout, RowShape, format_of
 from kvstore.cli.printing import say
 from kvstore.errors import ConfigurationError
 
@@ -33,7 +33,7 @@ def read_rows(file: PackedFile, layout: Layout = Layout()) -> Iterator[Row]:  # 
     """Yields the rows of `file`, and prints each warning once. Raises ConfigurationError, which
     names the file and the line, and says what to do."""
     warn = cache(lambda warning: say(f"{file.name}: {warning}"))
-    shape, line, hint = Shape(layout), 1, ""
+    shape, line, hint = RowShape(layout), 1, ""
     try:
         for count, (line, fields) in enumerate(_records(file, layout, shape, warn)):
             if not isinstance(fields, dict):
@@ -55,7 +55,7 @@ def read_rows(file: PackedFile, layout: Layout = Layout()) -> Iterator[Row]:  # 
 
 
 def _records(
-    file: PackedFile, layout: Layout, shape: Shape, warn: Callable[[str], None]
+    file: PackedFile, layout: Layout, shape: RowShape, warn: Callable[[str], None]
 ) -> Iterator[Record]:
     try:
         start = file.contents.peek(64)[:64]

@@ -16,7 +16,7 @@ from typing import Any, BinaryIO, Final, TextIO, cast
 from kvstore.backup.places import is_stream, replacing, stream_at
 from kvstore.cli.files.row_formulas import escaped, is_formula
 from kvstore.cli.files.row_json import as_json, from_text
-from kvstore.cli.files.row_layout import COLUMNS_MAX, PACKED, Format, Layout, Shape, format_of
+from kvstore.cli.files.row_layout import COLUMNS_MAX, PACKED, Format, Layout, RowShape, format_of
 from kvstore.cli.printing import say, shortened
 from kvstore.errors import ConfigurationError
 
@@ -41,7 +41,7 @@ def row_writer(path: Path, layout: Layout = Layout()) -> Iterator[RowWriter]:  #
             " .gz or .xz to compress it, or give --format"
         )
     layout.check(kind)
-    shape = Shape(layout)
+    shape = RowShape(layout)
     with stream_at(path) or replacing(path) as file:
         with _packed(file, path) as packed, TemporaryFile("w+", encoding="utf-8") as late:
             writer = RowWriter(packed, late, kind, layout, shape)
@@ -59,7 +59,7 @@ class RowWriter:
     """Writes rows to a file in one format."""
 
     def __init__(
-        self, file: BinaryIO, late: TextIO, kind: Format, layout: Layout, shape: Shape
+        self, file: BinaryIO, late: TextIO, kind: Format, layout: Layout, shape: RowShape
     ) -> None:
         self._file: Final = file
         self._late: Final = late

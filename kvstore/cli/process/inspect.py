@@ -24,7 +24,7 @@ from kvstore.node.needs import check_node_needs
 
 if TYPE_CHECKING:
     from kvstore.cli.process.stopped_node import GroupSurvey, StoppedNode
-    from kvstore.commitlog.survey import Finding, SurveyedSegment
+    from kvstore.commitlog.survey import LogFinding, SurveyedSegment
 
 _ROWS_A_TABLE: Final = 1000
 """The rows per table. Bounded, because a table is held in memory before it is drawn."""
@@ -129,7 +129,7 @@ def _batches(segment: SurveyedSegment) -> str | None:
     return None if segment.last_batch is None else f"{segment.first_batch}-{segment.last_batch}"
 
 
-def _meaning(finding: Finding) -> str:
+def _meaning(finding: LogFinding) -> str:
     if finding.is_damage:
         return (
             "A node that starts here does not use these data: it copies them anew from the other"

@@ -13,10 +13,10 @@ from kvstore.cluster.ids import GroupId, Index
 from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.raft.ready import HardState
 from kvstore.codec.byteslist import CodecError
-from kvstore.commitlog.commit_log import Position, Record
+from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.commitlog.file_names import segment_name
 from kvstore.commitlog.log_format import FORMAT_VERSION
-from kvstore.commitlog.survey import Finding, LogSurvey, LogSurveyor
+from kvstore.commitlog.survey import LogFinding, LogSurvey, LogSurveyor
 from kvstore.errors import ConfigurationError, CorruptionError, KVStoreError
 from kvstore.node.datadir.damage_mark import read_damage
 from kvstore.node.datadir.directory_layout import ENGINE_FOLDER, LOCK_NAME, LOG_FOLDER, lock_holder
@@ -91,7 +91,7 @@ class StoppedNode:
         self.path = path
         self.log = LogSurvey()
         self.groups: dict[GroupId, GroupSurvey] = {}
-        self.findings: list[Finding] = []
+        self.findings: list[LogFinding] = []
         """Damage, and a torn end of the commit log."""
         self.notes: list[str] = []
         """Parts that could not be read, and why."""
@@ -155,7 +155,7 @@ class StoppedNode:
         self._surveyor.close()
 
     def _find(self, path: str, problem: str, byte: int = 0) -> None:
-        self.findings.append(Finding(path, byte, problem, is_damage=True))
+        self.findings.append(LogFinding(path, byte, problem, is_damage=True))
 
     def _read_identity(self) -> Identity | None:
         path = posixpath.join(self.path, IDENTITY_NAME)
@@ -168,7 +168,7 @@ class StoppedNode:
             self._find(path, "the file is missing")
         return identity
 
-    def _visit(self, record: Record, position: Position) -> None:
+    def _visit(self, record: LogRecord, position: LogPosition) -> None:
         number = GroupId(record.group)
         group = self.groups.get(number)
         if group is None:
@@ -190,7 +190,7 @@ class StoppedNode:
         except CodecError as problem:
             self._find_at(position, f"a record that is none: {problem}")
 
-    def _take_entries(self, group: GroupSurvey, payload: bytes, position: Position) -> None:
+    def _take_entries(self, group: GroupSurvey, payload: bytes, position: LogPosition) -> None:
         """Adds a record of entries to the log of `group`. After a gap, the log restarts there."""
         try:
             group.log.recover(payload, position)
@@ -200,7 +200,7 @@ class StoppedNode:
             group.log.install(Bounds(Index(first - 1)))
             group.log.recover(payload, position)
 
-    def _find_at(self, position: Position, problem: str) -> None:
+    def _find_at(self, position: LogPosition, problem: str) -> None:
         path = posixpath.join(self._log_folder, segment_name(position.segment))
         self._find(path, problem, position.offset)
 

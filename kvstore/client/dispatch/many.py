@@ -16,7 +16,7 @@ from kvstore.client.dispatch.core import Core
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX
 from kvstore.client.dispatch.read_sections import ReceiptReads, kind_of_reads
 from kvstore.client.dispatch.sections import OPERATION_COST_BYTES
-from kvstore.codec.change import Action, Change
+from kvstore.codec.change import Action, Mutation
 from kvstore.codec.command import OperationKind
 from kvstore.errors import BatchFailed, InvalidArgument, KVStoreError, Outcome
 from kvstore.operations import Put
@@ -97,7 +97,7 @@ async def put_each(
     def ask(key: bytes, value: bytes) -> Future[Any]:
         if ttl_ms is None:
             return dispatcher.write(_PUT, key, value, deadline_s, receipts)
-        kind, argument = encoded(key, Change(Action.PUT, value, ttl_ms=ttl_ms), limits)
+        kind, argument = encoded(key, Mutation(Action.PUT, value, ttl_ms=ttl_ms), limits)
         return dispatcher.write(kind, key, argument, deadline_s, receipts)
 
     done: dict[bytes, int] = {}

@@ -13,7 +13,7 @@ from kvstore.client.txn.parts import Part, Parts, check_limits
 from kvstore.client.txn.transaction_writes import TransactionWrites
 from kvstore.client.txn.two_phase import TwoPhase, not_applied, require_level
 from kvstore.client.values import ByKey, V
-from kvstore.codec.change import Change, ChangeStatus, changed_value, decode_answer
+from kvstore.codec.change import ChangeStatus, Mutation, changed_value, decode_answer
 from kvstore.codec.command import OperationKind
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import (
@@ -63,7 +63,7 @@ class AsyncTransaction(TransactionWrites[V]):
         self._found: dict[bytes, Record | None] = {}
         """The records read from the cluster, by key."""
         self._writes: list[tuple[OperationKind, bytes, bytes]] = []
-        self._mine: dict[bytes, list[Change]] = {}
+        self._mine: dict[bytes, list[Mutation]] = {}
         """The buffered writes, by key."""
         self._is_over = False
         self._may_commit = turn is None

@@ -78,7 +78,7 @@ class Setting(IntEnum):
     """A private setting that identifies kvstore's own implementation. Other peers ignore it."""
 
 
-class Violation(ValueError):
+class ProtocolViolation(ValueError):
     """A protocol violation with its own error code. A plain ValueError means PROTOCOL_ERROR."""
 
     def __init__(self, code: ErrorCode, sentence: str) -> None:
@@ -105,7 +105,7 @@ def settings(values: Iterable[tuple[Setting, int]]) -> bytes:
 def read_settings(payload: bytes) -> Iterator[tuple[int, int]]:
     """Decodes the payload of SETTINGS. Raises Violation if its length is wrong."""
     if len(payload) % _SETTING.size:
-        raise Violation(ErrorCode.FRAME_SIZE_ERROR, f"SETTINGS has {len(payload)} bytes")
+        raise ProtocolViolation(ErrorCode.FRAME_SIZE_ERROR, f"SETTINGS has {len(payload)} bytes")
     return _SETTING.iter_unpack(payload)
 
 
@@ -127,7 +127,7 @@ def goaway(last_stream: int, code: ErrorCode, reason: str = "") -> bytes:
 def read_uint32(payload: bytes) -> int:
     """Decodes the payload of WINDOW_UPDATE or RST_STREAM. Raises Violation for a wrong length."""
     if len(payload) != _UINT32.size:
-        raise Violation(
+        raise ProtocolViolation(
             ErrorCode.FRAME_SIZE_ERROR,
             f"the frame has {len(payload)} bytes; it must have {_UINT32.size}",
         )
@@ -137,7 +137,7 @@ def read_uint32(payload: bytes) -> int:
 def read_goaway(payload: bytes) -> tuple[int, int, str]:
     """Returns the last stream, error code and reason. Raises Violation for a short payload."""
     if len(payload) < _GOAWAY.size:
-        raise Violation(ErrorCode.FRAME_SIZE_ERROR, f"GOAWAY has {len(payload)} bytes")
+        raise ProtocolViolation(ErrorCode.FRAME_SIZE_ERROR, f"GOAWAY has {len(payload)} bytes")
     last, code = _GOAWAY.unpack_from(payload)
     return last & STREAM_MASK, code, payload[_GOAWAY.size :].decode(errors="replace")
 

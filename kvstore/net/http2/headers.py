@@ -19,7 +19,7 @@ from urllib.parse import quote, unquote
 from hpack import Decoder
 from hpack.exceptions import HPACKError, OversizedHeaderListError
 
-from kvstore.net.http2.frames import ErrorCode, Violation
+from kvstore.net.http2.frames import ErrorCode, ProtocolViolation
 
 Headers = tuple[tuple[str, str], ...]
 
@@ -99,7 +99,7 @@ def _decode_with(decoder: Decoder, block: bytes) -> Mapping[str, str]:
     except OversizedHeaderListError:
         raise HeadersTooLarge from None
     except HPACKError as problem:
-        raise Violation(
+        raise ProtocolViolation(
             ErrorCode.COMPRESSION_ERROR, f"headers cannot be read: {problem}"
         ) from problem
     return {name.decode("latin-1"): value.decode(errors="replace") for name, value in pairs}

@@ -13,7 +13,7 @@ from typing import Final, cast
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.net.http2 import frames
-from kvstore.net.http2.frames import ErrorCode, FrameType, Setting, Violation
+from kvstore.net.http2.frames import ErrorCode, FrameType, ProtocolViolation, Setting
 from kvstore.net.http2.headers import READ_BYTES_MAX
 from kvstore.net.http2.keep_alive import KeepAlive
 from kvstore.net.http2.outflow import Outflow
@@ -163,7 +163,7 @@ class Link(asyncio.Protocol):
                 on_frame = self._on_frame.get(kind)
                 if on_frame is not None:
                     on_frame(flags, number, payload)
-        except Violation as problem:
+        except ProtocolViolation as problem:
             self.fail(problem.code, str(problem))
         except ValueError as problem:
             self.fail(ErrorCode.PROTOCOL_ERROR, str(problem))
@@ -214,7 +214,7 @@ class Link(asyncio.Protocol):
             return False
         self.waiting_bytes += len(stream.partial) - before
         if self.waiting_bytes > _WAITING_BYTES_MAX:
-            raise Violation(ErrorCode.ENHANCE_YOUR_CALM, "too many large messages at once")
+            raise ProtocolViolation(ErrorCode.ENHANCE_YOUR_CALM, "too many large messages at once")
         return True
 
     def _on_headers(self, flags: int, number: int, payload: bytes) -> None:
@@ -258,7 +258,9 @@ class Link(asyncio.Protocol):
             raise ValueError(f"SETTINGS on stream {number}")
         if flags & frames.ACK:
             if payload:
-                raise Violation(ErrorCode.FRAME_SIZE_ERROR, "what confirms SETTINGS says something")
+                raise ProtocolViolation(
+                    ErrorCode.FRAME_SIZE_ERROR, "what confirms SETTINGS says something"
+                )
             return
         self._count_control()
         self.expected = None
@@ -287,7 +289,7 @@ class Link(asyncio.Protocol):
 
     def _on_ping(self, flags: int, number: int, payload: bytes) -> None:
         if len(payload) != _PING_BYTES:
-            raise Violation(ErrorCode.FRAME_SIZE_ERROR, f"PING has {len(payload)} bytes")
+            raise ProtocolViolation(ErrorCode.FRAME_SIZE_ERROR, f"PING has {len(payload)} bytes")
         if number:
             raise ValueError(f"PING on stream {number}")
         if not flags & frames.ACK:
@@ -321,7 +323,9 @@ class Link(asyncio.Protocol):
     def _count_control(self) -> None:
         self._control_frames += 1
         if self._control_frames > _CONTROL_FRAMES_MAX:
-            raise Violation(ErrorCode.ENHANCE_YOUR_CALM, "too many frames that carry nothing")
+            raise ProtocolViolation(
+                ErrorCode.ENHANCE_YOUR_CALM, "too many frames that carry nothing"
+            )
 
     # --- ending streams
 

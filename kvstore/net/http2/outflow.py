@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from kvstore.net.http2 import frames
-from kvstore.net.http2.frames import ErrorCode, FrameType, Violation
+from kvstore.net.http2.frames import ErrorCode, FrameType, ProtocolViolation
 from kvstore.net.http2.stream import PREFIX_BYTES, Stream, prefix_of
 
 _HEADER: Final = frames.HEADER
@@ -99,7 +99,7 @@ class Outflow:
     def resize_streams(self, size: int, streams: Iterable[Stream]) -> None:
         """Sets the initial stream window, and adjusts the open `streams` by the difference."""
         if size > frames.WINDOW_MAX:
-            raise Violation(ErrorCode.FLOW_CONTROL_ERROR, f"a window has {size} bytes")
+            raise ProtocolViolation(ErrorCode.FLOW_CONTROL_ERROR, f"a window has {size} bytes")
         for stream in streams:
             stream.send_window += size - self.stream_window
             _check_window(stream.send_window)
@@ -154,4 +154,4 @@ class Outflow:
 
 def _check_window(size: int) -> None:
     if size > frames.WINDOW_MAX:
-        raise Violation(ErrorCode.FLOW_CONTROL_ERROR, f"a window grows to {size} bytes")
+        raise ProtocolViolation(ErrorCode.FLOW_CONTROL_ERROR, f"a window grows to {size} bytes")

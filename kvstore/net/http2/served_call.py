@@ -16,7 +16,7 @@ from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import Outcome
 from kvstore.net.http2 import frames
 from kvstore.net.http2.endings import NOT_READ
-from kvstore.net.http2.frames import ErrorCode, Violation
+from kvstore.net.http2.frames import ErrorCode, ProtocolViolation
 from kvstore.net.http2.headers import OK_TRAILERS, RESPONSE_BLOCK, HeadersTooLarge, error_trailers
 from kvstore.net.http2.stream import PREFIX_BYTES, Stream
 from kvstore.net.status import OUTCOME_KEY, CallFailed, Code
@@ -255,7 +255,9 @@ class ServedCall(Stream):
         self._check_size(len(message))
         if self._handler.reads_many:
             if self._has_ended:
-                raise Violation(ErrorCode.STREAM_CLOSED, f"DATA after the end of {self.number}")
+                raise ProtocolViolation(
+                    ErrorCode.STREAM_CLOSED, f"DATA after the end of {self.number}"
+                )
             if self._taker is not None:
                 self._take(self._taker, message)
                 return
@@ -281,7 +283,7 @@ class ServedCall(Stream):
     def on_end(self) -> None:
         """Handles the end of the request stream: starts the handler, or wakes a streaming one."""
         if self._has_ended:
-            raise Violation(ErrorCode.STREAM_CLOSED, f"stream {self.number} ends twice")
+            raise ProtocolViolation(ErrorCode.STREAM_CLOSED, f"stream {self.number} ends twice")
         self._has_ended = True
         if self._handler.reads_many:
             self._wake()

@@ -17,7 +17,7 @@ from typing import Final, Protocol
 from kvstore.cluster.ids import GroupId, MemberId, Term
 from kvstore.cluster.raft.messages import Entry, Message
 from kvstore.cluster.raft.ready import Ready
-from kvstore.commitlog.commit_log import Position, Record
+from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.log.log_records import (
     Bounds,
@@ -32,7 +32,7 @@ from kvstore.system.environment import Worker
 class AppendLog(Protocol):
     """The part of the commit log's interface that the pipeline uses."""
 
-    def append(self, records: Sequence[Record]) -> list[Position]:
+    def append(self, records: Sequence[LogRecord]) -> list[LogPosition]:
         """Writes and syncs `records`, and returns their positions.
 
         Raises ResourceExhausted, having written nothing, if there is no space. Raises
@@ -60,7 +60,7 @@ class Pending:
         group: GroupId,
         number: int,
         messages: tuple[Message, ...],
-        records: Sequence[Record],
+        records: Sequence[LogRecord],
         runs: Sequence[tuple[Entry, ...] | None],
     ) -> None:
         self.group = group
@@ -71,7 +71,7 @@ class Pending:
         self.records = records
         self.runs = runs
         """Parallel to `records`: the entries in each; None for a hard state or bounds."""
-        self.positions: Sequence[Position] = ()
+        self.positions: Sequence[LogPosition] = ()
         """Parallel to `records`, once it is persisted."""
 
 
@@ -79,9 +79,9 @@ class Pending:
 class PendingRecords:
     """Records outside any bundle that await their write."""
 
-    records: list[Record]
+    records: list[LogRecord]
     on_persisted: Callable[[], None]
-    positions: Sequence[Position] = ()
+    positions: Sequence[LogPosition] = ()
 
 
 class LogPipeline:
@@ -148,7 +148,7 @@ class LogPipeline:
             last.number = ready.number
             last.messages = (*last.messages, *ready.messages_after_persist)[-MESSAGES_MAX:]
             return None
-        records: list[Record] = []
+        records: list[LogRecord] = []
         runs: list[tuple[Entry, ...] | None] = []
         pending = Pending(group, ready.number, ready.messages_after_persist, records, runs)
         self._last[group] = pending
@@ -156,7 +156,7 @@ class LogPipeline:
         snapshot = ready.snapshot
         if snapshot is not None:
             payload = encode_bounds(Bounds(snapshot.index, snapshot.term))
-            records.append(Record(group, RecordKind.BOUNDS, payload))
+            records.append(LogRecord(group, RecordKind.BOUNDS, payload))
             runs.append(None)
         hard_state = ready.hard_state
         if hard_state is not None:
@@ -164,10 +164,10 @@ class LogPipeline:
             if self._votes.get(group) != vote:
                 self._votes[group] = vote
                 payload = encode_hard_state(hard_state)
-                records.append(Record(group, RecordKind.HARD_STATE, payload))
+                records.append(LogRecord(group, RecordKind.HARD_STATE, payload))
                 runs.append(None)
         for run in _runs(ready.entries):
-            records.append(Record(group, RecordKind.ENTRIES, encode_entries(run)))
+            records.append(LogRecord(group, RecordKind.ENTRIES, encode_entries(run)))
             runs.append(run)
         return None
 
@@ -175,10 +175,12 @@ class LogPipeline:
         self, bounds: Sequence[tuple[GroupId, Bounds]], on_persisted: Callable[[], None]
     ) -> None:
         """Persists the new log bounds of some groups, and then calls `on_persisted`."""
-        records = [Record(group, RecordKind.BOUNDS, encode_bounds(each)) for group, each in bounds]
+        records = [
+            LogRecord(group, RecordKind.BOUNDS, encode_bounds(each)) for group, each in bounds
+        ]
         self.add_records(records, on_persisted)
 
-    def add_records(self, records: list[Record], on_persisted: Callable[[], None]) -> None:
+    def add_records(self, records: list[LogRecord], on_persisted: Callable[[], None]) -> None:
         """Persists `records`, and then calls `on_persisted`.
 
         By then, all earlier bundles are durable too, except those that `hold` keeps back.
@@ -218,7 +220,7 @@ class LogPipeline:
             return
         self.syncs += 1
 
-        def done(outcome: list[Position] | BaseException) -> None:
+        def done(outcome: list[LogPosition] | BaseException) -> None:
             if isinstance(outcome, ResourceExhausted):
                 self._pending = self._writing + self._pending
                 self._writing = []

@@ -25,7 +25,7 @@ from kvstore.cluster.ids import GroupId, Index, MemberId, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.cluster.raft.ready import HardState
 from kvstore.codec.byteslist import CodecError, decode_list, encode_list, u64s
-from kvstore.commitlog.commit_log import Record
+from kvstore.commitlog.commit_log import LogRecord
 
 
 @unique
@@ -163,15 +163,15 @@ def decode_member_epoch(payload: bytes) -> MemberEpoch:
     return MemberEpoch(MemberId(member), has_left != 0)
 
 
-def member_epoch_records(group: GroupId, member_epoch: MemberEpoch) -> list[Record]:
+def member_epoch_records(group: GroupId, member_epoch: MemberEpoch) -> list[LogRecord]:
     """Returns the records to write when the member epoch `member_epoch` begins or ends.
 
     The empty records keep later segments from repeating the previous epoch's hard state and bounds.
     """
     return [
-        Record(group, RecordKind.HARD_STATE, b""),
-        Record(group, RecordKind.BOUNDS, b""),
-        Record(
+        LogRecord(group, RecordKind.HARD_STATE, b""),
+        LogRecord(group, RecordKind.BOUNDS, b""),
+        LogRecord(
             group,
             RecordKind.MEMBER_EPOCH,
             _MEMBER_EPOCH.pack(member_epoch.member, member_epoch.has_left),

@@ -16,7 +16,7 @@ from typing import Protocol
 
 from kvstore.cluster.ids import Index, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind
-from kvstore.commitlog.commit_log import Position
+from kvstore.commitlog.commit_log import LogPosition
 from kvstore.errors import CorruptionError, InvariantViolation
 from kvstore.replica.log.log_records import Bounds, decode_entries, decode_entry_heads
 from kvstore.replica.log.run_index import RunIndex
@@ -25,7 +25,7 @@ from kvstore.replica.log.run_index import RunIndex
 class RecordReader(Protocol):
     """Reads one record's payload back."""
 
-    def read(self, position: Position) -> bytes:
+    def read(self, position: LogPosition) -> bytes:
         """Returns the payload at `position`. Raises CorruptionError if it is damaged."""
 
 
@@ -75,7 +75,7 @@ class LogStore:
 
     # Recovery
 
-    def recover(self, payload: bytes, position: Position) -> None:
+    def recover(self, payload: bytes, position: LogPosition) -> None:
         """Replays an entries record. Records must arrive in the order in which they were written.
 
         The first record may begin far above the bounds known so far. Later bounds may explain the
@@ -146,7 +146,7 @@ class LogStore:
         self._cache.extend(entries)
         self._last_index = entries[-1].index
 
-    def persisted(self, entries: Sequence[Entry], position: Position) -> None:
+    def persisted(self, entries: Sequence[Entry], position: LogPosition) -> None:
         """Records the position of `entries` in the commit log. Must be called in write order.
 
         Ignores a record whose first entry has since been replaced, because the rest was replaced

@@ -6,7 +6,7 @@ from array import array
 from bisect import bisect_left, bisect_right
 
 from kvstore.cluster.ids import Index
-from kvstore.commitlog.commit_log import Position
+from kvstore.commitlog.commit_log import LogPosition
 
 
 class RunIndex:
@@ -25,7 +25,7 @@ class RunIndex:
         """The segment of the first run, which is the earliest; None if there are no runs."""
         return self._segments[0] if self._segments else None
 
-    def add(self, first: Index, position: Position) -> None:
+    def add(self, first: Index, position: LogPosition) -> None:
         """Adds the run that begins at `first`; it replaces all runs from there on."""
         if first <= self.last_first:
             self.cut(first)
@@ -63,10 +63,10 @@ class RunIndex:
         run = bisect_left(self._segments, segment)  # what follows in the log was written later
         return self._firsts[run] if run < len(self._firsts) else None
 
-    def find(self, index: int) -> tuple[Position, int | None] | None:
+    def find(self, index: int) -> tuple[LogPosition, int | None] | None:
         """Returns the position of the run with `index` and the next run's first index, or None."""
         run = bisect_right(self._firsts, index) - 1
         if run < 0:
             return None
-        position = Position(self._segments[run], self._offsets[run], self._lengths[run])
+        position = LogPosition(self._segments[run], self._offsets[run], self._lengths[run])
         return position, self._firsts[run + 1] if run + 1 < len(self._firsts) else None

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from kvstore.commitlog.commit_log import Position, Record
+from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.replica.log.log_pipeline import AppendLog
 from kvstore.storage.apply.applier import RoundWork
 from kvstore.system.histogram import Histogram
@@ -62,7 +62,7 @@ class TimedLog:
         self.last_s = (0.0, 0.0)
         """When the last write began and ended."""
 
-    def append(self, records: Sequence[Record]) -> list[Position]:
+    def append(self, records: Sequence[LogRecord]) -> list[LogPosition]:
         """Implements `AppendLog.append`: appends to the wrapped log, and records the duration."""
         began_s = self._began_s = self._monotonic_s()
         try:

@@ -30,20 +30,29 @@ from kvstore.replica.reads.intent_reads import met_intents
 from kvstore.replica.reads.read_index import Points, Read, ReadIndexExchange
 from kvstore.replica.reads.read_server import found
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import Answer, LevelRead, ReadRequest, SessionRead, StaleRead, Status
+from kvstore.replica.requests import (
+    LevelRead,
+    ReadRequest,
+    SectionResult,
+    SessionRead,
+    StaleRead,
+    Status,
+)
 from kvstore.storage.state.partition_state import PartitionState
 
 WAIT_TICKS_MORE: Final = 1
 """A read waits at most one heartbeat interval plus this many ticks."""
 
-_NO_REPLICA: Final = Answer(Status.UNAVAILABLE, detail="this node has no replica of the partition")
-_LEFT: Final = Answer(
+_NO_REPLICA: Final = SectionResult(
+    Status.UNAVAILABLE, detail="this node has no replica of the partition"
+)
+_LEFT: Final = SectionResult(
     Status.UNAVAILABLE, detail="this node's replica is no member of the partition's group"
 )
-_INSTALLING: Final = Answer(
+_INSTALLING: Final = SectionResult(
     Status.UNAVAILABLE, detail="this replica is taking over a state from another one"
 )
-_HELD: Final = Answer(
+_HELD: Final = SectionResult(
     Status.BEHIND,
     detail="a transaction over several partitions holds a key, and its outcome is not known here",
 )
@@ -61,7 +70,7 @@ class _AsLinearizable:
         read.is_atomic = False
         return read
 
-    def settle(self, slot: int, answer: Answer) -> None:
+    def settle(self, slot: int, answer: SectionResult) -> None:
         """Implements `Reply.settle`: passes the response on to the original read."""
         if answer.status is Status.NOT_LEADER:
             answer = _HELD
@@ -86,11 +95,11 @@ class _Reader:
         try:
             result = found(state, request)
         except ResourceExhausted as problem:
-            request.settle(Answer(Status.OVERLOADED, detail=str(problem)))
+            request.settle(SectionResult(Status.OVERLOADED, detail=str(problem)))
             return True
         told = with_bound(request.age_ms, result) if isinstance(request, StaleRead) else result
         where = state.applied_index, state.term, state.revision
-        request.settle(Answer(Status.OK, told, "", None, *where))
+        request.settle(SectionResult(Status.OK, told, "", None, *where))
         return True
 
     def meets_intent(self, request: LevelRead) -> bool:
@@ -120,7 +129,7 @@ class _Reader:
             age_s = self._age_s(request)
             age = "of unknown age" if math.isinf(age_s) else f"up to {age_s:.3f} s old"
             has = f"has a state {age}, and {request.max_staleness_s:g} s is the most asked for"
-        request.settle(Answer(Status.BEHIND, detail=f"this replica {has}; {problem}"))
+        request.settle(SectionResult(Status.BEHIND, detail=f"this replica {has}; {problem}"))
 
     def _age_s(self, request: StaleRead) -> float:
         """Returns an upper bound on the state's age when `request` arrived."""
@@ -225,7 +234,7 @@ class FollowerReads:
         for reader in self._readers.values():
             self._serve_waiting(reader)
 
-    def _refusal(self, replica: Replica) -> Answer | None:
+    def _refusal(self, replica: Replica) -> SectionResult | None:
         """Returns the refusal to give if `replica` cannot serve reads now; otherwise None."""
         if self._closed:
             return STOPPED

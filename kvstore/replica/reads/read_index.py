@@ -25,7 +25,7 @@ from kvstore.cluster.ids import GroupId, Index
 from kvstore.codec.host_messages import ReadIndexRequest, ReadIndexResponse
 from kvstore.replica.context import Shared
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import Answer, ReadRequest, Status
+from kvstore.replica.requests import ReadRequest, SectionResult, Status
 
 RESEND_TICKS: Final = 2
 """After this many ticks without a response, the replica repeats its request."""
@@ -157,7 +157,7 @@ class ReadIndexExchange:
         self._open[self._slot] = group, message
         self._read(group, ReadRequest(self, self._slot, []), self._answer_ticks)
 
-    def settle(self, slot: int, answer: Answer) -> None:
+    def settle(self, slot: int, answer: SectionResult) -> None:
         """Implements `Reply.settle`: answers a read index request once its read completes.
 
         The read's index covers everything that was committed when the request arrived.

@@ -22,7 +22,7 @@ from kvstore.replica.context import Shared
 from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.reads.intent_reads import IntentReads
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import Answer, ReadRequest, Status, TransactionsRead
+from kvstore.replica.requests import ReadRequest, SectionResult, Status, TransactionsRead
 from kvstore.replica.turn_budget import TurnBudget
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.partition_view import PASSED_MAX, OnlyEnded, PartitionView
@@ -91,13 +91,13 @@ VIEW_SHARES: Final = 8
 IDLE_TICKS_MAX: Final = 600
 """A view is closed after this many idle ticks: 30 s at the usual tick of 50 ms."""
 
-GONE: Final = Answer(
+GONE: Final = SectionResult(
     Status.EXPIRED,
     detail="the view that the scan reads from is gone: it was not asked for in time, the node "
     "restarted, or another one leads now. Begin the scan anew",
 )
 _NOTHING: Final = Page((), (), more=False)
-CLOSED: Final = Answer(Status.OK, encode_page(_NOTHING))
+CLOSED: Final = SectionResult(Status.OK, encode_page(_NOTHING))
 
 
 class ScanViews:
@@ -114,7 +114,7 @@ class ScanViews:
         """Returns the number of open views."""
         return len(self._views)
 
-    def open(self, group: GroupId, state: PartitionState, scan: Scan, user: str) -> Answer:
+    def open(self, group: GroupId, state: PartitionState, scan: Scan, user: str) -> SectionResult:
         """Opens the scan's view of `state`, unless it is already open, and returns its first page.
 
         Call this only when a read of `state` would be linearizable.
@@ -126,11 +126,11 @@ class ScanViews:
                 count = own if own >= views_max else len(self._views)
                 whose = f" of user {user}" if user and own >= views_max else ""
                 detail = f"{count} views are being read from this node by scans{whose} already"
-                return Answer(Status.OVERLOADED, detail=f"{detail}: finish or close some")
+                return SectionResult(Status.OVERLOADED, detail=f"{detail}: finish or close some")
             self._views[group, scan.view] = state.view(scan.start, scan.end), self._ticks, user
         return self.answer(group, scan)
 
-    def answer(self, group: GroupId, scan: Scan) -> Answer:
+    def answer(self, group: GroupId, scan: Scan) -> SectionResult:
         """Serves `scan` from a view that was opened earlier.
 
         A follower without that view redirects to the leader: a failed call may have sent the client
@@ -152,7 +152,7 @@ class ScanViews:
         page = _NOTHING if scan.view_action is ViewAction.KEEP else view.scan(scan)
         # The index lets the client's session continue from what the view has shown.
         where = view.applied_index, view.term, view.revision
-        return Answer(Status.OK, encode_page(page), "", None, *where)
+        return SectionResult(Status.OK, encode_page(page), "", None, *where)
 
     def drop(self, group: GroupId) -> None:
         """Closes the views of `group`, whose replica has closed."""
@@ -192,7 +192,7 @@ class ReadServer:
         if replica.state is None:
             # In the meta group, reads only serve read index requests.
             for request in requests:
-                request.settle(Answer(Status.OK, index=replica.core.applied))
+                request.settle(SectionResult(Status.OK, index=replica.core.applied))
             return
         if len(replica.state.intents):
             held, state = self._held, replica.state
@@ -201,7 +201,7 @@ class ReadServer:
             self._answer(replica, replica.state, requests)
         except ResourceExhausted as problem:
             for request in requests:
-                request.settle(Answer(Status.OVERLOADED, detail=str(problem)))
+                request.settle(SectionResult(Status.OVERLOADED, detail=str(problem)))
 
     def _answer(
         self, replica: Replica, state: PartitionState, requests: Sequence[ReadRequest]
@@ -233,7 +233,7 @@ class ReadServer:
                 own = first_records(state.get_many, request.keys)
             if not own and isinstance(request, TransactionsRead):
                 found = self._transactions(replica, state, request)
-                request.settle(Answer(Status.OK, encoded(found), "", None, *where))
+                request.settle(SectionResult(Status.OK, encoded(found), "", None, *where))
                 continue
             told = expirer.living(replica, request, own, over_ms) if over_ms else own
             if told is not None and request.wants_ttls:
@@ -241,13 +241,13 @@ class ReadServer:
             if told is not None:
                 result = encoded(told)
                 budget.spend(len(result))
-                request.settle(Answer(Status.OK, result, "", None, *where))
+                request.settle(SectionResult(Status.OK, result, "", None, *where))
 
     def _page(
         self, replica: Replica, state: PartitionState, request: ReadRequest, scan: Scan
     ) -> int:
         """Answers a scan, unless it must continue later. Returns the size of the response."""
-        answer: Answer | None
+        answer: SectionResult | None
         if scan.view_action is ViewAction.OPEN:
             answer = self._views.open(replica.group, state, scan, request.user)
         else:
@@ -268,7 +268,7 @@ class ReadServer:
 
 def _scan(
     replica: Replica, state: PartitionState, request: ReadRequest, scan: Scan
-) -> Answer | None:
+) -> SectionResult | None:
     """Returns the response to a scan, or None if it has found only a long run of expired keys.
 
     The scan then continues in the next round, in a view of the current state.
@@ -286,4 +286,4 @@ def _scan(
         replica.wait_for(state.applied_index, request)
         return None
     where = source.applied_index, source.term, source.revision
-    return Answer(Status.OK, encode_page(replace(page, revision=0)), "", None, *where)
+    return SectionResult(Status.OK, encode_page(replace(page, revision=0)), "", None, *where)

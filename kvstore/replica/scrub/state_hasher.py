@@ -16,7 +16,7 @@ from kvstore.cluster.ids import GroupId, Index, Term
 from kvstore.codec.state_transfer import encode_records
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, ViewPages
-from kvstore.storage.engine.keys import Section, replica_end, replica_prefix, section_prefix
+from kvstore.storage.engine.keys import Keyspace, replica_end, replica_prefix, section_prefix
 
 PAGE_BYTES: Final = 64 << 10
 _PAGE_KEYS_MAX: Final = 1024
@@ -36,7 +36,7 @@ class StateHasher:
         prefix = replica_prefix(group, generation)
         view = engine.view(prefix, replica_end(group, generation))
         self._pages = ViewPages(view, prefix, _PAGE_KEYS_MAX)
-        self._configuration_key = section_prefix(group, generation, Section.CONFIGURATION)
+        self._configuration_key = section_prefix(group, generation, Keyspace.CONFIGURATION)
         self._digest = xxhash.xxh3_64()
         self.hash: int | None = None
         """None until the whole state is read."""

@@ -21,13 +21,13 @@ from kvstore.cluster.ids import GroupId, Index
 from kvstore.cluster.raft.configuration_format import encode_configuration
 from kvstore.cluster.raft.ready import HardState
 from kvstore.cluster.raft.snapshot import SnapshotMeta
-from kvstore.commitlog.commit_log import Record
+from kvstore.commitlog.commit_log import LogRecord
 from kvstore.replica.context import EngineSteps, Shared
 from kvstore.replica.log.log_pipeline import LogPipeline
 from kvstore.replica.log.log_records import Bounds, RecordKind, encode_hard_state
 from kvstore.replica.replica import Replica
 from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import Section, generation_key, replica_prefix, section_prefix
+from kvstore.storage.engine.keys import Keyspace, generation_key, replica_prefix, section_prefix
 from kvstore.storage.state.position import Generation, encode_generation
 
 
@@ -61,11 +61,11 @@ class SnapshotInstaller:
         self.installing += 1
         replica.is_installing = True
         replica.log.install(Bounds(snapshot.index, snapshot.term))
-        records: list[Record] = []
+        records: list[LogRecord] = []
         if hard_state is not None:
             # Its commit index refers to a log that is not on disk yet.
             state = HardState(hard_state.term, hard_state.vote, Index(0))
-            records.append(Record(group, RecordKind.HARD_STATE, encode_hard_state(state)))
+            records.append(LogRecord(group, RecordKind.HARD_STATE, encode_hard_state(state)))
         switch = partial(self._switch, replica, snapshot, generation)
         self._pipeline.add_records(records, partial(self.steps.take, switch))
         self._pipeline.hold(group)
@@ -74,7 +74,7 @@ class SnapshotInstaller:
         group = replica.group
         batch = self._engine.new_batch()
         batch.put(
-            section_prefix(group, generation, Section.CONFIGURATION),
+            section_prefix(group, generation, Keyspace.CONFIGURATION),
             encode_configuration(snapshot.configuration),
         )
         current = Generation(generation, snapshot.index, snapshot.term)

@@ -20,7 +20,7 @@ LOOK_TICKS: Final = 20
 """After this many ticks, the next arriving call rechecks the partition for all parked calls."""
 
 
-class Feed:
+class PartitionFeed:
     """The calls that are parked on one partition, and the revision up to which they are served."""
 
     __slots__ = (

@@ -21,7 +21,7 @@ from kvstore.errors import InvariantViolation
 from kvstore.replica.context import Shared
 from kvstore.replica.replica import Replica
 from kvstore.replica.watch.events_call import EventsCall, EventsStatus, FoundEvents
-from kvstore.replica.watch.feed import READ_BYTES, Feed
+from kvstore.replica.watch.feed import READ_BYTES, PartitionFeed
 from kvstore.replica.watch.history import Histories
 from kvstore.replica.watch.key_ranges import Wishes
 from kvstore.storage.state.partition_state import PartitionState
@@ -34,7 +34,7 @@ ANSWERS_AT_ONCE: Final = 64
 """The number of parked calls that are answered in one turn of the event loop."""
 
 
-class Feeds:
+class PartitionFeeds:
     """Serves a node's long polls for events. Partitions without parked calls cost nothing."""
 
     def __init__(
@@ -51,7 +51,7 @@ class Feeds:
         self._call_soon = call_soon
         self._catch_up = catch_up
         self._histories = histories
-        self.parked: Final[dict[GroupId, Feed]] = {}
+        self.parked: Final[dict[GroupId, PartitionFeed]] = {}
         """The partitions with parked calls."""
         self._wishes: Wishes[EventsCall] = Wishes()
         self._news: dict[GroupId, None] = {}
@@ -149,12 +149,12 @@ class Feeds:
                 feed = self.parked[group] = self._open(group)
             feed.add(call)
 
-    def _open(self, group: GroupId) -> Feed:
+    def _open(self, group: GroupId) -> PartitionFeed:
         replica, state = self._here(group)
         if replica is None or state is None:
             raise InvariantViolation(f"calls wait for changes of group {group}, which is not here")
         replica.is_watched = True
-        return Feed(replica, state, self._ticks)
+        return PartitionFeed(replica, state, self._ticks)
 
     def _leave(self, call: EventsCall) -> None:
         self._expiring[self._expires.pop(call)].pop(call, None)

@@ -16,11 +16,11 @@ from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.host import Host
 from kvstore.replica.requests import (
-    Answer,
     LevelRead,
     ReadRequest,
     Reply,
     Request,
+    SectionResult,
     SessionRead,
     StaleRead,
     Status,
@@ -51,7 +51,7 @@ _SMALL_BYTES: Final = 16 << 10
 """The bytes of results per call that count against no quota. The number of calls bounds them."""
 _STEP_BYTES: Final = 64 << 10
 
-_MAY_BE_ALLOWED: Final = Answer(
+_MAY_BE_ALLOWED: Final = SectionResult(
     Status.UNAVAILABLE, detail="this node may not know the cluster's newest users"
 )
 _NO_ROOM: Final = "its answer does not fit in the message beside those of others: ask again"
@@ -75,17 +75,17 @@ class BatchReply:
         self, done: Future[None], sections: int, take: Callable[[int], bool] = _nobody_minds
     ) -> None:
         """`take` reserves that many bytes of the response quota, or returns False."""
-        self.answers: list[Answer | None] = [None] * sections
+        self.answers: list[SectionResult | None] = [None] * sections
         self.done = done
         self._missing = sections
         self._take = take
         self._room = _SMALL_BYTES
         self._left = ANSWERS_BYTES_MAX - _SMALL_BYTES
 
-    def settle(self, slot: int, answer: Answer) -> None:
+    def settle(self, slot: int, answer: SectionResult) -> None:
         """Implements `Reply.settle`: stores a section's result, or NO_ROOM if it does not fit."""
         if len(answer.result) > self._room and not self._widen(len(answer.result)):
-            answer = Answer(Status.NO_ROOM, detail=_NO_ROOM)
+            answer = SectionResult(Status.NO_ROOM, detail=_NO_ROOM)
         self._room -= len(answer.result)
         self.answers[slot] = answer
         self._missing -= 1
@@ -187,18 +187,18 @@ def enter_read(
         host.read(group_of(partition), read, expires_in_ticks)
 
 
-def refusal_of(host: Host, problem: Exception) -> Answer:
+def refusal_of(host: Host, problem: Exception) -> SectionResult:
     """Returns the result for a section whose check raised `problem`."""
     if isinstance(problem, Denied):
         return _denied(host, problem)
-    return Answer(Status.INVALID, detail=str(problem))
+    return SectionResult(Status.INVALID, detail=str(problem))
 
 
-def _denied(host: Host, denial: Denied) -> Answer:
+def _denied(host: Host, denial: Denied) -> SectionResult:
     if not host.follower_reads.has_map_of(host.monotonic_s() - NEWS_S):
         return _MAY_BE_ALLOWED
     audit.denied(str(denial), denial.key)
-    return Answer(Status.DENIED, denial.encoded_places, str(denial))
+    return SectionResult(Status.DENIED, denial.encoded_places, str(denial))
 
 
 def follow(

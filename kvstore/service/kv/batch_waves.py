@@ -20,9 +20,9 @@ from kvstore.codec.weight import postpone_transactions, weight_bound, weight_of
 from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.requests import (
-    Answer,
     ReadRequest,
     Request,
+    SectionResult,
     Status,
     TransactionsRead,
     WriteRequest,
@@ -51,7 +51,9 @@ _SIMPLE_PER_WEIGHT: Final = 8
 _REFUSED_BYTES_PER_WEIGHT: Final = 64
 _RESULT_BYTES_PER_WEIGHT: Final = 2048
 
-_LATE: Final = Answer(Status.UNAVAILABLE, detail="earlier sections of the call took all its time")
+_LATE: Final = SectionResult(
+    Status.UNAVAILABLE, detail="earlier sections of the call took all its time"
+)
 
 
 def is_small(call: pb.BatchRequest, size: int) -> bool:
@@ -95,7 +97,7 @@ class Waves:
         """Whether earlier waves have used up the time of the call."""
         self._unanswered = 0
         self._answered = asyncio.Event()
-        self._no_room: Answer | None = None
+        self._no_room: SectionResult | None = None
         """Set once the response is full. Later reads are then refused without being run."""
 
     async def enter(self, call: pb.BatchRequest, entered: Callable[[list[Request]], None]) -> None:
@@ -122,7 +124,7 @@ class Waves:
                 # Finding the fault may have cost as much as a whole section.
                 await self._pause(len(body) // _REFUSED_BYTES_PER_WEIGHT + 1)
 
-    def settle(self, slot: int, answer: Answer) -> None:
+    def settle(self, slot: int, answer: SectionResult) -> None:
         """Implements `Reply.settle`: forwards the result of one section to the call's reply."""
         self._reply.settle(slot, answer)
         given = self._reply.answers[slot]

@@ -12,7 +12,7 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId
 from kvstore.replica.host import Host
-from kvstore.replica.requests import Answer, StaleRead, Status
+from kvstore.replica.requests import SectionResult, StaleRead, Status
 from kvstore.replica.watch.events_call import EventsStatus, FoundEvents
 
 _WAIT_TICKS: Final = 20
@@ -22,9 +22,9 @@ class _Reply:
     """Receives the result of one read."""
 
     def __init__(self) -> None:
-        self.answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
+        self.answer: asyncio.Future[SectionResult] = asyncio.get_running_loop().create_future()
 
-    def settle(self, slot: int, answer: Answer) -> None:
+    def settle(self, slot: int, answer: SectionResult) -> None:
         """Implements `Reply.settle`: completes the future with the result."""
         if not self.answer.done():
             self.answer.set_result(answer)

@@ -15,7 +15,7 @@ from kvstore.codec.byteslist import CodecError, decode_list
 from kvstore.codec.change import (
     INTEGER_MAX,
     Action,
-    Change,
+    Mutation,
     append_of,
     decode_change,
 )
@@ -180,7 +180,7 @@ def _check_transaction(transaction: Transaction, limits: Limits) -> bool:
     return timed
 
 
-def _check_change(change: Change, limits: Limits) -> bool:
+def _check_change(change: Mutation, limits: Limits) -> bool:
     """Checks one change, and returns whether it sets a TTL."""
     if change.action is Action.PUT:
         limits.check_value(change.operand)

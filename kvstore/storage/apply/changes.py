@@ -14,9 +14,9 @@ from typing import Final
 from kvstore.cluster.ids import Index
 from kvstore.codec.change import (
     Action,
-    Change,
     ChangeAnswer,
     ChangeStatus,
+    Mutation,
     changed_value,
     decode_change,
     encode_answer,
@@ -278,7 +278,7 @@ class PartitionChanges:
 
     # --- changes
 
-    def _change(self, key: bytes, change: Change) -> ChangeAnswer:
+    def _change(self, key: bytes, change: Mutation) -> ChangeAnswer:
         stored, old, fence = self._records.get(key), self._record(key), change.fence
         refusal = None if self._is_prepared else self._refusal(change, old)
         if refusal is not None:
@@ -296,7 +296,7 @@ class PartitionChanges:
         previous = stored if change.returns_previous else None
         return ChangeAnswer(ChangeStatus.DONE, answer.number, previous)
 
-    def _refusal(self, change: Change, old: Record | None) -> ChangeAnswer | None:
+    def _refusal(self, change: Mutation, old: Record | None) -> ChangeAnswer | None:
         fence = change.fence
         if fence is not None:
             seen = self._token_seen(fence.lock)
@@ -319,7 +319,7 @@ class PartitionChanges:
         self._fences.fetch([lock])
         return self._fences.get(lock) or 0
 
-    def _afford(self, change: Change, stored: bytes | None) -> bool:
+    def _afford(self, change: Mutation, stored: bytes | None) -> bool:
         """Charges `change` to the command's work budget; returns False if it does not fit."""
         cost = 0 if stored is None else len(stored)
         rewrites = change.action in (Action.APPEND, Action.TOUCH)
@@ -329,7 +329,7 @@ class PartitionChanges:
         self._budget -= cost
         return True
 
-    def _act(self, key: bytes, change: Change, old: Record | None) -> ChangeAnswer:
+    def _act(self, key: bytes, change: Mutation, old: Record | None) -> ChangeAnswer:
         answer, value = changed_value(change, None if old is None else old.value)
         if answer.status is not ChangeStatus.DONE:
             return answer

@@ -26,7 +26,7 @@ from kvstore.security.access_format import (
 )
 from kvstore.storage.apply.applier import latest_configuration
 from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import Section, section_prefix
+from kvstore.storage.engine.keys import Keyspace, section_prefix
 from kvstore.storage.state.position import encode_position, load_position
 
 _ACCESS: Final = b"access"
@@ -47,7 +47,7 @@ class MetaMachine:
         position = load_position(self._engine, META_GROUP)
         self._generation = position.generation
         self.applied_index = position.applied_index
-        data = self._key(Section.DATA)
+        data = self._key(Keyspace.DATA)
         stored, access = self._engine.get_many([data, data + _ACCESS])
         self.map: ClusterMap | None = decode_map(stored) if stored else None
         self.access = decode_access(access) if access else Access()
@@ -70,21 +70,21 @@ class MetaMachine:
             else:
                 cluster_map = _apply_command(cluster_map, entry)
         batch = self._engine.new_batch()
-        batch.put(self._key(Section.STATE), encode_position(applied_index, 0, entries[-1].term))
+        batch.put(self._key(Keyspace.STATE), encode_position(applied_index, 0, entries[-1].term))
         # An empty value means that the cluster is not bootstrapped yet.
-        batch.put(self._key(Section.DATA), encode_map(cluster_map) if cluster_map else b"")
+        batch.put(self._key(Keyspace.DATA), encode_map(cluster_map) if cluster_map else b"")
         if access is not self.access:
-            batch.put(self._key(Section.DATA) + _ACCESS, encode_access(access))
+            batch.put(self._key(Keyspace.DATA) + _ACCESS, encode_access(access))
         configuration = latest_configuration(entries)
         if configuration is not None:
-            batch.put(self._key(Section.CONFIGURATION), configuration)
+            batch.put(self._key(Keyspace.CONFIGURATION), configuration)
         self._engine.write(batch)
         self.applied_index = applied_index
         changed = cluster_map is not self.map
         self.map, self.access = cluster_map, access
         return changed
 
-    def _key(self, section: Section) -> bytes:
+    def _key(self, section: Keyspace) -> bytes:
         return section_prefix(META_GROUP, self._generation, section)
 
 

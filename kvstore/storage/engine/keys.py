@@ -36,7 +36,7 @@ class NodeRecord(IntEnum):
 
 
 @unique
-class Section(IntEnum):
+class Keyspace(IntEnum):
     """The parts of one generation of a group, each under its own prefix."""
 
     STATE = 1
@@ -69,12 +69,12 @@ def quarantine_key(group: GroupId) -> bytes:
     return _NODE_KEY.pack(_NODE, NodeRecord.QUARANTINE, group)
 
 
-def section_prefix(group: GroupId, generation: int, section: Section) -> bytes:
+def section_prefix(group: GroupId, generation: int, section: Keyspace) -> bytes:
     """Returns the key prefix of `section`, which is the whole key of a single-record section."""
     return _PARTITION_KEY.pack(_PARTITION, group, generation, section)
 
 
-def section_end(group: GroupId, generation: int, section: Section) -> bytes:
+def section_end(group: GroupId, generation: int, section: Keyspace) -> bytes:
     """Returns the first key after `section`."""
     return _PARTITION_KEY.pack(_PARTITION, group, generation, section + 1)
 
@@ -87,7 +87,7 @@ def section_of(key: bytes) -> bytes:
 def is_data_key(key: bytes) -> bool:
     """Whether `key` is the engine key of a user's record."""
     size = _PARTITION_KEY.size
-    return len(key) >= size and key[0] == _PARTITION and key[size - 1] == Section.DATA
+    return len(key) >= size and key[0] == _PARTITION and key[size - 1] == Keyspace.DATA
 
 
 def replica_prefix(group: GroupId, generation: int) -> bytes:

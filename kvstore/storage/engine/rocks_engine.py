@@ -66,7 +66,7 @@ from kvstore.storage.engine.engine import EnginePage, EngineStopped, WriteBatch
 from kvstore.storage.engine.garbage import TableFile
 from kvstore.storage.engine.keys import is_data_key, section_of
 from kvstore.storage.engine.reclaimer import Reclaimer, free_bytes_at
-from kvstore.storage.engine.rocks_errors import Recovery, opening_error, operating_error
+from kvstore.storage.engine.rocks_errors import EngineRecovery, opening_error, operating_error
 from kvstore.storage.engine.rocks_pages import PageReader
 
 FLUSH_BYTES: Final = 32 << 20
@@ -211,7 +211,7 @@ class RocksEngine:
         self._path = path
         self._closed = False
         self._wants_reopening = False
-        self._recovery = Recovery(path, FLUSH_BYTES, _write_table)
+        self._recovery = EngineRecovery(path, FLUSH_BYTES, _write_table)
         # RocksDB stays open as long as any iterator exists.
         self._views: WeakSet[RocksView] = WeakSet()
         options = _options()

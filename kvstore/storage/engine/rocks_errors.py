@@ -21,7 +21,7 @@ _REFUSALS_PER_LOOK: Final = 100
 _log = structlog.get_logger("kvstore.node")
 
 
-class Recovery:
+class EngineRecovery:
     """Detects when an engine that refuses writes would accept them again if it were reopened."""
 
     def __init__(self, path: str, table_bytes: int, write_table: Callable[[str], None]) -> None:

@@ -27,7 +27,7 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.record import is_over
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, EnginePage
-from kvstore.storage.engine.keys import Section, section_end, section_prefix
+from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
 
 NEVER_MS: Final = 1 << 63
 _EXPIRY: Final = Struct(">Q")
@@ -44,8 +44,8 @@ class ExpiryIndex:
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         self._engine = engine
-        self.prefix = section_prefix(group, generation, Section.EXPIRY)
-        self._end = section_end(group, generation, Section.EXPIRY)
+        self.prefix = section_prefix(group, generation, Keyspace.EXPIRY)
+        self._end = section_end(group, generation, Keyspace.EXPIRY)
         self._next_ms: int | None = None
         """A lower bound on the next expiry time; None if not known."""
 

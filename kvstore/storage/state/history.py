@@ -21,7 +21,7 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.history import HistoryHead, HistoryOrder, HistoryPoint, decode_head, encode_head
 from kvstore.errors import CorruptionError, HistoryGone
 from kvstore.storage.engine.engine import Engine, WriteBatch
-from kvstore.storage.engine.keys import Section, section_end, section_prefix
+from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
 
 RECORDS_MAX = 4096
 """The limit on records per read. Not Final, because the simulation changes it."""
@@ -52,8 +52,8 @@ class History:
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         """Reads the head record; raises CorruptionError if it is invalid."""
         self._engine = engine
-        self.prefix: Final = section_prefix(group, generation, Section.EVENTS)
-        self.end: Final = section_end(group, generation, Section.EVENTS)
+        self.prefix: Final = section_prefix(group, generation, Keyspace.EVENTS)
+        self.end: Final = section_end(group, generation, Keyspace.EVENTS)
         (stored,) = engine.get_many([self.prefix])
         try:
             self.head = None if stored is None else decode_head(stored)

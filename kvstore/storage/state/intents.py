@@ -39,7 +39,7 @@ from kvstore.codec.steps import (
 )
 from kvstore.codec.transaction import Operations, Transaction
 from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import Section
+from kvstore.storage.engine.keys import Keyspace
 from kvstore.storage.state.round_table import RoundTable
 
 INTENTS_MAX = 4096
@@ -178,7 +178,7 @@ class Intents(RoundTable[Intent]):
         self._readers: dict[bytes, dict[bytes, Intent]] = {}
         self._fenced: dict[bytes, dict[bytes, list[int]]] = {}
         """The fencing tokens of pending writes, by lock and transaction id."""
-        super().__init__(engine, group, generation, Section.INTENTS, _IntentForm())
+        super().__init__(engine, group, generation, Keyspace.INTENTS, _IntentForm())
 
     def __contains__(self, key: object) -> bool:
         """Whether any intent holds `key`."""
@@ -282,7 +282,7 @@ class TxnStatuses(RoundTable[TxnStatus]):
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         self._aborts: list[tuple[int, bytes]] = []
         """A heap of all aborts by index and id. It may still contain forgotten ones."""
-        super().__init__(engine, group, generation, Section.TXN_STATUSES, _TxnStatusForm())
+        super().__init__(engine, group, generation, Keyspace.TXN_STATUSES, _TxnStatusForm())
 
     def transactions(self) -> list[tuple[bytes, TxnStatus]]:
         """Returns the id and the status of each transaction."""

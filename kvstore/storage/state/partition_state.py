@@ -20,7 +20,7 @@ from kvstore.codec.steps import (
 )
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, WriteBatch
-from kvstore.storage.engine.keys import Section, section_end, section_prefix
+from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
 from kvstore.storage.state.expiry import ExpiryIndex, living_records
 from kvstore.storage.state.history import History
 from kvstore.storage.state.intents import Intents, TxnStatuses
@@ -68,11 +68,11 @@ class PartitionState:
         """The multi-partition transactions that hold keys in this partition."""
         self.txn_statuses = TxnStatuses(self.engine, group, position.generation)
         """The outcomes of the multi-partition transactions that this partition has decided."""
-        self._fence_prefix = section_prefix(group, position.generation, Section.FENCES)
-        self.state_key = section_prefix(group, position.generation, Section.STATE)
-        self.configuration_key = section_prefix(group, position.generation, Section.CONFIGURATION)
-        self.data_prefix = section_prefix(group, position.generation, Section.DATA)
-        self._data_end = section_end(group, position.generation, Section.DATA)
+        self._fence_prefix = section_prefix(group, position.generation, Keyspace.FENCES)
+        self.state_key = section_prefix(group, position.generation, Keyspace.STATE)
+        self.configuration_key = section_prefix(group, position.generation, Keyspace.CONFIGURATION)
+        self.data_prefix = section_prefix(group, position.generation, Keyspace.DATA)
+        self._data_end = section_end(group, position.generation, Keyspace.DATA)
 
     @property
     def settled_index(self) -> Index:

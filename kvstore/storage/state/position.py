@@ -24,7 +24,7 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import decode_configuration
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import Section, generation_key, quarantine_key, section_prefix
+from kvstore.storage.engine.keys import Keyspace, generation_key, quarantine_key, section_prefix
 
 _POSITION_FORMAT: Final = 3
 _POSITION: Final = Struct("<BQQQQQ")
@@ -94,8 +94,8 @@ def load_position_of(engine: Engine, group: GroupId, generation: int) -> Positio
     try:
         state, configuration = engine.get_many(
             [
-                section_prefix(group, generation, Section.STATE),
-                section_prefix(group, generation, Section.CONFIGURATION),
+                section_prefix(group, generation, Keyspace.STATE),
+                section_prefix(group, generation, Keyspace.CONFIGURATION),
             ]
         )
         numbers = (0,) * 5 if state is None else _decode(state)

@@ -9,7 +9,7 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.byteslist import CodecError
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, WriteBatch
-from kvstore.storage.engine.keys import Section, section_end, section_prefix
+from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
 
 _PAGE_KEYS = 4096
 _PAGE_BYTES = 4 << 20
@@ -34,7 +34,7 @@ class RoundTable(Generic[T]):
     """
 
     def __init__(
-        self, engine: Engine, group: GroupId, generation: int, section: Section, form: Form[T]
+        self, engine: Engine, group: GroupId, generation: int, section: Keyspace, form: Form[T]
     ) -> None:
         """Loads the table; raises CorruptionError if a record is invalid."""
         self._form = form

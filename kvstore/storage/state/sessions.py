@@ -31,7 +31,7 @@ from kvstore.codec.command import CLIENT_ID_BYTES, RequestId
 from kvstore.codec.results import CommandOutcome, encode_refusal, is_large
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, WriteBatch
-from kvstore.storage.engine.keys import Section, section_end, section_prefix
+from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
 
 SESSIONS_MAX: Final = 2048
 """The limit on sessions per partition. It must be the same on all nodes and never change: a replica
@@ -78,7 +78,7 @@ class SessionTable:
         """Loads the sessions; raises CorruptionError if a record is invalid."""
         self._engine = engine
         self._sessions_max = sessions_max
-        self._prefix = section_prefix(group, generation, Section.SESSIONS)
+        self._prefix = section_prefix(group, generation, Keyspace.SESSIONS)
         self._sessions: dict[bytes, _Session] = {}
         """By client id, least recently written first."""
         self._fresh: dict[tuple[bytes, int], bytes] = {}
@@ -87,7 +87,7 @@ class SessionTable:
         """The stored records that this round deletes."""
         self._undo: dict[bytes, _Session | None] = {}
         self._undo_forgotten = self.forgotten_through = forgotten_through
-        self._load(section_end(group, generation, Section.SESSIONS))
+        self._load(section_end(group, generation, Keyspace.SESSIONS))
 
     def __len__(self) -> int:
         return len(self._sessions)

@@ -223,5 +223,5 @@ def test_formats_and_limits_are_those_of_the_client() -> None:
 def test_changes_are_encoded_as_the_client_does(options: dict[str, Any]) -> None:
     short = short_wire.Change(short_wire.PUT, b"value")
     vars(short).update(options)
-    usual = change.Change(change.Action.PUT, b"value", **options)
+    usual = change.Mutation(change.Action.PUT, b"value", **options)
     assert short.encoded() == (short_wire.CHANGE, change.encode_change(usual))

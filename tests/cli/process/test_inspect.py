@@ -27,7 +27,7 @@ from kvstore.cluster.raft.configuration_format import encode_configuration
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.cluster.raft.ready import HardState
 from kvstore.codec.command import OperationKind, encode_command
-from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, Position, Record
+from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, LogPosition, LogRecord
 from kvstore.commitlog.sync_mark import MARK_NAME
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.datadir.directory_layout import LOG_FOLDER
@@ -41,7 +41,7 @@ from kvstore.replica.log.log_records import (
     encode_hard_state,
     member_epoch_records,
 )
-from kvstore.storage.engine.keys import Section, section_prefix
+from kvstore.storage.engine.keys import Keyspace, section_prefix
 from kvstore.storage.engine.read_only import ReadOnlyFileSystem
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.storage.state.position import encode_position
@@ -61,21 +61,21 @@ def put(index: int, term: int, *keys: str) -> Entry:
     return Entry(Index(index), Term(term), EntryKind.NORMAL, data)
 
 
-def entries(group: GroupId, *some: Entry) -> Record:
-    return Record(group, RecordKind.ENTRIES, encode_entries(some))
+def entries(group: GroupId, *some: Entry) -> LogRecord:
+    return LogRecord(group, RecordKind.ENTRIES, encode_entries(some))
 
 
-def hard_state(group: GroupId, term: int, commit: int) -> Record:
+def hard_state(group: GroupId, term: int, commit: int) -> LogRecord:
     state = HardState(Term(term), ReplicaId(2), Index(commit))
-    return Record(group, RecordKind.HARD_STATE, encode_hard_state(state))
+    return LogRecord(group, RecordKind.HARD_STATE, encode_hard_state(state))
 
 
-def bounds(group: GroupId, index: int, term: int) -> Record:
+def bounds(group: GroupId, index: int, term: int) -> LogRecord:
     payload = encode_bounds(Bounds(Index(index), Term(term)))
-    return Record(group, RecordKind.BOUNDS, payload)
+    return LogRecord(group, RecordKind.BOUNDS, payload)
 
 
-def first(group: GroupId) -> Record:
+def first(group: GroupId) -> LogRecord:
     return entries(group, Entry(Index(1), Term(1), EntryKind.NORMAL, b""))
 
 
@@ -94,7 +94,7 @@ BATCHES = [
 ]
 
 
-def make(path: Path) -> list[list[Position]]:
+def make(path: Path) -> list[list[LogPosition]]:
     """A data directory as a node leaves it; returns where each batch stands."""
     files = SystemFileSystem()
     directory = DataDirectory.open(str(path), NodeId("n1"), files, os.getpid(), Random(1))
@@ -105,7 +105,7 @@ def make(path: Path) -> list[list[Position]]:
     engine = RocksEngine(directory.engine_folder)
     batch = engine.new_batch()
     for group, applied in ((META_GROUP, 2), (PARTITION, 4)):
-        batch.put(section_prefix(group, 0, Section.STATE), encode_position(applied, 0, 1))
+        batch.put(section_prefix(group, 0, Keyspace.STATE), encode_position(applied, 0, 1))
     engine.write(batch)
     engine.flush()
     engine.close()
@@ -115,13 +115,13 @@ def make(path: Path) -> list[list[Position]]:
 
 
 @pytest.fixture(scope="module")
-def template(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, list[list[Position]]]:
+def template(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, list[list[LogPosition]]]:
     path = tmp_path_factory.mktemp("node") / "data"
     return path, make(path)
 
 
 @pytest.fixture
-def data(template: tuple[Path, list[list[Position]]], tmp_path: Path) -> Path:
+def data(template: tuple[Path, list[list[LogPosition]]], tmp_path: Path) -> Path:
     """A copy of the directory, of which nothing may be changed but by the test."""
     path = tmp_path / "data"
     shutil.copytree(template[0], path)
@@ -174,7 +174,7 @@ def damage(path: Path, byte: int) -> None:
     path.write_bytes(bytes(content))
 
 
-def append(data: Path, *records: Record) -> None:
+def append(data: Path, *records: LogRecord) -> None:
     """Goes on with the log as a node would."""
     log = CommitLog.open(
         SystemFileSystem(), str(data / "log"), OPTIONS, lambda record, position: None
@@ -222,7 +222,8 @@ def test_json_has_all_of_it(inspect: Inspect) -> None:
 
 def test_a_compacted_log_begins_after_its_bounds(inspect: Inspect) -> None:
     append(
-        inspect.path, Record(PARTITION, RecordKind.BOUNDS, encode_bounds(Bounds(Index(4), Term(3))))
+        inspect.path,
+        LogRecord(PARTITION, RecordKind.BOUNDS, encode_bounds(Bounds(Index(4), Term(3)))),
     )
     assert inspect().splitlines()[-1].startswith("group 3 term=3 vote=2 commit=2 first=5 last=6")
     rows = [line.split("\t") for line in inspect("--entries", "3").splitlines()]
@@ -361,7 +362,7 @@ def test_a_newer_format_is_refused(command: Command, data: Path) -> None:
 
 
 def test_a_torn_end_is_told_and_left(
-    inspect: Inspect, template: tuple[Path, list[list[Position]]]
+    inspect: Inspect, template: tuple[Path, list[list[LogPosition]]]
 ) -> None:
     last = template[1][-1][-1]
     damage(segment(inspect.path, last.segment), last.offset + 33)
@@ -375,7 +376,7 @@ def test_a_torn_end_is_told_and_left(
 
 
 def test_an_end_that_had_been_on_stable_storage_is_damage(
-    inspect: Inspect, template: tuple[Path, list[list[Position]]]
+    inspect: Inspect, template: tuple[Path, list[list[LogPosition]]]
 ) -> None:
     last = template[1][-1][-1]
     damage(segment(inspect.path, last.segment), last.offset + 33)
@@ -385,7 +386,7 @@ def test_an_end_that_had_been_on_stable_storage_is_damage(
 
 
 def test_damage_is_told_with_file_and_byte_and_exit_code_1(
-    inspect: Inspect, template: tuple[Path, list[list[Position]]]
+    inspect: Inspect, template: tuple[Path, list[list[LogPosition]]]
 ) -> None:
     place = template[1][1][1]
     damage(segment(inspect.path, place.segment), place.offset + 34)
@@ -428,7 +429,7 @@ def test_a_damaged_or_missing_identity_is_damage_and_the_rest_is_shown(
 def test_state_ahead_of_its_log_is_damage(inspect: Inspect) -> None:
     engine = RocksEngine(str(inspect.path / "engine"))
     batch = engine.new_batch()
-    batch.put(section_prefix(PARTITION, 0, Section.STATE), encode_position(7, 0, 1))
+    batch.put(section_prefix(PARTITION, 0, Keyspace.STATE), encode_position(7, 0, 1))
     engine.write(batch)
     engine.flush()
     engine.close()

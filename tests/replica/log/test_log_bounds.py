@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvstore.cluster.ids import Index, Term
 from kvstore.cluster.raft.messages import Entry
-from kvstore.commitlog.commit_log import Position
+from kvstore.commitlog.commit_log import LogPosition
 from kvstore.errors import CorruptionError, InvariantViolation
 from kvstore.replica.log.log_records import Bounds, encode_entries
 from kvstore.replica.log.log_store import LogStore
@@ -26,7 +26,7 @@ class SegmentedDisk:
         self.records: list[tuple[bytes, ...] | Bounds] = []
         self.released = 0
 
-    def write(self, run: tuple[Entry, ...]) -> Position:
+    def write(self, run: tuple[Entry, ...]) -> LogPosition:
         self.records.append((encode_entries(run),))
         return self._position(len(self.records) - 1)
 
@@ -41,7 +41,7 @@ class SegmentedDisk:
         assert before <= self.active
         self.released = max(self.released, before)
 
-    def read(self, position: Position) -> bytes:
+    def read(self, position: LogPosition) -> bytes:
         assert position.segment >= self.released, "read of a released segment"
         record = self.records[position.offset]
         assert isinstance(record, tuple)
@@ -64,10 +64,10 @@ class SegmentedDisk:
         log.end_recovery()
         return log
 
-    def _position(self, number: int) -> Position:
+    def _position(self, number: int) -> LogPosition:
         record = self.records[number]
         assert isinstance(record, tuple)
-        return Position(number // RECORDS_PER_SEGMENT, number, len(record[0]))
+        return LogPosition(number // RECORDS_PER_SEGMENT, number, len(record[0]))
 
 
 class Twins:

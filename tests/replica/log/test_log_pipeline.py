@@ -9,7 +9,7 @@ from typing import TypeVar
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind, TimeoutNow
 from kvstore.cluster.raft.ready import HardState, Ready, Role
-from kvstore.commitlog.commit_log import Position, Record
+from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.log.log_pipeline import (
     MESSAGES_MAX,
@@ -29,15 +29,15 @@ class Log:
     """Keeps what each write held."""
 
     def __init__(self) -> None:
-        self.writes: list[list[Record]] = []
+        self.writes: list[list[LogRecord]] = []
         self.problem: Exception | None = None
 
-    def append(self, records: Sequence[Record]) -> list[Position]:
+    def append(self, records: Sequence[LogRecord]) -> list[LogPosition]:
         if self.problem is not None:
             raise self.problem
         self.writes.append(list(records))
         write = len(self.writes)
-        return [Position(write, place, len(r.payload)) for place, r in enumerate(records)]
+        return [LogPosition(write, place, len(r.payload)) for place, r in enumerate(records)]
 
 
 class Later:

@@ -10,7 +10,7 @@ from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term, member_of
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.cluster.raft.ready import HardState
 from kvstore.codec.byteslist import CodecError
-from kvstore.commitlog.commit_log import Position, Record
+from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.replica.log.log_records import (
     Bounds,
     MemberEpoch,
@@ -98,24 +98,24 @@ def test_bounds_of_another_length_are_refused(length: int) -> None:
 
 
 GROUP, ME = GroupId(3), ReplicaId(2)
-POSITION = Position(1, 0, 0)
+POSITION = LogPosition(1, 0, 0)
 FIRST = Entry(Index(1), Term(1), EntryKind.NORMAL, b"")
 SINCE_EVER, LATER = member_of(ME, 0), member_of(ME, 9)
 
 
-def recovered(*records: Record) -> RecoveredLogs:
+def recovered(*records: LogRecord) -> RecoveredLogs:
     logs = RecoveredLogs()
     for record in records:
         logs.visit(record, POSITION)
     return logs
 
 
-def written(term: int) -> list[Record]:
+def written(term: int) -> list[LogRecord]:
     """By a replica that begins: its vote and an entry."""
     state = HardState(Term(term), None, Index(0))
     return [
-        Record(GROUP, RecordKind.HARD_STATE, encode_hard_state(state)),
-        Record(GROUP, RecordKind.ENTRIES, encode_entries([FIRST])),
+        LogRecord(GROUP, RecordKind.HARD_STATE, encode_hard_state(state)),
+        LogRecord(GROUP, RecordKind.ENTRIES, encode_entries([FIRST])),
     ]
 
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from kvstore.cluster.ids import Index, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind
-from kvstore.commitlog.commit_log import Position
+from kvstore.commitlog.commit_log import LogPosition
 from kvstore.errors import CorruptionError, InvariantViolation
 from kvstore.replica.log.log_records import encode_entries
 from kvstore.replica.log.log_store import LogStore
@@ -25,11 +25,11 @@ class Disk:
     def __init__(self) -> None:
         self.records: list[bytes] = []
 
-    def write(self, entries: tuple[Entry, ...]) -> Position:
+    def write(self, entries: tuple[Entry, ...]) -> LogPosition:
         self.records.append(encode_entries(entries))
-        return Position(0, len(self.records) - 1, len(self.records[-1]))
+        return LogPosition(0, len(self.records) - 1, len(self.records[-1]))
 
-    def read(self, position: Position) -> bytes:
+    def read(self, position: LogPosition) -> bytes:
         return self.records[position.offset]
 
 
@@ -54,7 +54,7 @@ def store(disk: Disk, cache_bytes_max: int = EVERYTHING) -> LogStore:
 def recovered(disk: Disk) -> LogStore:
     log = store(disk)
     for number, payload in enumerate(disk.records):
-        log.recover(payload, Position(0, number, len(payload)))
+        log.recover(payload, LogPosition(0, number, len(payload)))
     return log
 
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from kvstore.commitlog.commit_log import Position, Record
+from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.replica.log.times import TickTimes, TimedLog
 
 
@@ -37,7 +37,7 @@ class SlowLog:
         self.seen_s: list[float] = []
         self.timed = TimedLog(self, lambda: self.now_s)
 
-    def append(self, records: Sequence[Record]) -> list[Position]:
+    def append(self, records: Sequence[LogRecord]) -> list[LogPosition]:
         self.now_s += self.takes_s
         self.seen_s.append(self.timed.slowest_s)
         if self.takes_s > 10:

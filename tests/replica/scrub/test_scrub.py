@@ -20,7 +20,7 @@ from kvstore.replica.scrub import scrub_rounds, scrubber
 from kvstore.replica.scrub.scrub_rounds import ScrubResult
 from kvstore.replica.scrub.scrubber import ScrubPolicy
 from kvstore.storage.engine.engine import EnginePage
-from kvstore.storage.engine.keys import Section, section_prefix
+from kvstore.storage.engine.keys import Keyspace, section_prefix
 from kvstore.storage.state.position import encode_position
 from kvstore.system.environment import GroupMessage
 from tests.replica.snapshot.test_state_transfers import Scene
@@ -323,7 +323,7 @@ def test_the_configuration_record_is_left_out() -> None:
     """A replica has it from a snapshot, and has not where it never changed."""
     world = a_world()
     other = a_follower(world)
-    key = section_prefix(GROUP, 0, Section.CONFIGURATION)
+    key = section_prefix(GROUP, 0, Keyspace.CONFIGURATION)
     (found,) = leader(world).engine.get_many([key])
     change(other, key, None if found else b"\x01")
     assert scrub(world).verdict.outcome is Outcome.AGREED

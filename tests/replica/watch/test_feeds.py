@@ -8,7 +8,7 @@ from kvstore.codec.command import encode_command
 from kvstore.codec.events import decode_events
 from kvstore.codec.history import HistoryOrder
 from kvstore.control.compactor import CompactionPolicy
-from kvstore.replica.requests import Answer, WriteRequest
+from kvstore.replica.requests import SectionResult, WriteRequest
 from kvstore.replica.watch.events_call import EventsCall, EventsStatus
 from kvstore.replica.watch.key_ranges import KeyRanges
 from kvstore.storage.state.history import History, HistoryPage
@@ -49,7 +49,7 @@ def test_a_writer_is_answered_before_those_who_watch(world: Watched) -> None:
     order: list[str] = []
 
     class Writer:
-        def settle(self, _slot: int, _answer: Answer) -> None:
+        def settle(self, _slot: int, _answer: SectionResult) -> None:
             world.soon.append(lambda: order.append("writer"))  # as a future does
 
     host = world.members[world.leader].host

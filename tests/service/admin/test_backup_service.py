@@ -14,7 +14,7 @@ import pytest
 from kvstore.cluster.ids import GroupId, NodeId, PartitionId, ReplicaId, group_of
 from kvstore.cluster.levels import LEVEL
 from kvstore.codec.backup import SectionTally, decode_rows
-from kvstore.codec.change import Action, Change, encode_change
+from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.record import decode_record
 from kvstore.errors import CorruptionError
@@ -174,7 +174,7 @@ async def test_a_backup_is_the_state_at_its_revision_while_writes_go_on(
 
 
 async def test_a_key_that_expires_is_given_with_what_is_left_of_its_ttl(stage: Stage) -> None:
-    change = encode_change(Change(Action.PUT, b"value", ttl_ms=60_000))
+    change = encode_change(Mutation(Action.PUT, b"value", ttl_ms=60_000))
     kinds = bytes([OperationKind.CHANGE])
     command = encode_command(kinds, stage.keys[:1], [change], timed=True)
     written = stage.world.write(stage.group, command, stage.leader)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.codec.byteslist import decode_places
-from kvstore.codec.change import Action, Change, Fence, encode_change, increment_operand
+from kvstore.codec.change import Action, Fence, Mutation, encode_change, increment_operand
 from kvstore.codec.command import CLIENT_KINDS, Command, OperationKind
 from kvstore.codec.scan import Scan, ViewAction
 from kvstore.codec.transaction import (
@@ -17,12 +17,12 @@ from kvstore.codec.transaction import (
     encode_transaction,
 )
 from kvstore.security.access import Rights
-from kvstore.security.spans import Spans
+from kvstore.security.spans import KeyRangeSet
 from kvstore.service.auth import key_checks
 from kvstore.service.auth.key_checks import Denied, require_reads, require_writes
 
 BOTH, READ, WRITE, NONE = b"both/", b"read/", b"write/", b"none/"
-RIGHTS = Rights(reads=Spans([BOTH, READ]), writes=Spans([BOTH, WRITE]))
+RIGHTS = Rights(reads=KeyRangeSet([BOTH, READ]), writes=KeyRangeSet([BOTH, WRITE]))
 PUT, DELETE, CHANGE = OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE
 
 
@@ -42,7 +42,7 @@ def allows(kind: int, key: bytes, argument: bytes = b"") -> bool:
 def test_each_operation_is_judged_for_itself() -> None:
     simple = [(PUT, each, b"x") for each in (BOTH, READ, WRITE, NONE, WRITE)]
     assert denied_places(*simple) == (1, 3)
-    touch = encode_change(Change(Action.TOUCH))
+    touch = encode_change(Mutation(Action.TOUCH))
     assert denied_places(*simple, (CHANGE, BOTH, touch), (CHANGE, READ, touch)) == (1, 3, 6)
     assert denied_places((DELETE, WRITE, b""), (DELETE, READ, b"")) == (1,)
 
@@ -50,26 +50,29 @@ def test_each_operation_is_judged_for_itself() -> None:
 @pytest.mark.parametrize(
     "change",
     [
-        Change(Action.PUT, b"x", returns_previous=True),
-        Change(Action.PUT, b"x", if_value=b"y"),
-        Change(Action.INCREMENT, increment_operand(1, 0)),
+        Mutation(Action.PUT, b"x", returns_previous=True),
+        Mutation(Action.PUT, b"x", if_value=b"y"),
+        Mutation(Action.INCREMENT, increment_operand(1, 0)),
     ],
     ids=["previous", "condition", "sum"],
 )
-def test_a_write_that_tells_of_the_value_needs_to_read(change: Change) -> None:
+def test_a_write_that_tells_of_the_value_needs_to_read(change: Mutation) -> None:
     argument = encode_change(change)
     assert [allows(CHANGE, key, argument) for key in (BOTH, READ, WRITE)] == [True, False, False]
 
 
 def test_a_write_may_depend_on_whether_there_is_such_a_key() -> None:
-    for change in (Change(Action.PUT, b"x", if_absent=True), Change(Action.DELETE, if_revision=3)):
+    for change in (
+        Mutation(Action.PUT, b"x", if_absent=True),
+        Mutation(Action.DELETE, if_revision=3),
+    ):
         assert allows(CHANGE, WRITE, encode_change(change))
 
 
 def test_a_token_of_a_lock_is_shown_only_by_those_who_may_write_the_lock() -> None:
     """It shuts out all earlier holders."""
     for lock, is_allowed in ((BOTH, True), (WRITE, True), (READ, False), (NONE, False)):
-        change = Change(Action.PUT, b"x", fence=Fence(lock, 1))
+        change = Mutation(Action.PUT, b"x", fence=Fence(lock, 1))
         assert allows(CHANGE, BOTH, encode_change(change)) is is_allowed
 
 
@@ -111,8 +114,8 @@ def test_a_denial_names_the_forbidden_key_or_lock_of_each_operation() -> None:
     denial = denial_of(
         transaction_that_puts(READ),
         (PUT, BOTH, b""),
-        (CHANGE, BOTH, encode_change(Change(Action.PUT, b"x", fence=Fence(NONE, 1)))),
-        (CHANGE, WRITE, encode_change(Change(Action.PUT, b"x", returns_previous=True))),
+        (CHANGE, BOTH, encode_change(Mutation(Action.PUT, b"x", fence=Fence(NONE, 1)))),
+        (CHANGE, WRITE, encode_change(Mutation(Action.PUT, b"x", returns_previous=True))),
     )
     assert denial.key == READ
     assert str(denial).splitlines() == [

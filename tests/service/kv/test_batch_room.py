@@ -9,7 +9,7 @@ import pytest
 
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import decode_optional_list, encode_list
-from kvstore.codec.change import Action, Change, encode_change
+from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.codec.read_level import encode_level_read
@@ -130,7 +130,7 @@ async def test_a_write_whose_answer_has_no_room_is_applied_and_answered_under_it
 ) -> None:
     sections: list[SectionOf] = []
     random = Random(1)
-    change = encode_change(Change(Action.PUT, b"new", returns_previous=True))
+    change = encode_change(Mutation(Action.PUT, b"new", returns_previous=True))
     for partition in map(PartitionId, range(world.partitions)):
         keys = keys_of(world, partition, 2)
         for key in keys:
@@ -158,7 +158,7 @@ async def test_a_write_whose_answer_has_no_room_is_applied_and_answered_under_it
 async def test_ttls_are_told_as_what_is_left_of_them_without_values(world: World) -> None:
     mortal, lasting, absent = keys_of(world, 0, 3)
     put(world, lasting)
-    change = encode_change(Change(Action.PUT, b"value", ttl_ms=60_000))
+    change = encode_change(Mutation(Action.PUT, b"value", ttl_ms=60_000))
     command = encode_command(bytes((OperationKind.CHANGE,)), [mortal], [change], timed=True)
     await ask(world, (0, pb.SECTION_KIND_WRITE, command))
     world.tick(100)

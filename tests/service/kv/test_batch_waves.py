@@ -12,14 +12,14 @@ from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.levels import ELASTIC, VERSIONED_RULES
 from kvstore.cluster.partition.meta import RaiseLevel
 from kvstore.codec.byteslist import decode_places, encode_list
-from kvstore.codec.change import Action, Change, ChangeStatus, encode_change
+from kvstore.codec.change import Action, ChangeStatus, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.results import decode_results
 from kvstore.codec.scan import Scan, encode_scan
 from kvstore.codec.transaction import Operations, Transaction, encode_transaction, why_repeat
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica import rounds
-from kvstore.replica.requests import Answer, Request, Status
+from kvstore.replica.requests import Request, SectionResult, Status
 from kvstore.security.access import Access, Rights, Role, User
 from kvstore.service.kv.batch import BatchReply, enter
 from kvstore.service.kv.batch_waves import Waves
@@ -50,7 +50,7 @@ async def answered(
     bodies: list[bytes],
     rights: Rights | None = None,
     ticks_left: Callable[[], int] = lambda: LONG_TICKS,
-) -> tuple[list[Answer], list[int]]:
+) -> tuple[list[SectionResult], list[int]]:
     """Returns the answers to sections for partition 0, and how many were entered in each turn."""
     call, reply = call_of(kind, bodies)
     entered: list[Request] = []
@@ -62,7 +62,7 @@ async def answered(
         turns.append(len(entered) - sum(turns))
         world.run()
     await entering
-    return cast("list[Answer]", reply.answers), turns
+    return cast("list[SectionResult]", reply.answers), turns
 
 
 def command(kind: int, keys: list[bytes], argument: bytes) -> bytes:
@@ -92,7 +92,7 @@ async def test_a_denial_names_its_places_in_the_whole_command(world: World) -> N
     allowed, other = keys_of(world, 0, 2)
     access = Access(1, [Role("one", write=(allowed,))], [User("ada", ("one",))])
     keys = [other if place in (3, 2900) else allowed for place in range(3000)]
-    body = command(OperationKind.CHANGE, keys, encode_change(Change(Action.PUT, b"v")))
+    body = command(OperationKind.CHANGE, keys, encode_change(Mutation(Action.PUT, b"v")))
     world.members[ME].host.follower_reads.has_map_of(world.now_s())
     world.tick(2)
     (answer,), turns = await answered(world, WRITE, [body], access.rights_of("ada"))

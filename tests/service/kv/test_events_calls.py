@@ -18,7 +18,7 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.replica.watch.history import HistoryLimits
 from kvstore.security.access import Access, Rights
 from kvstore.security.caller import Caller
-from kvstore.security.spans import Spans
+from kvstore.security.spans import KeyRangeSet
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 from kvstore.service.kv import events
 from kvstore.service.kv.kv_service import KVService
@@ -132,7 +132,9 @@ async def test_a_user_leaves_room_for_other_users_however_many_connections_it_ha
     async def ask(user: str, port: int) -> pb.EventsResponse:
         peer = f"[::1]:{port}"
         CALLER_CONTEXT.set(
-            CallerContext(Caller(peer, user=user), Access(), None, Rights(Spans([b""]), Spans([])))
+            CallerContext(
+                Caller(peer, user=user), Access(), None, Rights(KeyRangeSet([b""]), KeyRangeSet([]))
+            )
         )
         return await node.ask(wait_ms=20_000, caller=peer)
 

@@ -12,10 +12,10 @@ from kvstore.errors import ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2 import frames
 from kvstore.net.http2.served_call import Handler
-from kvstore.replica.requests import Answer, Status
+from kvstore.replica.requests import SectionResult, Status
 from kvstore.security.access import Access, Rights
 from kvstore.security.caller import Caller
-from kvstore.security.spans import Spans
+from kvstore.security.spans import KeyRangeSet
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 from kvstore.service.kv.batch import BatchReply
 from kvstore.service.kv.quotas import AnswerRoom
@@ -203,7 +203,7 @@ async def test_sections_without_room_are_to_be_asked_for_again() -> None:
     done = asyncio.get_running_loop().create_future()
     reply = BatchReply(done, 3, lambda size: room.take(call.context, size))
     for slot, size in enumerate((3 * MIB, 3 * MIB, 100)):
-        reply.settle(slot, Answer(Status.OK, bytes(size)))
+        reply.settle(slot, SectionResult(Status.OK, bytes(size)))
     await done
     statuses = [each.status for each in reply.answers if each]
     assert statuses == [Status.OK, Status.NO_ROOM, Status.OK]
@@ -214,7 +214,9 @@ async def test_all_connections_of_a_user_have_one_share() -> None:
 
     def take(user: str, peer: str) -> bool:
         CALLER_CONTEXT.set(
-            CallerContext(Caller(peer, user=user), Access(), None, Rights(Spans([b""]), Spans([])))
+            CallerContext(
+                Caller(peer, user=user), Access(), None, Rights(KeyRangeSet([b""]), KeyRangeSet([]))
+            )
         )
         return room.take(Call(peer).context, MIB)
 

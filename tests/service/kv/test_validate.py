@@ -12,8 +12,8 @@ from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import (
     Action,
-    Change,
     Fence,
+    Mutation,
     append_operand,
     encode_change,
     increment_operand,
@@ -45,18 +45,18 @@ FAR = next(
 )
 TOO_LARGE = bytes(1001)
 LONG_NAME = bytes(101)
-ANYWHERE = Change(Action.PUT, b"value")
-SOON = Change(Action.TOUCH, ttl_ms=5)
+ANYWHERE = Mutation(Action.PUT, b"value")
+SOON = Mutation(Action.TOUCH, ttl_ms=5)
 NOTHING = Operations()
 
 
-def change(some: Change) -> bytes:
+def change(some: Mutation) -> bytes:
     return encode_command(
         bytes((CHANGE,)), [KEY], [encode_change(some)], timed=some.ttl_ms is not None
     )
 
 
-def fenced(lock: bytes, token: int) -> Change:
+def fenced(lock: bytes, token: int) -> Mutation:
     return replace(ANYWHERE, fence=Fence(lock, token))
 
 
@@ -85,8 +85,8 @@ TAKEN = {
     "a stamp": encode_command(b"\2", [KEY], [b""], RequestId(b"c" * 16, 7, 5, 3)),
     "a put over a value": change(replace(ANYWHERE, if_value=bytes(1000))),
     "a TTL": change(SOON),
-    "an increment": change(Change(Action.INCREMENT, increment_operand(1, 0))),
-    "an append": change(Change(Action.APPEND, append_operand(1000, bytes(1000)))),
+    "an increment": change(Mutation(Action.INCREMENT, increment_operand(1, 0))),
+    "an append": change(Mutation(Action.APPEND, append_operand(1000, bytes(1000)))),
     "the longest lock name": change(fenced(bytes(100), 1)),
     "the largest token": change(fenced(b"l", 2**63 - 1)),
     "a get in a transaction": transaction(operations(GET, KEY)),
@@ -152,7 +152,7 @@ REFUSED = {
         "begins a TTL",
     ),
     "a large value that is put by a change": (
-        change(Change(Action.PUT, TOO_LARGE)),
+        change(Mutation(Action.PUT, TOO_LARGE)),
         "value has 1001 bytes",
     ),
     "a large value that is a condition": (
@@ -160,11 +160,11 @@ REFUSED = {
         "value has 1001 bytes",
     ),
     "a large suffix": (
-        change(Change(Action.APPEND, append_operand(1000, TOO_LARGE))),
+        change(Mutation(Action.APPEND, append_operand(1000, TOO_LARGE))),
         "value has 1001 bytes",
     ),
     "an append with a limit of its own": (
-        change(Change(Action.APPEND, append_operand(1001, b"x"))),
+        change(Mutation(Action.APPEND, append_operand(1001, b"x"))),
         "may make a value of 1001 bytes; the limit is 1000",
     ),
     "a lock without a name": (change(fenced(b"", 1)), "lock's name has 0 bytes"),
@@ -195,7 +195,9 @@ REFUSED = {
     ),
     "an append in a branch with a limit of its own": (
         transaction(
-            operations(CHANGE, KEY, encode_change(Change(Action.APPEND, append_operand(1001, b""))))
+            operations(
+                CHANGE, KEY, encode_change(Mutation(Action.APPEND, append_operand(1001, b"")))
+            )
         ),
         "may make a value of 1001 bytes",
     ),

@@ -14,7 +14,7 @@ from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.cluster.raft.progress import ProgressState
 from kvstore.cluster.raft.ready import HardState, Role
 from kvstore.cluster.raft.status import PeerStatus, Status
-from kvstore.commitlog.commit_log import Position, Record
+from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.proof.simulation.checkers.checker import Change, View
 from kvstore.replica.admission import Admission, AdmissionLimits
 from kvstore.replica.log.log_pipeline import LogPipeline
@@ -138,8 +138,8 @@ class FakeCommitLog:
     def hold(self, term: int, vote: ReplicaId | None = None) -> None:
         self.states[GROUP] = encode_hard_state(HardState(Term(term), vote, Index(0)))
 
-    def append(self, records: Sequence[Record]) -> list[Position]:
-        return [Position(0, 0, 0) for _ in records]
+    def append(self, records: Sequence[LogRecord]) -> list[LogPosition]:
+        return [LogPosition(0, 0, 0) for _ in records]
 
 
 class NoWorker:

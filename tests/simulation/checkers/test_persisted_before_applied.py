@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.cluster.ids import Index, ReplicaId
-from kvstore.commitlog.commit_log import Record
+from kvstore.commitlog.commit_log import LogRecord
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.checker import ReplicaWatch
 from kvstore.proof.simulation.checkers.disks import (
@@ -33,7 +33,7 @@ class Group:
 
     def write(self, me: ReplicaId, *, term: int = 2) -> None:
         payload = encode_entries([LOG[0], entry(2, term)])
-        self.nodes[me].host.pipeline._log.append([Record(GROUP, RecordKind.ENTRIES, payload)])
+        self.nodes[me].host.pipeline._log.append([LogRecord(GROUP, RecordKind.ENTRIES, payload)])
 
     def round(self, me: ReplicaId, *, commit: int = 0, applied: int = 0) -> None:
         core = self.nodes[me].core

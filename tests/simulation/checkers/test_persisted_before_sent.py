@@ -13,7 +13,7 @@ from kvstore.cluster.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from kvstore.commitlog.commit_log import Record
+from kvstore.commitlog.commit_log import LogRecord
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.disks import DiskRecord, PersistedBeforeSent
 from kvstore.replica.log.log_records import RecordKind, encode_entries
@@ -37,7 +37,7 @@ class Setup:
     def write(self, place: int) -> None:
         """Entries from that place on, by way of the pipeline."""
         payload = encode_entries(self.node.log.held[place:])
-        self.node.host.pipeline._log.append([Record(GROUP, RecordKind.ENTRIES, payload)])
+        self.node.host.pipeline._log.append([LogRecord(GROUP, RecordKind.ENTRIES, payload)])
 
     def send(self, message: Message) -> None:
         self.checker.on_send(self.node, message.to, [(GROUP, message)])

@@ -12,10 +12,10 @@ from kvstore.codec.change import (
     INTEGER_MAX,
     INTEGER_MIN,
     Action,
-    Change,
     ChangeAnswer,
     ChangeStatus,
     Fence,
+    Mutation,
     append_operand,
     decode_answer,
     encode_change,
@@ -61,7 +61,7 @@ def get(key: bytes) -> Step:
 
 
 def change(key: bytes, action: Action, operand: bytes = b"", **conditions: Any) -> Step:
-    return OperationKind.CHANGE, key, encode_change(Change(action, operand, **conditions))
+    return OperationKind.CHANGE, key, encode_change(Mutation(action, operand, **conditions))
 
 
 def increment(key: bytes, by: int, initial: int = 0, **conditions: Any) -> Step:

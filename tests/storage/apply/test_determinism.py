@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.change import (
     Action,
-    Change,
     Fence,
+    Mutation,
     append_operand,
     encode_change,
     increment_operand,
@@ -55,7 +55,7 @@ def changes(draw: st.DrawFn) -> bytes:
         Action.APPEND: append_operand(6, b"12"),
     }.get(action, b"")
     return encode_change(
-        Change(
+        Mutation(
             action,
             operand,
             draw(st.sampled_from([False, False, False, True])),

@@ -12,7 +12,7 @@ import pytest
 from kvstore.cluster.ids import GroupId
 from kvstore.errors import ResourceExhausted
 from kvstore.storage.engine.garbage import TOMBSTONES_MIN, TableFile
-from kvstore.storage.engine.keys import Section, section_prefix
+from kvstore.storage.engine.keys import Keyspace, section_prefix
 from kvstore.storage.engine.reclaimer import PAUSE_S_MAX, Compactable, Reclaimer
 from kvstore.storage.engine.rocks_engine import RocksEngine
 
@@ -22,7 +22,7 @@ ENTRIES = 1000
 """Of each fake file."""
 
 
-def key(number: int, section: Section = Section.DATA) -> bytes:
+def key(number: int, section: Keyspace = Keyspace.DATA) -> bytes:
     return section_prefix(GroupId(1), 0, section) + b"%08d" % number
 
 
@@ -67,7 +67,7 @@ class FakeEngine:
     def ask_to_reopen(self) -> None:
         self.is_asked_to_reopen = True
 
-    def delete(self, numbers: range | list[int], section: Section = Section.DATA) -> None:
+    def delete(self, numbers: range | list[int], section: Keyspace = Keyspace.DATA) -> None:
         self.clock.reclaimer.note([key(number, section) for number in numbers], [])
 
     def files_of_steps(self) -> list[list[int]]:
@@ -107,7 +107,7 @@ def test_scattered_deletes_take_a_hundredth_of_the_time_until_all_are_done(
 
 
 def test_the_tombstones_of_a_few_puts_cause_no_compaction(fake: FakeEngine) -> None:
-    fake.delete(range(TOMBSTONES_MIN - 1), Section.SESSIONS)
+    fake.delete(range(TOMBSTONES_MIN - 1), Keyspace.SESSIONS)
     fake.clock.run(500)
     assert fake.compacted == []
 
@@ -168,7 +168,7 @@ def fill(engine: RocksEngine, count: int) -> int:
     batch = engine.new_batch()
     for number in range(count):
         batch.put(key(number), os.urandom(4 * MIB // count))
-    batch.put(key(0, Section.FENCES), b"stays")
+    batch.put(key(0, Keyspace.FENCES), b"stays")
     engine.write(batch)
     engine.flush()
     return engine.number("total-sst-files-size")
@@ -195,7 +195,7 @@ def test_nine_tenths_are_back_a_minute_after_all_keys_were_deleted(
         clock = Clockwork(engine)
     clock.run(60)
     assert engine.number("total-sst-files-size") < before // 10
-    assert engine.get_many([key(0), key(0, Section.FENCES)]) == [None, b"stays"]
+    assert engine.get_many([key(0), key(0, Keyspace.FENCES)]) == [None, b"stays"]
 
 
 def test_a_compaction_removes_tombstones_that_hide_nothing(engine: RocksEngine) -> None:
@@ -211,4 +211,4 @@ def test_an_engine_with_a_reclaimer_closes_and_opens_again(tmp_path: Path) -> No
     with closing(RocksEngine(str(tmp_path), reserve_bytes=0)) as engine:
         fill(engine, 4)
     with closing(RocksEngine(str(tmp_path), reserve_bytes=0)) as engine:
-        assert engine.get_many([key(0, Section.FENCES)]) == [b"stays"]
+        assert engine.get_many([key(0, Keyspace.FENCES)]) == [b"stays"]

@@ -15,7 +15,7 @@ from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.engine import empty_ranges, rocks_engine
 from kvstore.storage.engine.empty_ranges import SPLITS_MAX, EmptyRanges
 from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import Section, section_prefix
+from kvstore.storage.engine.keys import Keyspace, section_prefix
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.storage.engine.rocks_pages import SKIPPED_MAX
 from kvstore.storage.state.expiry import ExpiryIndex, expiry_key
@@ -120,7 +120,7 @@ def test_a_count_jumps_over_every_run_of_tombstones(counted: Counted) -> None:
 
 def test_the_first_scan_after_a_large_deletion_walks_over_little_of_it(counted: Counted) -> None:
     engine, skipped = counted
-    prefix = section_prefix(GroupId(1), 0, Section.DATA)
+    prefix = section_prefix(GroupId(1), 0, Keyspace.DATA)
     batch = engine.new_batch()
     for number in range(10 * DELETED):
         batch.put(prefix + key(number), b"value")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.cluster.ids import GroupId
-from kvstore.codec.change import Action, Change, encode_change
+from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.events import Events, decode_events
 from kvstore.codec.history import HistoryOrder, encode_order
@@ -47,7 +47,7 @@ def ordered(order: HistoryOrder) -> bytes:
     return encode_command(bytes([OperationKind.HISTORY]), [b""], [encode_order(order)], timed=True)
 
 
-def changed(key: bytes, change: Change) -> bytes:
+def changed(key: bytes, change: Mutation) -> bytes:
     return encode_command(bytes([OperationKind.CHANGE]), [key], [encode_change(change)])
 
 
@@ -115,9 +115,9 @@ def test_a_command_that_is_sent_again_makes_no_events(partition: Partition) -> N
 def test_changes_are_kept_as_what_came_of_them(partition: Partition) -> None:
     partition.apply(
         ordered(KEEP),
-        changed(b"a", Change(Action.PUT, b"1", ttl_ms=5)),
-        changed(b"a", Change(Action.PUT, b"2", if_absent=True)),
-        changed(b"a", Change(Action.DELETE)),
+        changed(b"a", Mutation(Action.PUT, b"1", ttl_ms=5)),
+        changed(b"a", Mutation(Action.PUT, b"2", if_absent=True)),
+        changed(b"a", Mutation(Action.DELETE)),
     )
     made, gone = partition.events(after=0)
     assert (made.revisions, made.kinds, made.arguments) == ((1,), bytes([PUT]), [b"1"])
@@ -135,7 +135,7 @@ def test_a_transaction_says_which_events_are_its_own(partition: Partition) -> No
 
 
 def test_a_transaction_that_fails_makes_no_events(partition: Partition) -> None:
-    refused = encode_change(Change(Action.PUT, b"x", if_revision=77))
+    refused = encode_change(Mutation(Action.PUT, b"x", if_revision=77))
     kinds = bytes([PUT, OperationKind.CHANGE])
     partition.apply(
         ordered(KEEP),

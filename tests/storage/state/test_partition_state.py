@@ -12,7 +12,7 @@ from kvstore.codec.scan import Page, Scan
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import Section, generation_key, section_prefix
+from kvstore.storage.engine.keys import Keyspace, generation_key, section_prefix
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.partition_view import PAGE_BYTES_MAX, PAGE_KEYS_MAX
 from kvstore.storage.state.position import Generation, encode_generation
@@ -48,12 +48,12 @@ def test_records_are_answered_as_they_are_stored(engine: Engine) -> None:
 def test_a_partition_sees_nothing_of_its_neighbours(engine: Engine) -> None:
     state = PartitionState(engine, GROUP)
     for group, generation, section in [
-        (GROUP - 1, 0, Section.DATA),
-        (GROUP + 1, 0, Section.DATA),
-        (GROUP, 1, Section.DATA),
-        (GROUP, 0, Section.STATE),
-        (GROUP, 0, Section.CONFIGURATION),
-        (GROUP, 0, Section.SESSIONS),
+        (GROUP - 1, 0, Keyspace.DATA),
+        (GROUP + 1, 0, Keyspace.DATA),
+        (GROUP, 1, Keyspace.DATA),
+        (GROUP, 0, Keyspace.STATE),
+        (GROUP, 0, Keyspace.CONFIGURATION),
+        (GROUP, 0, Keyspace.SESSIONS),
     ]:
         prefix = section_prefix(GroupId(group), generation, section)
         put_all(engine, {prefix: b"other", prefix + b"\0": b"other", prefix + b"\xff" * 9: b"o"})

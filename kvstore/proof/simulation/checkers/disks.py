@@ -17,7 +17,7 @@ from kvstore.codec.host_messages import (
     ReadIndexResponse,
     UnfitToLead,
 )
-from kvstore.commitlog.commit_log import CommitLog, Position, Record
+from kvstore.commitlog.commit_log import CommitLog, LogPosition, LogRecord
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.checker import (
     Change,
@@ -90,7 +90,7 @@ class _Witness:
         self._log = log
         self._written = written
 
-    def append(self, records: Sequence[Record]) -> list[Position]:
+    def append(self, records: Sequence[LogRecord]) -> list[LogPosition]:
         """Appends `records` to the real log, and records the terms of their entries."""
         positions = self._log.append(records)
         for record in records:

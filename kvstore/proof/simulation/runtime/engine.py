@@ -12,7 +12,7 @@ from kvstore.codec.record import HEADER
 from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.engine.engine import WriteBatch
-from kvstore.storage.engine.keys import Section, section_end, section_prefix
+from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
 from kvstore.storage.state.position import load_generation
 
 SPARED: Final = b"{bank}"
@@ -79,7 +79,7 @@ class SilentDamage:
     ) -> SilentDamage | None:
         """Damages a record of `group`. Returns None if no record is eligible."""
         generation = load_generation(engine, group).number
-        start, end = _bounds(group, generation, Section.DATA)
+        start, end = _bounds(group, generation, Keyspace.DATA)
         page = engine.scan(start, end, limit=1000, bytes_max=1 << 20)
         keys = [
             key
@@ -111,13 +111,13 @@ class SilentDamage:
 
     def _copies(self, engine: SimulatedEngine) -> dict[bytes, Events]:
         """Returns the events that replaced the damaged record, by engine key."""
-        start, end = _bounds(self.group, self._generation, Section.EVENTS)
+        start, end = _bounds(self.group, self._generation, Keyspace.EVENTS)
         page = engine.scan(start + b"\0", end, limit=1 << 20, bytes_max=1 << 30)
         entries = zip(page.keys, map(decode_events, page.values), strict=True)
         return {key: events for key, events in entries if self._is_copied(events)}
 
     def _is_copied(self, events: Events) -> bool:
-        key = self._key[len(section_prefix(self.group, self._generation, Section.DATA)) :]
+        key = self._key[len(section_prefix(self.group, self._generation, Keyspace.DATA)) :]
         replaced = zip(events.keys, events.previous or (), strict=False)
         return any(each == key and old is not None and _is_mortal(old) for each, old in replaced)
 
@@ -129,7 +129,7 @@ class SilentDamage:
             engine.alter(batch)
 
 
-def _bounds(group: GroupId, generation: int, section: Section) -> tuple[bytes, bytes]:
+def _bounds(group: GroupId, generation: int, section: Keyspace) -> tuple[bytes, bytes]:
     return section_prefix(group, generation, section), section_end(group, generation, section)
 
 
