@@ -23,7 +23,6 @@ from kvstore.cluster.errors import InvariantViolation, NotLeader
 from kvstore.cluster.ids import Index, MemberId, Term
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.configuration import Configuration, MembershipChange
-from kvstore.cluster.raft.leader import Leader
 from kvstore.cluster.raft.log import RaftLog
 from kvstore.cluster.raft.messages import (
     AppendRequest,
@@ -36,7 +35,8 @@ from kvstore.cluster.raft.messages import (
     VoteResponse,
 )
 from kvstore.cluster.raft.ready import HardState, ReadState, Ready
-from kvstore.cluster.raft.roles import Roles
+from kvstore.cluster.raft.role.leader import Leader
+from kvstore.cluster.raft.role.transitions import Roles
 from kvstore.cluster.raft.state import ReplicaState
 from kvstore.cluster.raft.storage import LogStorage
 from kvstore.cluster.raft.view import ReplicaView

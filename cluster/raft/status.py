@@ -6,9 +6,9 @@ from dataclasses import dataclass
 
 from kvstore.cluster.ids import Index, MemberId, Term
 from kvstore.cluster.raft.configuration import Configuration
-from kvstore.cluster.raft.leader import Leader
 from kvstore.cluster.raft.progress import ProgressState
 from kvstore.cluster.raft.ready import Role
+from kvstore.cluster.raft.role.leader import Leader
 from kvstore.cluster.raft.state import ReplicaState
 
 

@@ -6,7 +6,7 @@ from kvstore.cluster.ids import Index, MemberId, Term
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.log import RaftLog
 from kvstore.cluster.raft.ready import Role
-from kvstore.cluster.raft.roles import Roles
+from kvstore.cluster.raft.role.transitions import Roles
 from kvstore.cluster.raft.state import ReplicaState
 from kvstore.cluster.raft.status import Status, status_of
 

@@ -10,7 +10,7 @@ list of n keys | list of n arguments                                  (codec/byt
 
 The client encodes a command once. Leader and followers store and forward it without decoding it,
 and each replica decodes it to apply it. The leader adds the time to *timed* commands, so that a TTL
-starts at the same logged moment on every replica. Format 2 is a scrub mark (codec/scrub.py).
+starts at the same logged moment on every replica. Format 2 is a scrub mark (codec/peer/scrub.py).
 
 From feature level 2 on, the leader also adds the version of the *rules* by which replicas apply the
 command. So an entry keeps its meaning when a release corrects the state machine.
@@ -64,8 +64,8 @@ class OperationKind(IntEnum):
     EXPIRE = 6
     """argument: u64 expiry ms. Removes the key if it still has that expiry. Leaders only."""
     HISTORY = 7
-    """argument: what history the partition keeps for watches (codec/history.py); the key is empty.
-    Must be the only operation of its command. Leaders only."""
+    """argument: what history the partition keeps for watches (codec/watch/history.py); the key is
+    empty. Must be the only operation of its command. Leaders only."""
     PREPARE = 8
     """This and the next four are the steps of a cross-partition transaction (codec/steps.py). The
     key is any key of the partition."""

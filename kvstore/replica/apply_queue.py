@@ -21,7 +21,7 @@ from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, GroupId
 from kvstore.cluster.raft.messages import Entry
-from kvstore.codec.scrub import is_mark, split_after_marks
+from kvstore.codec.peer.scrub import is_mark, split_after_marks
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.replica import Replica
 from kvstore.replica.turn_budget import TurnBudget

@@ -28,7 +28,8 @@ from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.configuration import MembershipChange
 from kvstore.cluster.raft.messages import AppendRequest, AppendResponse
 from kvstore.codec.command import with_rules
-from kvstore.codec.host_messages import (
+from kvstore.codec.meta import encode_meta_command
+from kvstore.codec.peer.host_messages import (
     HostMessage,
     LeadershipRequest,
     LeadershipResponse,
@@ -41,7 +42,6 @@ from kvstore.codec.host_messages import (
     TracedEntry,
     UnfitToLead,
 )
-from kvstore.codec.meta import encode_meta_command
 from kvstore.replica.admission import STOPPED, Admission, AdmissionLimits
 from kvstore.replica.context import (
     HostHooks,

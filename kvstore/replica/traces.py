@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 from kvstore.cluster.ids import GroupId, Index, Term
 from kvstore.cluster.raft.messages import Entry
-from kvstore.codec.host_messages import TracedEntry
+from kvstore.codec.peer.host_messages import TracedEntry
 from kvstore.replica.log.log_pipeline import Pending
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Request, SectionResult, Status, WriteRequest

@@ -11,7 +11,7 @@ from typing import Protocol, TypeVar
 
 from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.cluster.raft.messages import Message
-from kvstore.codec.host_messages import HostMessage
+from kvstore.codec.peer.host_messages import HostMessage
 
 T = TypeVar("T")
 

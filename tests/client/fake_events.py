@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
-from kvstore.codec.events import Events, encode_events
+from kvstore.codec.watch.events import Events, encode_events
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.client.fake_state import Happened
 

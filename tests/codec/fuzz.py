@@ -17,7 +17,7 @@ from typing import Any
 
 import kvstore.codec
 from kvstore.cluster.ids import PartitionId
-from kvstore.codec import change, events, history, results, scan, steps, tokens, transaction
+from kvstore.codec import change, results, scan, steps, tokens, transaction
 from kvstore.codec.backup import encode_rows
 from kvstore.codec.byteslist import CodecError, checksum, encode_optional_list
 from kvstore.codec.change import Action, ChangeStatus, Mutation
@@ -26,6 +26,7 @@ from kvstore.codec.limits import Limits
 from kvstore.codec.read_level import encode_level_read
 from kvstore.codec.record import encode_record
 from kvstore.codec.transaction import Comparison, Operations, Relation, Subject, Transaction
+from kvstore.codec.watch import events, history
 from kvstore.errors import InvalidArgument
 from kvstore.service.kv.validate import check_command
 from tests.codec_meta import test_meta_codec as meta

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from kvstore.codec.command import OperationKind
-from kvstore.codec.event_choice import encode_some
-from kvstore.codec.events import Events, TransactionEvents, decode_events
+from kvstore.codec.watch.event_choice import encode_some
+from kvstore.codec.watch.events import Events, TransactionEvents, decode_events
 
 PUT, DELETE = OperationKind.PUT, OperationKind.DELETE
 EVENTS = Events(

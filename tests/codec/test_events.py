@@ -6,14 +6,14 @@ import pytest
 
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.command import BODY_AT, OperationKind, encode_command
-from kvstore.codec.events import (
+from kvstore.codec.results import REVISIONS_AT, encode_results
+from kvstore.codec.watch.events import (
     Events,
     TransactionEvents,
     decode_events,
     encode_events,
     events_of_command,
 )
-from kvstore.codec.results import REVISIONS_AT, encode_results
 
 KINDS = bytes((OperationKind.PUT, OperationKind.DELETE))
 EVENTS = Events((7, 0), KINDS, [b"a", b"b"], [b"one", b""])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.history import (
+from kvstore.codec.watch.history import (
     HistoryHead,
     HistoryOrder,
     HistoryPoint,

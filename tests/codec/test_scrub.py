@@ -8,7 +8,7 @@ from kvstore.cluster.ids import Index, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.command import OperationKind, decode_command, encode_command
-from kvstore.codec.scrub import encode_mark, is_at_full_pace, is_mark
+from kvstore.codec.peer.scrub import encode_mark, is_at_full_pace, is_mark
 
 
 def entry(data: bytes, kind: EntryKind = EntryKind.NORMAL) -> Entry:

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.codec.byteslist import CodecError, checksum
-from kvstore.codec.state_transfer import RECORD_BYTES_MAX, encode_records, whole_records
+from kvstore.codec.peer.snapshot import RECORD_BYTES_MAX, encode_records, whole_records
 
 RECORDS = st.lists(st.tuples(st.binary(max_size=20), st.binary(max_size=40)), max_size=8)
 

@@ -22,7 +22,7 @@ from kvstore.cluster.ids import (
 from kvstore.cluster.partition.map import PartitionInfo
 from kvstore.cluster.partition.meta import CancelMove, EndMove, MetaCommand, Move, RaiseLevel
 from kvstore.cluster.raft.messages import AppendRequest, AppendResponse
-from kvstore.codec.host_messages import ReadIndexResponse
+from kvstore.codec.peer.host_messages import ReadIndexResponse
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.control.membership import MembershipReconciler
 from kvstore.control.moves import Moves

@@ -13,7 +13,7 @@ import pytest
 from kvstore import AsyncClient
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, replica_of
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.codec.host_messages import StateChunk
+from kvstore.codec.peer.host_messages import StateChunk
 from kvstore.local.plan import free_ports
 from kvstore.node.node import Node
 from kvstore.node.process import real_seams

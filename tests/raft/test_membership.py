@@ -9,13 +9,6 @@ from kvstore.cluster.ids import Index, ReplicaId, Term
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import decode_configuration
-from kvstore.cluster.raft.membership import (
-    ChangeInProgress,
-    ChangeTooEarly,
-    LearnerNotReady,
-    NothingToChange,
-    VotersNotHeard,
-)
 from kvstore.cluster.raft.messages import (
     AppendRequest,
     EntryKind,
@@ -24,6 +17,13 @@ from kvstore.cluster.raft.messages import (
     VoteRequest,
 )
 from kvstore.cluster.raft.ready import ReadState, Role
+from kvstore.cluster.raft.role.membership import (
+    ChangeInProgress,
+    ChangeTooEarly,
+    LearnerNotReady,
+    NothingToChange,
+    VotersNotHeard,
+)
 from tests.raft.solo import (
     FIVE,
     FOUR,

@@ -27,8 +27,8 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import encode_configuration
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.codec.byteslist import CodecError, checksum
-from kvstore.codec.host_messages import StateAck, StateChunk
-from kvstore.codec.state_transfer import RECORD_BYTES_MAX, encode_records
+from kvstore.codec.peer.host_messages import StateAck, StateChunk
+from kvstore.codec.peer.snapshot import RECORD_BYTES_MAX, encode_records
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
 from kvstore.net.wire.peer import Introduction, decode_round, encode_round
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine

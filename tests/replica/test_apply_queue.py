@@ -10,7 +10,7 @@ import pytest
 
 from kvstore.cluster.ids import META_GROUP, GroupId, Index, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind
-from kvstore.codec.scrub import encode_mark
+from kvstore.codec.peer.scrub import encode_mark
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.apply_queue import (
     BUNDLE_BYTES_AIM,

@@ -16,7 +16,7 @@ import pytest
 
 from kvstore.cluster.ids import META_GROUP, ReplicaId, group_of
 from kvstore.codec.command import ORDER, OperationKind, encode_command
-from kvstore.codec.history import HistoryOrder, encode_order
+from kvstore.codec.watch.history import HistoryOrder, encode_order
 from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.net.wire.peer import Introduction, encode_round
 from kvstore.replica.log.log_pipeline import AppendLog

@@ -21,7 +21,7 @@ from kvstore.cluster.raft.messages import (
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.cluster.scrub import Outcome
 from kvstore.codec.byteslist import checksum
-from kvstore.codec.host_messages import (
+from kvstore.codec.peer.host_messages import (
     LeadershipRequest,
     LeadershipResponse,
     ReadIndexRequest,

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.cluster.ids import GroupId, Index, MemberId, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind
-from kvstore.codec.host_messages import TracedEntry
+from kvstore.codec.peer.host_messages import TracedEntry
 from kvstore.replica import traces as module
 from kvstore.replica.log.log_pipeline import Pending
 from kvstore.replica.requests import SectionResult, Status, WriteRequest

@@ -6,8 +6,8 @@ from typing import Any
 
 from kvstore.cluster.ids import ReplicaId, group_of
 from kvstore.codec.command import OperationKind, encode_command
-from kvstore.codec.events import decode_events
-from kvstore.codec.history import HistoryOrder, encode_order
+from kvstore.codec.watch.events import decode_events
+from kvstore.codec.watch.history import HistoryOrder, encode_order
 from kvstore.replica.requests import Status
 from kvstore.replica.watch.events_call import EventsCall, FoundEvents
 from kvstore.replica.watch.key_ranges import KeyRanges

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.cluster.raft.replication import Replication
+from kvstore.cluster.raft.role.replication import Replication
 from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.proof.simulation.run import run_seed
 from kvstore.proof.simulation.runtime.trace import Report

@@ -23,7 +23,7 @@ from kvstore.cluster.raft.messages import (
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.cluster.scrub import Outcome
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.host_messages import (
+from kvstore.codec.peer.host_messages import (
     ROW,
     LeadershipRequest,
     LeadershipResponse,

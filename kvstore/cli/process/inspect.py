@@ -18,7 +18,7 @@ from kvstore.cluster.raft.configuration_format import decode_configuration
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.command import ORDER, Command, OperationKind, decode_command
-from kvstore.codec.scrub import is_mark
+from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.text import to_cell, to_json
 from kvstore.node.needs import check_node_needs
 

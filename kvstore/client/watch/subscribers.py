@@ -14,7 +14,7 @@ from kvstore.client.values import record_of
 from kvstore.client.watch.change import Change, ChangeKind
 from kvstore.client.watch.key_index import KeyIndex, KeyRange, are_within, united
 from kvstore.codec.command import OperationKind
-from kvstore.codec.events import Events, TransactionEvents, decode_events
+from kvstore.codec.watch.events import Events, TransactionEvents, decode_events
 
 RANGES_MAX: Final = 64
 """The most ranges in one request. Beyond this, neighbouring ranges are merged."""

@@ -15,7 +15,7 @@ from kvstore.cluster.raft.configuration_format import decode_configuration
 from kvstore.cluster.raft.messages import AppendRequest, Entry, EntryKind
 from kvstore.codec.command import decode_command
 from kvstore.codec.meta import decode_meta_command, encode_meta_command
-from kvstore.codec.scrub import is_mark
+from kvstore.codec.peer.scrub import is_mark
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
 from kvstore.net.status import CallFailed
 from kvstore.net.wire.peer import decode_round

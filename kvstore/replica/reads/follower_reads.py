@@ -21,7 +21,7 @@ from random import Random
 from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, GroupId, Index
-from kvstore.codec.host_messages import ReadIndexRequest, ReadIndexResponse
+from kvstore.codec.peer.host_messages import ReadIndexRequest, ReadIndexResponse
 from kvstore.codec.read_level import with_bound
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.admission import STOPPED

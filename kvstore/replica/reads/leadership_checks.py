@@ -26,7 +26,7 @@ from kvstore.cluster.ids import (
     member_of,
     replica_of,
 )
-from kvstore.codec.host_messages import ROW, LeadershipRequest, LeadershipResponse
+from kvstore.codec.peer.host_messages import ROW, LeadershipRequest, LeadershipResponse
 from kvstore.replica.context import Shared
 from kvstore.replica.reads.prompt_peers import PromptPeers
 from kvstore.replica.replica import Replica

@@ -22,7 +22,7 @@ from random import Random
 from typing import Final
 
 from kvstore.cluster.ids import GroupId, Index
-from kvstore.codec.host_messages import ReadIndexRequest, ReadIndexResponse
+from kvstore.codec.peer.host_messages import ReadIndexRequest, ReadIndexResponse
 from kvstore.replica.context import Shared
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, Status

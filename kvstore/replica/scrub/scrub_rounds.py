@@ -18,8 +18,8 @@ from typing import Final
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import GroupId, Index, MemberId, Term, replica_of
 from kvstore.cluster.scrub import Outcome, Verdict, verdict
-from kvstore.codec.host_messages import ScrubHash, ScrubReply
-from kvstore.codec.scrub import encode_mark
+from kvstore.codec.peer.host_messages import ScrubHash, ScrubReply
+from kvstore.codec.peer.scrub import encode_mark
 from kvstore.replica.context import Shared
 from kvstore.replica.replica import Replica
 

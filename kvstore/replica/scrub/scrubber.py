@@ -25,8 +25,8 @@ import structlog
 from kvstore.cluster.ids import META_GROUP, GroupId, Index, Term, partition_of
 from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.scrub import Outcome
-from kvstore.codec.host_messages import ScrubHash, ScrubReply
-from kvstore.codec.scrub import is_at_full_pace, is_mark
+from kvstore.codec.peer.host_messages import ScrubHash, ScrubReply
+from kvstore.codec.peer.scrub import is_at_full_pace, is_mark
 from kvstore.errors import CorruptionError, KVStoreError
 from kvstore.replica.context import Shared
 from kvstore.replica.replica import Replica

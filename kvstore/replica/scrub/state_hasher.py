@@ -13,7 +13,7 @@ from typing import Final
 import xxhash
 
 from kvstore.cluster.ids import GroupId, Index, Term
-from kvstore.codec.state_transfer import encode_records
+from kvstore.codec.peer.snapshot import encode_records
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, ViewPages
 from kvstore.storage.engine.keys import Keyspace, replica_end, replica_prefix, section_prefix
@@ -27,7 +27,7 @@ _SINGLE_RECORDS: Final = 2
 class StateHasher:
     """Hashes one replica's state as of the moment this object is created.
 
-    The hash is XXH3 over the state's records in key order (codec/state_transfer.py). It excludes
+    The hash is XXH3 over the state's records in key order (codec/peer/snapshot.py). It excludes
     the generation, which differs between replicas, and the configuration, which a replica records
     after a snapshot but not if it never saw a change.
     """

@@ -17,8 +17,8 @@ from kvstore.cluster.ids import GroupId
 from kvstore.cluster.raft.messages import SnapshotRequest
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.codec.byteslist import CodecError, checksum
-from kvstore.codec.host_messages import StateAck, StateChunk
-from kvstore.codec.state_transfer import whole_records
+from kvstore.codec.peer.host_messages import StateAck, StateChunk
+from kvstore.codec.peer.snapshot import whole_records
 from kvstore.errors import CorruptionError, ResourceExhausted
 from kvstore.replica.context import Shared
 from kvstore.replica.replica import Replica

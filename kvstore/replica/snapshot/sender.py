@@ -20,8 +20,8 @@ import xxhash
 from kvstore.cluster.ids import GroupId, MemberId, ReplicaId, replica_of
 from kvstore.cluster.raft.messages import SnapshotRequest
 from kvstore.codec.byteslist import checksum
-from kvstore.codec.host_messages import StateAck, StateChunk
-from kvstore.codec.state_transfer import encode_records
+from kvstore.codec.peer.host_messages import StateAck, StateChunk
+from kvstore.codec.peer.snapshot import encode_records
 from kvstore.replica.context import Shared
 from kvstore.replica.replica import Replica
 from kvstore.replica.snapshot.throttle import Window

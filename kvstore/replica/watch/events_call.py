@@ -8,8 +8,8 @@ from enum import IntEnum, unique
 from typing import Final
 
 from kvstore.cluster.ids import GroupId, ReplicaId
-from kvstore.codec.event_choice import encode_some
-from kvstore.codec.events import Events, decode_events
+from kvstore.codec.watch.event_choice import encode_some
+from kvstore.codec.watch.events import Events, decode_events
 from kvstore.errors import HistoryGone
 from kvstore.replica.replica import Replica
 from kvstore.replica.watch.key_ranges import KeyRanges
@@ -36,7 +36,7 @@ class FoundEvents:
 
     status: EventsStatus = EventsStatus.OK
     events: list[bytes] = field(default_factory=list)
-    """The encoded events, one item per log entry (codec/events.py)."""
+    """The encoded events, one item per log entry (codec/watch/events.py)."""
     through: int = 0
     """With these events, the caller has every matching event up to this revision."""
     index: int = 0

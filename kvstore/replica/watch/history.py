@@ -18,7 +18,7 @@ from kvstore.cluster import levels
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import GroupId, Index, Term
 from kvstore.codec.command import ORDER, encode_command, with_clock
-from kvstore.codec.history import HistoryHead, HistoryOrder, HistoryPoint, encode_order
+from kvstore.codec.watch.history import HistoryHead, HistoryOrder, HistoryPoint, encode_order
 from kvstore.replica.context import Shared
 from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.replica import Replica

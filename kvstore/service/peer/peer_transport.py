@@ -18,7 +18,7 @@ import structlog
 
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.raft.messages import AppendRequest
-from kvstore.codec.host_messages import StateChunk
+from kvstore.codec.peer.host_messages import StateChunk
 from kvstore.net.http2.calls import ClientLink, MessageStream
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.status import Code

@@ -18,9 +18,9 @@ from kvstore.cluster.ids import Index
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.command import BLIND_KINDS, HEAD_KINDS, Command, decode_command
+from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.record import HEADER, HEADER_BYTES, RECORD_FORMAT
 from kvstore.codec.results import CommandOutcome, encode_refusal
-from kvstore.codec.scrub import is_mark
 from kvstore.errors import CorruptionError, InvariantViolation
 from kvstore.storage.apply.changes import PartitionChanges
 from kvstore.storage.apply.header_cache import HeadCache, head_of
@@ -52,7 +52,8 @@ class _Way(Protocol):
         """Applies `command`, the entry at `index`, and returns its encoded result."""
 
     def events(self, command: Command, data: bytes, result: bytes) -> bytes:
-        """Returns the events (codec/events.py) of the last command, given its bytes and result."""
+        """Returns the events (codec/watch/events.py) of the last command, given its bytes and
+        result."""
 
     def write(self, batch: WriteBatch) -> list[bytes]:
         """Adds any remaining changes to `batch`, and returns the user keys that they change."""

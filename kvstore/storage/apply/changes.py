@@ -29,8 +29,6 @@ from kvstore.codec.command import (
     Command,
     OperationKind,
 )
-from kvstore.codec.events import events_of_command
-from kvstore.codec.history import decode_order
 from kvstore.codec.record import (
     Record,
     decode_record,
@@ -48,6 +46,8 @@ from kvstore.codec.transaction import (
     decode_transaction,
     encode_transaction_answer,
 )
+from kvstore.codec.watch.events import events_of_command
+from kvstore.codec.watch.history import decode_order
 from kvstore.codec.weight import postponed_answer
 from kvstore.storage.apply.journal import Journal
 from kvstore.storage.apply.overlay import Overlay

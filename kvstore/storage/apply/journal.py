@@ -6,7 +6,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from kvstore.cluster.ids import GroupId
-from kvstore.codec.events import Events, TransactionEvents, encode_events
+from kvstore.codec.watch.events import Events, TransactionEvents, encode_events
 
 PREVIOUS_BYTES_MAX: Final = 32 << 20
 """A command's events omit the previous records if those would exceed this size."""
@@ -60,7 +60,7 @@ class Journal:
         del self._events[first:]
 
     def encoded(self, *, keeps_previous: bool) -> bytes:
-        """Returns the events in their stored form (codec/events.py)."""
+        """Returns the events in their stored form (codec/watch/events.py)."""
         events = self._events
         previous = [each.previous for each in events] if keeps_previous else None
         if previous and sum(len(each or b"") for each in previous) > PREVIOUS_BYTES_MAX:

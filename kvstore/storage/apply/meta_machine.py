@@ -15,7 +15,7 @@ from kvstore.cluster.partition.meta import apply
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.meta import decode_map, decode_meta_command, encode_map
-from kvstore.codec.scrub import is_mark
+from kvstore.codec.peer.scrub import is_mark
 from kvstore.errors import InvariantViolation
 from kvstore.security.access import Access
 from kvstore.security.access_format import (

@@ -7,9 +7,9 @@ from typing import Final
 
 from kvstore.cluster.ids import Index
 from kvstore.codec.command import BODY_AT, Command, OperationKind
-from kvstore.codec.events import events_of_command
 from kvstore.codec.record import HEADER, RECORD_FORMAT
 from kvstore.codec.results import REVISIONS_AT, encode_results
+from kvstore.codec.watch.events import events_of_command
 from kvstore.storage.apply.header_cache import ABSENT, Head, parts_of, rewritten
 from kvstore.storage.engine.engine import WriteBatch
 from kvstore.storage.state.expiry import expiry_key

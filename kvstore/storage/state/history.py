@@ -1,7 +1,7 @@
 """The history of a partition: the events of its latest log entries, for watches.
 
 ```
-section prefix                                                  the head (codec/history.py)
+section prefix                                                  the head (codec/watch/history.py)
 section prefix | u64 revision | u64 bytes, big-endian           the events of one log entry
 ```
 
@@ -18,7 +18,13 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.history import HistoryHead, HistoryOrder, HistoryPoint, decode_head, encode_head
+from kvstore.codec.watch.history import (
+    HistoryHead,
+    HistoryOrder,
+    HistoryPoint,
+    decode_head,
+    encode_head,
+)
 from kvstore.errors import CorruptionError, HistoryGone
 from kvstore.storage.engine.engine import Engine, WriteBatch
 from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
@@ -39,7 +45,7 @@ class HistoryPage:
     """Consecutive events, and the revision up to which they are complete."""
 
     records: list[bytes]
-    """One item per log entry (codec/events.py). The first may include earlier events too."""
+    """One item per log entry (codec/watch/events.py). The first may include earlier events too."""
     through: int
     """With these records, the reader has all locally applied events up to this revision."""
     more: bool

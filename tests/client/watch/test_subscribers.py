@@ -19,7 +19,7 @@ from kvstore.client.watch.subscribers import (
     Subscribers,
 )
 from kvstore.codec.command import OperationKind
-from kvstore.codec.events import Events, TransactionEvents, encode_events
+from kvstore.codec.watch.events import Events, TransactionEvents, encode_events
 
 KEYS = (b"a", b"b", b"c")
 PARTITIONS = (0, 1)

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 import pytest
 
 from kvstore.cluster.ids import GroupId, ReplicaId, group_of
-from kvstore.codec.host_messages import ReadIndexRequest, ReadIndexResponse
+from kvstore.codec.peer.host_messages import ReadIndexRequest, ReadIndexResponse
 from kvstore.replica.requests import Status
 from kvstore.system.environment import GroupMessage
 from tests.replica.world import (

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, group_of
 from kvstore.cluster.raft.messages import HeartbeatRequest
-from kvstore.codec.host_messages import (
+from kvstore.codec.peer.host_messages import (
     ROW,
     LeadershipRequest,
     LeadershipResponse,

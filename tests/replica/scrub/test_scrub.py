@@ -10,9 +10,9 @@ import pytest
 from kvstore.cluster.ids import META_GROUP, GroupId, Index, ReplicaId
 from kvstore.cluster.raft.messages import SnapshotRequest
 from kvstore.cluster.scrub import Outcome
-from kvstore.codec.host_messages import ScrubHash, ScrubReply
+from kvstore.codec.peer.host_messages import ScrubHash, ScrubReply
+from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.record import HEADER_BYTES
-from kvstore.codec.scrub import is_mark
 from kvstore.errors import CorruptionError, ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine, MemoryView
 from kvstore.replica.requests import Status

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.cluster.ids import GroupId
-from kvstore.codec.state_transfer import whole_records
+from kvstore.codec.peer.snapshot import whole_records
 from kvstore.errors import InvariantViolation
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.replica.snapshot.sender import StateReader

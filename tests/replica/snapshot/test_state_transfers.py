@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
 from kvstore.codec.command import OperationKind, RequestId, encode_command
-from kvstore.codec.host_messages import StateAck, StateChunk
+from kvstore.codec.peer.host_messages import StateAck, StateChunk
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.checkers import all_checkers

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from kvstore.codec.command import encode_command
-from kvstore.codec.events import decode_events
-from kvstore.codec.history import HistoryOrder
+from kvstore.codec.watch.events import decode_events
+from kvstore.codec.watch.history import HistoryOrder
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.replica.requests import SectionResult, WriteRequest
 from kvstore.replica.watch.events_call import EventsCall, EventsStatus

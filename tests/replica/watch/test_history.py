@@ -9,7 +9,7 @@ import pytest
 from kvstore.cluster import levels
 from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.partition.meta import RaiseLevel
-from kvstore.codec.history import HistoryHead, HistoryOrder, HistoryPoint
+from kvstore.codec.watch.history import HistoryHead, HistoryOrder, HistoryPoint
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.replica.watch.events_call import EventsStatus
 from kvstore.replica.watch.history import SHARES, HistoryLimits, next_order

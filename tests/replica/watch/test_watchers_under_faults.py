@@ -9,7 +9,7 @@ import pytest
 
 from kvstore.cluster.ids import ReplicaId
 from kvstore.codec.command import encode_command
-from kvstore.codec.events import decode_events
+from kvstore.codec.watch.events import decode_events
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.replica.watch.events_call import EventsStatus
 from tests.replica.test_host_under_faults import Faults

@@ -11,8 +11,8 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.cluster.ids import group_of
 from kvstore.codec.command import OperationKind, encode_command
-from kvstore.codec.events import decode_events
-from kvstore.codec.history import HistoryOrder, encode_order
+from kvstore.codec.watch.events import decode_events
+from kvstore.codec.watch.history import HistoryOrder, encode_order
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.replica.watch.history import HistoryLimits

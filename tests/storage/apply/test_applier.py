@@ -14,11 +14,11 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import encode_configuration
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.command import encode_command
+from kvstore.codec.peer.scrub import encode_mark
 from kvstore.codec.record import Record, decode_record
 from kvstore.codec.results import Results
 from kvstore.codec.results import decode_results as decode_any
 from kvstore.codec.scan import Scan
-from kvstore.codec.scrub import encode_mark
 from kvstore.errors import CorruptionError, InvariantViolation, ResourceExhausted
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine

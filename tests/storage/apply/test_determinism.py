@@ -18,7 +18,6 @@ from kvstore.codec.change import (
     increment_operand,
 )
 from kvstore.codec.command import OperationKind, RequestId, encode_command, with_clock
-from kvstore.codec.history import HistoryOrder, encode_order
 from kvstore.codec.transaction import (
     Comparison,
     Operations,
@@ -27,6 +26,7 @@ from kvstore.codec.transaction import (
     Transaction,
     encode_transaction,
 )
+from kvstore.codec.watch.history import HistoryOrder, encode_order
 from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.apply.header_cache import HeadCache

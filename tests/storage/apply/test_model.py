@@ -22,10 +22,10 @@ from kvstore.codec.command import (
     with_clock,
     with_rules,
 )
-from kvstore.codec.history import HistoryOrder, encode_order
 from kvstore.codec.record import decode_record
 from kvstore.codec.results import CommandOutcome, decode_results
 from kvstore.codec.steps import StepStatus, decode_step_answer, keys_of
+from kvstore.codec.watch.history import HistoryOrder, encode_order
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.state.partition_state import PartitionState
 from tests.storage import model

@@ -8,8 +8,6 @@ import pytest
 
 from kvstore.codec.change import Action, ChangeStatus, Fence, decode_answer
 from kvstore.codec.command import OperationKind, RequestId, encode_command
-from kvstore.codec.events import decode_events
-from kvstore.codec.history import HistoryOrder, encode_order
 from kvstore.codec.record import decode_record
 from kvstore.codec.results import CommandOutcome, Refusal, decode_results
 from kvstore.codec.steps import (
@@ -37,6 +35,8 @@ from kvstore.codec.transaction import (
     Transaction,
     number_operand,
 )
+from kvstore.codec.watch.events import decode_events
+from kvstore.codec.watch.history import HistoryOrder, encode_order
 from kvstore.storage.apply import two_phase as steps
 from kvstore.storage.state.partition_state import PartitionState
 from tests.storage.apply.test_changes import (

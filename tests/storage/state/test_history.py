@@ -7,10 +7,10 @@ import pytest
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, RequestId, encode_command
-from kvstore.codec.events import Events, decode_events
-from kvstore.codec.history import HistoryOrder, encode_order
 from kvstore.codec.record import record_value
 from kvstore.codec.transaction import Operations, Transaction, encode_transaction
+from kvstore.codec.watch.events import Events, decode_events
+from kvstore.codec.watch.history import HistoryOrder, encode_order
 from kvstore.errors import HistoryGone, ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.engine.engine import Engine, WriteBatch

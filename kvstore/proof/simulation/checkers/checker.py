@@ -11,7 +11,7 @@ from kvstore.cluster.ids import GroupId, Index, MemberId, ReplicaId, Term
 from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.raft.ready import Role
 from kvstore.cluster.raft.status import Status
-from kvstore.codec.host_messages import ROW, LeadershipRequest, LeadershipResponse
+from kvstore.codec.peer.host_messages import ROW, LeadershipRequest, LeadershipResponse
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.proof.simulation.runtime.kernel import Kernel
 from kvstore.replica.host import Host

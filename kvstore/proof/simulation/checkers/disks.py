@@ -10,7 +10,7 @@ from typing import Final
 from kvstore.cluster.ids import GroupId, Index, MemberId, ReplicaId, Term, replica_of
 from kvstore.cluster.raft.messages import AppendResponse, VoteRequest, VoteResponse
 from kvstore.cluster.raft.ready import HardState
-from kvstore.codec.host_messages import (
+from kvstore.codec.peer.host_messages import (
     LeadershipRequest,
     LeadershipResponse,
     ReadIndexRequest,

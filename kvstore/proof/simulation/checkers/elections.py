@@ -14,7 +14,7 @@ from kvstore.cluster.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from kvstore.codec.host_messages import LeadershipRequest
+from kvstore.codec.peer.host_messages import LeadershipRequest
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.checker import (
     Change,

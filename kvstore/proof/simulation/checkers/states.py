@@ -10,7 +10,7 @@ from xxhash import xxh3_64_intdigest
 from kvstore.cluster.ids import META_GROUP, GroupId, Index, MemberId, ReplicaId, Term, replica_of
 from kvstore.cluster.raft.messages import EntryKind
 from kvstore.codec.command import decode_command
-from kvstore.codec.scrub import is_mark
+from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.steps import transaction_in
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.checker import Change, Cluster, Node, ReplicaChecker

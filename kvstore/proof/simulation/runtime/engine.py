@@ -7,8 +7,8 @@ from random import Random
 from typing import Final
 
 from kvstore.cluster.ids import GroupId
-from kvstore.codec.events import Events, decode_events, encode_events
 from kvstore.codec.record import HEADER
+from kvstore.codec.watch.events import Events, decode_events, encode_events
 from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.engine.engine import WriteBatch

@@ -15,10 +15,6 @@ from __future__ import annotations
 
 from kvstore.cluster.errors import InvariantViolation
 from kvstore.cluster.ids import MemberId, Term
-from kvstore.cluster.raft import voter
-from kvstore.cluster.raft.candidate import Candidate
-from kvstore.cluster.raft.follower import Follower
-from kvstore.cluster.raft.leader import Leader
 from kvstore.cluster.raft.messages import (
     AppendResponse,
     HeartbeatResponse,
@@ -27,6 +23,10 @@ from kvstore.cluster.raft.messages import (
 )
 from kvstore.cluster.raft.quorum import Tally
 from kvstore.cluster.raft.ready import Role
+from kvstore.cluster.raft.role import voter
+from kvstore.cluster.raft.role.candidate import Candidate
+from kvstore.cluster.raft.role.follower import Follower
+from kvstore.cluster.raft.role.leader import Leader
 from kvstore.cluster.raft.state import ReplicaState
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 from kvstore.cluster.errors import InvariantViolation, TooManyUncommitted
 from kvstore.cluster.ids import Index, MemberId
 from kvstore.cluster.raft.configuration import Configuration, MembershipChange
-from kvstore.cluster.raft.membership import LearnerNotReady, Membership, VotersNotHeard
 from kvstore.cluster.raft.messages import (
     AppendResponse,
     Entry,
@@ -16,10 +15,11 @@ from kvstore.cluster.raft.messages import (
     HeartbeatResponse,
 )
 from kvstore.cluster.raft.quorum import agreed, is_majority
-from kvstore.cluster.raft.read_service import ReadService
-from kvstore.cluster.raft.replication import Replication
+from kvstore.cluster.raft.role.membership import LearnerNotReady, Membership, VotersNotHeard
+from kvstore.cluster.raft.role.read_service import ReadService
+from kvstore.cluster.raft.role.replication import Replication
+from kvstore.cluster.raft.role.transfer import Transfer
 from kvstore.cluster.raft.state import ReplicaState
-from kvstore.cluster.raft.transfer import Transfer
 
 
 class Leader:

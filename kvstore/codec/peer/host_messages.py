@@ -94,7 +94,7 @@ class ReadIndexResponse:
 
 @dataclass(slots=True)
 class StateChunk:
-    """One chunk of the snapshot that `snapshot` describes (codec/state_transfer.py)."""
+    """One chunk of the snapshot that `snapshot` describes (codec/peer/snapshot.py)."""
 
     sender: MemberId
     to: MemberId
@@ -142,7 +142,7 @@ class ScrubHash:
     sender: MemberId
     to: MemberId
     term: Term
-    """The term of the mark (codec/scrub.py)."""
+    """The term of the mark (codec/peer/scrub.py)."""
     index: Index
     """The index of the mark, as of which the state was read."""
     hash: int | None

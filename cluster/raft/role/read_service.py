@@ -10,8 +10,8 @@ from kvstore.cluster.raft.progress import Progress
 from kvstore.cluster.raft.quorum import agreed
 from kvstore.cluster.raft.reads import Reads
 from kvstore.cluster.raft.ready import ReadState
+from kvstore.cluster.raft.role.transfer import Transfer
 from kvstore.cluster.raft.state import ReplicaState
-from kvstore.cluster.raft.transfer import Transfer
 
 
 class ReadService:

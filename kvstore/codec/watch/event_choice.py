@@ -1,11 +1,11 @@
-"""Encodes a subset of a log entry's events, in the format of codec/events.py."""
+"""Encodes a subset of a log entry's events, in the format of codec/watch/events.py."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
 
-from kvstore.codec.events import Events, TransactionEvents, encode_events
+from kvstore.codec.watch.events import Events, TransactionEvents, encode_events
 
 
 def encode_some(events: Events, places: Sequence[int], *, keys_only: bool, previous: bool) -> bytes:

@@ -1,0 +1,1 @@
+"""What a replica does as follower, candidate and leader, and the parts of a leader."""
