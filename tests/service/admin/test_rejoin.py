@@ -103,9 +103,7 @@ async def test_it_asks_until_there_is_an_answer() -> None:
     old = fails(Code.UNIMPLEMENTED, "an older node")
     nodes = Nodes(a=[unavailable, silent, unavailable, lambda _request: PLACE], b=[old])
     assert (await ask(nodes, "a", "b", "nobody")).replica == 4
-    assert len({request.new_incarnation for _, request in nodes.asked}) == 1, (
-        "always for the same life"
-    )
+    assert len({request.new_life for _, request in nodes.asked}) == 1, "always for the same life"
     assert nodes.is_open == 0
 
 
