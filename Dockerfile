@@ -29,11 +29,13 @@ RUN python -m venv /opt/kvstore \
 
 FROM python:3.11-slim
 
-RUN useradd --uid 10001 --home-dir /var/lib/kvstore --create-home kvstore
+RUN groupadd --gid 10001 kvstore \
+    && useradd --uid 10001 --gid 10001 --home-dir /var/lib/kvstore --create-home kvstore
 COPY --from=build /opt/kvstore /opt/kvstore
 ENV PATH=/opt/kvstore/bin:$PATH PYTHONUNBUFFERED=1
 
-USER kvstore
+# By number, so that Kubernetes can verify runAsNonRoot.
+USER 10001:10001
 RUN mkdir /var/lib/kvstore/data
 VOLUME /var/lib/kvstore/data
 ENV KVSTORE_DATA_DIR=/var/lib/kvstore/data KVSTORE_LISTEN=0.0.0.0:7001

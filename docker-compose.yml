@@ -20,6 +20,7 @@ x-node: &node
   stop_grace_period: 30s
 
 x-environment: &environment
+  KVSTORE_AUTO_JOIN: "true"
   KVSTORE_INITIAL_NODES: "n1=${KVSTORE_NET:-172.28.70}.11:7001,n2=${KVSTORE_NET:-172.28.70}.12:7001,n3=${KVSTORE_NET:-172.28.70}.13:7001"
 
 services:
@@ -45,25 +46,13 @@ services:
     <<: *node
     scale: ${KVSTORE_MORE:-0}
     environment:
-      KVSTORE_JOIN: "${KVSTORE_NET:-172.28.70}.11:7001,${KVSTORE_NET:-172.28.70}.12:7001,${KVSTORE_NET:-172.28.70}.13:7001"
+      <<: *environment
+      # The second container is more-2, with a directory of its own in the volume that all share.
+      KVSTORE_NODE_ID: more-{number}
+      KVSTORE_DATA_DIR: /var/lib/kvstore/data/more-{number}
     ports: ["127.0.0.1:7004-7009:7001"]
     volumes: ["more:/var/lib/kvstore/data"]
     networks: [cluster]
-    entrypoint: [sh, -euc]
-    command:
-      - |
-        # The second container is more-2, with a folder of its own in the volume that all share.
-        # Docker's DNS knows it as PROJECT_more_2.NETWORK, or with dashes.
-        number=$$(getent -s dns hosts "$$(hostname -i)" | sed -E 's/.*[_-]([0-9]+)\..*/\1/')
-        node=more-$${number:?Docker does not say which container this is}
-        data=/var/lib/kvstore/data/$$node
-        # A node that was removed ends as soon as it reaches the cluster. If that is the first thing
-        # that happens in a new container, the node deletes its old data and joins again.
-        if [ -n "$$(find /tmp/began -mmin -1 2>/dev/null)" ] && [ -e "$$data/engine" ] &&
-          kvstore --endpoints "$$KVSTORE_JOIN" --timeout 10 node drain --dry-run "$$node" 2>&1 |
-          grep "there is no node $$node "; then rm -r "$$data"; fi
-        [ -e /tmp/began ] || touch /tmp/began
-        exec kvstore serve --node-id "$$node" --data-dir "$$data"
 
 volumes:
   n1:

@@ -25,6 +25,8 @@ _NOT_INHERITED: Final = frozenset(
         "KVSTORE_JOIN",
         "KVSTORE_PEER_VIA",
         "KVSTORE_REJOIN",
+        "KVSTORE_AUTO_JOIN",
+        "NOTIFY_SOCKET",
         "KVSTORE_CLOCK_FILE",
         # These are meant for the user's own client commands.
         "KVSTORE_TLS_CA",

@@ -1,4 +1,4 @@
-"""The HTTP port for monitoring (`--metrics-listen`): `/metrics`, `/healthz` and `/readyz`.
+"""The HTTP port for monitoring (`--metrics-listen`): `/metrics` and the health probes.
 
 The port is open from the start of the process, even while the node recovers or waits for its
 cluster. Each connection serves one request.
@@ -14,11 +14,13 @@ import structlog
 
 from kvstore.metrics.report import report
 from kvstore.metrics.sources import MetricSources
+from kvstore.service.catch_up import STARTING, outage_reason
 from kvstore.service.rpc.listener import bind
 
 _REQUEST_BYTES_MAX: Final = 16 << 10
 _TIMEOUT_S: Final = 10.0
 _VISITORS_MAX: Final = 64
+_PATHS: Final = "there are /metrics, /healthz, /readyz and /caughtupz\n"
 _METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 _TEXT_TYPE: Final = "text/plain; charset=utf-8"
 
@@ -35,6 +37,8 @@ class Endpoint:
         self._visitors = 0
         self.node: MetricSources | None = None
         """The node to report on; None while no node is running."""
+        self.lag_reason = STARTING
+        """Why the running node has not caught up; empty once it has."""
 
     async def __aenter__(self) -> Self:
         self._server = await asyncio.start_server(
@@ -76,16 +80,20 @@ class Endpoint:
         match path:
             case b"/healthz":
                 return _response(HTTPStatus.OK, "alive\n")
-            case b"/readyz" if node is not None and node.view.serves():
-                return _response(HTTPStatus.OK, "ready\n")
             case b"/readyz":
-                why = "a partition has no leader" if node and node.view.partitions else "starting"
-                return _response(HTTPStatus.SERVICE_UNAVAILABLE, f"{why}\n")
+                return _probe("ready", outage_reason(node.view) if node else STARTING)
+            case b"/caughtupz":
+                return _probe("caught up", self.lag_reason if node else STARTING)
             case b"/metrics" if node is not None:
                 return _response(HTTPStatus.OK, await report(node), _METRICS_TYPE)
             case b"/metrics":
                 return _response(HTTPStatus.SERVICE_UNAVAILABLE, "starting\n")
-        return _response(HTTPStatus.NOT_FOUND, "there are /metrics, /healthz and /readyz\n")
+        return _response(HTTPStatus.NOT_FOUND, _PATHS)
+
+
+def _probe(success: str, problem: str) -> bytes:
+    status = HTTPStatus.SERVICE_UNAVAILABLE if problem else HTTPStatus.OK
+    return _response(status, f"{problem or success}\n")
 
 
 def _response(status: HTTPStatus, text: str = "", content_type: str = _TEXT_TYPE) -> bytes:

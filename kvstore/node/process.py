@@ -7,8 +7,8 @@ import gc
 import os
 import re
 import signal
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 from functools import partial
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Final, Literal
@@ -26,8 +26,11 @@ from kvstore.node.own_address import find_own_address
 from kvstore.node.seams import Seams
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settled import check_newcomer, has_cluster
+from kvstore.node.supervised.auto_join import resolve_auto_join
+from kvstore.node.supervised.systemd import Notifier
 from kvstore.security.login import NO_LOGIN, Login, passed_on_for
 from kvstore.security.tls import Credentials
+from kvstore.service.catch_up import STARTING, watch_catch_up
 from kvstore.service.peer.peer_transport import PeerTransport
 from kvstore.service.server import NodeServer
 from kvstore.spelling.misspelt import unknown_variables
@@ -130,9 +133,11 @@ async def serve(
 
 
 async def _start(settings: NodeSettings, seams: Seams) -> Node:
-    settings = await find_own_address(settings)
-    if not settings.rejoin and not has_cluster(settings, seams.files):
+    if settings.auto_join:
+        settings = await resolve_auto_join(settings, seams)
+    elif not settings.rejoin and not has_cluster(settings, seams.files):
         await check_newcomer(settings, seams.open_channel)
+    settings = await find_own_address(settings)
     node = await Node.start(settings, seams)
     if closed := keep_private(settings.data_dir):
         _log.info("the data directory is closed to other users from now on", files=closed)
@@ -171,11 +176,9 @@ async def _live(
     # Objects created at startup live on, so the garbage collector can skip them.
     gc.collect()
     gc.freeze()
-    if endpoint is not None:
-        endpoint.node = node.sources
-    await asyncio.wait((asked, node.failed), return_when=asyncio.FIRST_COMPLETED)
-    if endpoint is not None:
-        endpoint.node = None
+    notifier = Notifier(os.environ.get("NOTIFY_SOCKET", ""))
+    with _reporting(node, seams, endpoint, notifier):
+        await asyncio.wait((asked, node.failed), return_when=asyncio.FIRST_COMPLETED)
     if node.failed.done():
         failure = node.failed.result()
         if isinstance(failure, StricterPeer):
@@ -186,9 +189,31 @@ async def _live(
         starts_again = isinstance(failure, (CorruptionError, EngineStopped, StricterPeer))
         return None if starts_again else EXIT_FAILED
     _log.info("stopping", node=settings.node_id)
+    notifier.stopping()
     await node.stop()
     _log.info("stopped", node=settings.node_id)
     return EXIT_STOPPED
+
+
+@contextmanager
+def _reporting(
+    node: Node, seams: Seams, endpoint: Endpoint | None, notifier: Notifier
+) -> Iterator[None]:
+    """Shows the state of the running `node` on the HTTP port and to systemd, if they exist."""
+
+    def report(lag_reason: str) -> None:
+        notifier.report(lag_reason)
+        if endpoint is not None:
+            endpoint.lag_reason = lag_reason
+
+    with ExitStack() as cleanup:
+        if endpoint is not None:
+            endpoint.node, endpoint.lag_reason = node.sources, STARTING
+            cleanup.callback(setattr, endpoint, "node", None)
+        if endpoint is not None or notifier.is_enabled:
+            watch = watch_catch_up(node.sources.view, seams.open_channel, report)
+            cleanup.callback(asyncio.create_task(watch).cancel)
+        yield
 
 
 def run(

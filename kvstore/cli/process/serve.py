@@ -29,6 +29,7 @@ _METAVARS: Final = {
     "replace_after": "TIME",
     "peer_via": "ID=HOST:PORT,…",
     "rejoin": "true|false",
+    "auto_join": "true|false",
     "auth": "off|on",
     "metrics_listen": "HOST:PORT",
     "tls_cert": "FILE",
@@ -57,6 +58,8 @@ def add_serve(parser: Parser) -> None:
           --initial-nodes n1=10.0.0.1:7001,n2=10.0.0.2:7001,n3=10.0.0.3:7001
       kvstore serve --node-id n4 --listen 10.0.0.4:7001 --data-dir /var/lib/kvstore \\
           --join 10.0.0.1:7001,10.0.0.2:7001
+      kvstore serve --node-id n5 --listen 10.0.0.5:7001 --data-dir /var/lib/kvstore --auto-join \\
+          --initial-nodes n1=10.0.0.1:7001,n2=10.0.0.2:7001,n3=10.0.0.3:7001
       kvstore serve --config /etc/kvstore.toml
     """
     check_node_needs()

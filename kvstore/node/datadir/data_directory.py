@@ -261,6 +261,21 @@ class DataDirectory:
         except OSError as problem:
             raise unusable(self.path, problem) from problem
 
+    def start_over(self, incarnation: int) -> None:
+        """Sets the data aside and leaves the cluster, so that the node can join as `incarnation`.
+
+        If the call is interrupted, repeating it completes the work. Raises ConfigurationError on
+        failure.
+        """
+        try:
+            self._set_aside()
+            if self._damage is not None:
+                self._forget_damage()
+        except OSError as problem:
+            raise unusable(self.path, problem) from problem
+        requirements = self._identity.requirements
+        self._record(Identity(self.node_id, incarnation=incarnation, requirements=requirements))
+
     def forget_rebuilds(self) -> None:
         """Resets the count of rebuilds. Raises ConfigurationError if the write fails."""
         self._record(replace(self._identity, rebuilds=0))
@@ -273,7 +288,7 @@ class DataDirectory:
         self._identity = identity
 
     def _set_aside(self) -> None:
-        """Moves the damaged data aside for diagnosis. Only the latest incarnation's are kept."""
+        """Moves the data aside for diagnosis. Only the latest incarnation's are kept."""
         aside = posixpath.join(self.path, SET_ASIDE_FOLDER)
         self._files.make_folder(aside)
         for folder in (LOG_FOLDER, ENGINE_FOLDER):

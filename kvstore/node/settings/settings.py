@@ -94,6 +94,12 @@ class NodeSettings(BaseModel):
         description="Take this node back into its cluster after its data were lost. It copies them "
         "from the other nodes. Has no effect unless --data-dir is empty.",
     )
+    auto_join: bool = Field(
+        False,
+        description="Found, join or rejoin the cluster as needed, so that all nodes can have the "
+        "same command. A node that is not in --initial-nodes joins them, and one that lost its "
+        "data copies it from the others. The first start waits for all initial nodes.",
+    )
 
     auth: Literal["off", "on"] = Field(
         "off",
@@ -271,8 +277,8 @@ class NodeSettings(BaseModel):
 
     metrics_listen: str = Field(
         "",
-        description="Address for monitoring by HTTP: /metrics for Prometheus, /healthz and "
-        "/readyz. Anybody who reaches it may read them.",
+        description="Address for monitoring by HTTP: /metrics for Prometheus, /healthz, "
+        "/readyz and /caughtupz. Anybody who reaches it may read them.",
     )
     traces: Literal["off", "on"] = Field(
         "off",

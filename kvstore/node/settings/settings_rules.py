@@ -34,7 +34,9 @@ def _check_ways(settings: NodeSettings) -> None:
 def _check_cluster(settings: NodeSettings) -> None:
     """Checks that the node either founds a cluster or joins one."""
     names = ", ".join(settings.initial_nodes)
-    if settings.join:
+    if settings.auto_join:
+        _check_auto_join(settings)
+    elif settings.join:
         if names:
             raise ValueError(
                 "initial-nodes begins a cluster, and join joins one that runs: give one of the two"
@@ -50,6 +52,17 @@ def _check_cluster(settings: NodeSettings) -> None:
         raise ValueError(
             f"advertise is {settings.advertise}, and counts only with join: initial-nodes has the"
             " address of this node"
+        )
+
+
+def _check_auto_join(settings: NodeSettings) -> None:
+    if not settings.initial_nodes:
+        raise ValueError("auto-join needs initial-nodes: give every node the same list")
+    own = settings.initial_nodes.get(settings.node_id)
+    if own and settings.advertise not in ("", own):
+        raise ValueError(
+            f"advertise is {settings.advertise}, but initial-nodes gives this node the address"
+            f" {own}: make them equal"
         )
 
 

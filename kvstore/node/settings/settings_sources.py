@@ -10,6 +10,7 @@ from typing import Any
 from pydantic import ValidationError
 
 from kvstore.errors import ConfigurationError
+from kvstore.node.settings.container_number import with_container_number
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_file import read_settings
 from kvstore.spelling.misspelt import PREFIX, nearest
@@ -23,8 +24,9 @@ def load_settings(flags: Mapping[str, object], toml_file: Path | None = None) ->
     Raises ConfigurationError, whose message is one sentence that names field, value and limit.
     """
     in_file = {} if toml_file is None else read_settings(with_home(toml_file))
+    given = with_container_number({**in_file, **_in_environment(os.environ), **flags})
     try:
-        return NodeSettings.model_validate({**in_file, **_in_environment(os.environ), **flags})
+        return NodeSettings.model_validate(given)
     except ValidationError as problem:
         raise ConfigurationError(_sentence(problem)) from problem
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvstore.errors import ConfigurationError, Unavailable
+from kvstore.node.settings.container_number import PLACEHOLDER
 from kvstore.node.settings.settings import parse_nodes
 from kvstore.proof.chaos.commands import in_thread, output_of
 from kvstore.proof.chaos.target import Part, Target
@@ -129,7 +130,7 @@ def _container(found: dict[str, Any]) -> tuple[str, _Container] | None:
     """Returns a node's name and container from `docker inspect` output; None for a non-node."""
     settings = dict(line.partition("=")[::2] for line in found["Config"]["Env"])
     node = settings.get("KVSTORE_NODE_ID")
-    if node is None:
+    if node is None or PLACEHOLDER in node:  # faults hit only the initial nodes
         return None
     addresses = parse_nodes(settings.get("KVSTORE_INITIAL_NODES", ""))
     if node not in addresses:

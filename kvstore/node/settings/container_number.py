@@ -1,0 +1,48 @@
+"""Finds the number of a scaled Compose container, which stands for {number} in the settings.
+
+All containers of a service have the same settings, and Compose tells them their number only through
+Docker's DNS: the second container is PROJECT_SERVICE_2.NETWORK, or the same with dashes.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+import subprocess
+from collections.abc import Mapping
+from typing import Final
+
+from kvstore.errors import ConfigurationError
+
+PLACEHOLDER: Final = "{number}"
+_NUMBERED: Final = re.compile(r"[_-](\d+)\.")
+_TIMEOUT_S: Final = 20
+
+
+def with_container_number(given: Mapping[str, object]) -> Mapping[str, object]:
+    """Returns the settings with the placeholder replaced, if the node's name has one.
+
+    Raises ConfigurationError if this is not a numbered container.
+    """
+    if PLACEHOLDER not in str(given.get("node_id")):
+        return given
+    number = _container_number()
+    names = [name for name in ("node_id", "data_dir") if name in given]
+    return {**given, **{name: str(given[name]).replace(PLACEHOLDER, number) for name in names}}
+
+
+def _container_number() -> str:
+    try:
+        address = socket.gethostbyname(socket.gethostname())
+        # Python's own lookup would stop at /etc/hosts, which has only the container's id.
+        command = ["getent", "-s", "dns", "hosts", address]
+        names = subprocess.check_output(command, text=True, timeout=_TIMEOUT_S)  # noqa: S603
+    except (OSError, subprocess.SubprocessError):
+        names = ""
+    found = _NUMBERED.search(names)
+    if found is None:
+        raise ConfigurationError(
+            f"node-id has {PLACEHOLDER}, but DNS does not know this machine as a numbered container"
+            " of Docker Compose: give the node's full name"
+        )
+    return found[1]

@@ -1,0 +1,175 @@
+"""Finds out whether the cluster of a node without data exists, or has yet to be founded.
+
+Silence proves nothing, because a node that does not respond may have data. So a cluster is founded
+only after every node in the settings has said that it has none. That takes two steps:
+
+1. A node asks the others until it finds a cluster, or until each has reported that it is empty.
+2. An initial node then waits until the other initial nodes have finished step 1. Otherwise a
+   majority could found the cluster first, and a slower node would conclude that it lost its data.
+
+Meanwhile the node refuses every call, with a message that tells the others which step it is in.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from enum import Enum, auto
+from itertools import count
+from types import SimpleNamespace
+from typing import Final
+
+import structlog
+
+from kvstore.client.transport.channel import GET_MAP, STATUS, OpenChannel, ask_nodes, call_once
+from kvstore.errors import Unavailable
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.generated.kvstore.v1 import map_pb2
+from kvstore.net.http2.connecting import addresses_of
+from kvstore.net.methods import python_name
+from kvstore.net.status import CallFailed
+from kvstore.node.seams import Seams
+from kvstore.node.settings.settings import NodeSettings, parse_address
+from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, Methods, service
+
+SEARCHING: Final = "this node has no data, and is looking for its cluster"
+READY_TO_FOUND: Final = "this node has no data, and waits for the other initial nodes"
+
+_TIMEOUT_S: Final = 2.0
+_PAUSE_S: Final = 0.25
+_ROUNDS_PER_WARNING: Final = 120
+_QUIET_ROUNDS: Final = 8
+"""Nodes that start together need this many rounds to find each other, so nothing is logged."""
+
+_log: Final = structlog.get_logger("kvstore.node")
+
+
+class Peer(Enum):
+    """What the response from an address says about the node there."""
+
+    SILENT = auto()
+    SEARCHING = auto()
+    """The node has no data, and is in step 1."""
+    FOUNDING = auto()
+    """The node has no data, and has finished step 1."""
+    HAS_DATA = auto()
+
+
+async def discover(settings: NodeSettings, seams: Seams) -> map_pb2.ClusterMap | None:
+    """Returns the map of the existing cluster, or None if this node is to found the cluster.
+
+    Waits for as long as neither is certain.
+    """
+    refusal = _Refusal()
+    server = seams.bind(settings.listen)
+    try:
+        await server.start(refusal.methods())
+        cluster_map = await _search(settings, seams.open_channel)
+        if cluster_map is None:
+            refusal.reason = READY_TO_FOUND
+            await _wait_for_founders(settings, seams.open_channel)
+        return cluster_map
+    finally:
+        await server.stop(None)
+
+
+async def newest_map(
+    addresses: Iterable[str], open_channel: OpenChannel
+) -> map_pb2.ClusterMap | None:
+    """Returns the newest map of the nodes at `addresses`, or None if none responds with a map."""
+    request = pb.GetMapRequest(with_current_addresses=True)
+    responses = await ask_nodes(open_channel, addresses, GET_MAP, request)
+    maps = [response.map for response in responses if response is not None]
+    return max(maps, key=lambda each: each.epoch, default=None)
+
+
+async def _search(settings: NodeSettings, open_channel: OpenChannel) -> map_pb2.ClusterMap | None:
+    """Runs step 1. A node that is not an initial node searches until the cluster exists."""
+    empty: set[str] = set()
+    rounds = count()
+    while True:
+        addresses = [*_other_founders(settings), *await _resolve(settings.join)]
+        peers = await _ask_all(addresses, len(settings.initial_nodes), open_channel)
+        with_data = [address for address, peer in peers.items() if peer is Peer.HAS_DATA]
+        if cluster_map := await newest_map(with_data, open_channel):
+            return cluster_map
+        empty.update(at for at, peer in peers.items() if peer in (Peer.SEARCHING, Peer.FOUNDING))
+        unknown = sorted({*peers.keys() - empty, *with_data})
+        if not unknown and settings.node_id in settings.initial_nodes:
+            return None
+        await _pause(next(rounds), unknown or _other_founders(settings))
+
+
+async def _wait_for_founders(settings: NodeSettings, open_channel: OpenChannel) -> None:
+    """Runs step 2."""
+    waiting = _other_founders(settings)
+    rounds = count()
+    while True:
+        peers = await _ask_all(waiting, len(settings.initial_nodes), open_channel)
+        waiting = [at for at, peer in peers.items() if peer in (Peer.SILENT, Peer.SEARCHING)]
+        if not waiting:
+            return
+        await _pause(next(rounds), waiting)
+
+
+def _other_founders(settings: NodeSettings) -> list[str]:
+    return [at for name, at in settings.initial_nodes.items() if name != settings.node_id]
+
+
+async def _pause(round_number: int, waiting_for: list[str]) -> None:
+    if round_number % _ROUNDS_PER_WARNING == _QUIET_ROUNDS:
+        _log.warning(
+            "this node has no data: it waits until it finds its cluster, or until all nodes report"
+            " that they are new",
+            waiting_for=",".join(waiting_for),
+        )
+    await asyncio.sleep(_PAUSE_S)
+
+
+async def _resolve(addresses: Iterable[str]) -> list[str]:
+    """Replaces each host name with all of its IP addresses: one name may stand for many nodes."""
+    resolved: list[str] = []
+    for address in addresses:
+        host, port = parse_address(address)
+        try:
+            ips = await addresses_of(host)
+        except (OSError, ValueError):
+            resolved.append(address)  # counts as a silent node
+        else:
+            resolved.extend(f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}" for ip in ips)
+    return resolved
+
+
+async def _ask_all(
+    addresses: list[str], founders: int, open_channel: OpenChannel
+) -> Mapping[str, Peer]:
+    peers = await asyncio.gather(*(_ask(at, founders, open_channel) for at in addresses))
+    return dict(zip(addresses, peers, strict=True))
+
+
+async def _ask(address: str, founders: int, open_channel: OpenChannel) -> Peer:
+    try:
+        status = await call_once(open_channel(address), STATUS, pb.StatusRequest(), _TIMEOUT_S)
+    except CallFailed as error:
+        steps = {SEARCHING: Peer.SEARCHING, READY_TO_FOUND: Peer.FOUNDING}
+        return steps.get(error.details, Peer.SILENT)
+    # Only a cluster assigns replica ids beyond those of its founders.
+    is_member = bool(status.cluster_id) or status.replica_id > founders
+    has_entries = any(replica.last_index for replica in status.replicas)
+    return Peer.HAS_DATA if is_member or has_entries else Peer.FOUNDING
+
+
+class _Refusal:
+    """Refuses every call as unavailable, so that clients retry elsewhere."""
+
+    def __init__(self) -> None:
+        self.reason = SEARCHING
+
+    def methods(self) -> list[Methods]:
+        services = (KV, ADMIN, PEER)
+        names = [python_name(method.name) for each in services for method in each.methods]
+        handlers = SimpleNamespace(**dict.fromkeys(names, self._refuse))
+        return [service(each, handlers) for each in services]
+
+    async def _refuse(self, _request: object, _context: Context) -> None:
+        raise Unavailable(self.reason)

@@ -1,0 +1,91 @@
+"""Determines whether a node has caught up, so that a rollout may stop the next node.
+
+A node that knows its leaders may still lack entries, or a vote. A follower cannot tell by itself,
+because leaders send it only the commit index that it has reached. So the node asks the leaders.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from kvstore.client.admin.status import Leaders, leaders_in
+from kvstore.client.transport.channel import STATUS, OpenChannel, ask_nodes
+from kvstore.cluster.ids import META_GROUP, GroupId, group_of, partition_of
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.service.node_view import NodeView
+
+STARTING: Final = "starting"
+INTERVAL_S: Final = 0.5
+"""The time between checks. A node has this long to apply what the leaders reported as committed."""
+
+
+async def watch_catch_up(
+    view: NodeView, open_channel: OpenChannel, report: Callable[[str], None]
+) -> None:
+    """Calls `report` with each new reason why the node has not caught up, or "" once it has.
+
+    Runs until it is cancelled. A node that has caught up sends no requests until it loses a leader.
+    """
+    reason = STARTING
+    while True:
+        before = reason
+        if outage := outage_reason(view):
+            reason = outage
+        elif reason:
+            leaders = await _ask_leaders(view, open_channel)
+            if reason := lag_reason(view, leaders):
+                await asyncio.sleep(INTERVAL_S)
+                reason = lag_reason(view, leaders)
+        if reason != before:
+            report(reason)
+        await asyncio.sleep(INTERVAL_S)
+
+
+def outage_reason(view: NodeView) -> str:
+    """Returns why the node does not serve; "" if it does."""
+    if view.serves():
+        return ""
+    return "a partition has no leader" if view.partitions else STARTING
+
+
+def lag_reason(view: NodeView, leaders: Leaders) -> str:
+    """Returns which group cannot count on this node yet, and why; "" if all of them can."""
+    cluster_map = view.host.meta.map
+    if cluster_map is None:
+        return STARTING
+    for group in (META_GROUP, *map(group_of, cluster_map.partitions_of(view.me))):
+        replica = view.host.replicas.get(group)
+        if replica is not None and replica.is_leader:
+            continue
+        name = "the meta group" if group == META_GROUP else f"partition {partition_of(group)}"
+        must_vote = _must_vote(cluster_map, view, group)
+        if group not in leaders:
+            if must_vote or group == META_GROUP:
+                return f"the leader of {name} does not respond"
+            continue
+        _, leader = leaders[group]
+        votes = view.me in leader.voter_ids
+        if must_vote and (not votes or leader.is_changing_members):
+            return f"{name} has not made this node a voter yet"
+        # A partition that is still moving here does not depend on this node.
+        is_needed = votes or group == META_GROUP
+        if is_needed and (replica is None or replica.core.applied < leader.commit_index):
+            return f"{name} is catching up"
+    return ""
+
+
+def _must_vote(cluster_map: ClusterMap, view: NodeView, group: GroupId) -> bool:
+    if group == META_GROUP:
+        return view.me in cluster_map.voters
+    return view.me in cluster_map.partitions[partition_of(group)].settled
+
+
+async def _ask_leaders(view: NodeView, open_channel: OpenChannel) -> Leaders:
+    """Returns the status of the groups that this node follows, from their leaders."""
+    leading = {replica.leader for replica in view.host.replicas.values()} - {view.me}
+    addresses = [address for replica, address in view.addresses().items() if replica in leading]
+    responses = await ask_nodes(open_channel, addresses, STATUS, pb.StatusRequest())
+    return leaders_in([response for response in responses if response is not None])

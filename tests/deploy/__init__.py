@@ -1,0 +1,1 @@
+"""The Helm chart, the systemd unit and the ways to install kvstore."""

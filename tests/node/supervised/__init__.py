@@ -1,0 +1,1 @@
+"""Nodes under Kubernetes, Compose and systemd."""
