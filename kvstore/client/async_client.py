@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, cast, overload
 from kvstore.client.async_reader import AsyncReader
 from kvstore.client.consistency import Receipt, checked_receipts
 from kvstore.client.dispatch.many import put_each
+from kvstore.client.levels import require_versioned_rules
 from kvstore.client.lock.lock import LOCK_TTL_S, Lock
 from kvstore.client.scan.range_ops import DeleteProgress, delete_keys
 from kvstore.client.scan.ranges import asked_range
@@ -130,6 +131,7 @@ class AsyncClient(AsyncReader[V]):
         value: V | str,
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
         if_absent: bool = False,
         if_revision: int | None = None,
         if_value: V | str | None = None,
@@ -146,6 +148,7 @@ class AsyncClient(AsyncReader[V]):
         value: V | str,
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
         if_absent: bool = False,
         if_revision: int | None = None,
         if_value: V | str | None = None,
@@ -162,6 +165,7 @@ class AsyncClient(AsyncReader[V]):
         value: V | str,
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
         if_absent: bool = False,
         if_revision: int | None = None,
         if_value: V | str | None = None,
@@ -177,6 +181,7 @@ class AsyncClient(AsyncReader[V]):
         value: V | str,
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
         if_absent: bool = False,
         if_revision: int | None = None,
         if_value: V | str | None = None,
@@ -190,7 +195,8 @@ class AsyncClient(AsyncReader[V]):
         When the call returns, the write is on disk on a majority of the partition's replicas.
 
         `ttl` is the time to live: seconds or a timedelta, up to 100 years. Without it the key does
-        not expire, even if it had a TTL before.
+        not expire, even if it had a TTL before. With `keep_ttl`, an existing key keeps its expiry,
+        and `ttl` applies only to a new key.
 
         The call raises ConditionFailed if the key exists (`if_absent`), has a different revision
         (`if_revision`; 0 means absent) or has a different value (`if_value`). With `fence`, it
@@ -201,6 +207,7 @@ class AsyncClient(AsyncReader[V]):
         """
         if (
             ttl is None
+            and keep_ttl is False
             and if_absent is False
             and if_revision is None
             and if_value is None
@@ -226,6 +233,7 @@ class AsyncClient(AsyncReader[V]):
             key,
             self._data("value", value),
             ttl,
+            keep_ttl=keep_ttl,
             if_absent=if_absent,
             if_revision=if_revision,
             if_value=self._condition(if_value),
@@ -304,6 +312,7 @@ class AsyncClient(AsyncReader[V]):
         *,
         initial: int = 0,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
@@ -313,9 +322,10 @@ class AsyncClient(AsyncReader[V]):
         An absent key counts as `initial`. Numbers are signed 64-bit integers, stored as decimal
         digits. The call raises NotANumber if the key holds something else, and CounterOverflow if
         the sum does not fit. `ttl` resets the key's TTL on every call; without it the expiry is
-        unchanged. `fence` and `receipts` work as in `put`.
+        unchanged. With `keep_ttl`, only a new key gets `ttl`, as a rate limiter needs it. `fence`
+        and `receipts` work as in `put`.
         """
-        operation = Increment(key, by, initial, ttl)
+        operation = Increment(key, by, initial, ttl, keep_ttl=keep_ttl)
         return await self.apply(operation, fence=fence, receipts=receipts, timeout_s=timeout_s)
 
     async def append(
@@ -379,6 +389,8 @@ class AsyncClient(AsyncReader[V]):
         receipts = checked_receipts(receipts)
         dispatcher, deadline_s = await self._core.begin(timeout_s)
         kind, argument = encoded(key, change, dispatcher.routing.limits)
+        if change.keeps_ttl:
+            await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
         answered = dispatcher.write(kind, key, argument, deadline_s, receipts)
         answer: int | tuple[int, bytes] = await answered
         revision, extra = (answer, None) if isinstance(answer, int) else answer
@@ -435,6 +447,8 @@ class AsyncClient(AsyncReader[V]):
         limits = dispatcher.routing.limits
         transaction = checked_transaction(self._prefix, compare, then, otherwise, fence, limits)
         branches = (tuple(then), tuple(otherwise))
+        if any(getattr(each, "keep_ttl", False) for branch in branches for each in branch):
+            await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
         partitions = {dispatcher.partition_of(key) for key in transaction.keys()}  # noqa: SIM118 - not a dict
         if len(partitions) > 1:
             return await transact(

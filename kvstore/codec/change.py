@@ -17,7 +17,8 @@ operand             the remaining bytes; depends on the action
 | append | u32 size limit, bytes | appends to the value; an absent key counts as empty |
 | touch | empty | sets a new TTL; without TTL, the key no longer expires |
 
-Increment and append keep the key's expiry unless the TTL option is set.
+Increment and append keep the key's expiry unless the TTL option is set. With KEEP_TTL, an existing
+key keeps its expiry in any case, and the TTL option applies only to a new key.
 
 ```
 response  u8 status | i64 number | u8 has record | record
@@ -68,9 +69,10 @@ class _Option(IntEnum):
     TTL = 8
     RETURN_PREVIOUS = 16
     FENCE = 32
+    KEEP_TTL = 64
 
 
-_OPTIONS: Final = 63
+_OPTIONS: Final = 127
 
 
 @unique
@@ -120,6 +122,8 @@ class Mutation:
     ttl_ms: int | None = None
     returns_previous: bool = False
     fence: Fence | None = None
+    keeps_ttl: bool = False
+    """Whether an existing key keeps its expiry, so that `ttl_ms` applies only to a new key."""
 
     def __init__(
         self,
@@ -131,6 +135,7 @@ class Mutation:
         ttl_ms: int | None = None,
         returns_previous: bool = False,
         fence: Fence | None = None,
+        keeps_ttl: bool = False,
     ) -> None:
         self.action = action
         self.operand = operand
@@ -140,6 +145,7 @@ class Mutation:
         self.ttl_ms = ttl_ms
         self.returns_previous = returns_previous
         self.fence = fence
+        self.keeps_ttl = keeps_ttl
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
@@ -187,6 +193,8 @@ def encode_change(change: Mutation) -> bytes:
         options |= _Option.FENCE
         name = change.fence.lock
         parts += (_U16.pack(len(name)), name, _U64.pack(change.fence.token))
+    if change.keeps_ttl:
+        options |= _Option.KEEP_TTL
     return b"".join((_HEAD.pack(change.action, options), *parts, change.operand))
 
 
@@ -209,6 +217,9 @@ def _decode(data: bytes) -> Mutation:
     at = _HEAD.size
     if options & ~_OPTIONS:
         raise ValueError(f"options {options} are not known here")
+    keeps_ttl = bool(options & _Option.KEEP_TTL)
+    if keeps_ttl and (action is Action.DELETE or action is Action.TOUCH):
+        raise ValueError(f"a {action.name.lower()} keeps no TTL")
     revision = value = ttl_ms = fence = None
     if options & _Option.IF_REVISION:
         (revision,) = _U64.unpack_from(data, at)
@@ -243,6 +254,7 @@ def _decode(data: bytes) -> Mutation:
         ttl_ms,
         bool(options & _Option.RETURN_PREVIOUS),
         fence,
+        keeps_ttl,
     )
 
 
@@ -299,6 +311,12 @@ def changed_value(change: Mutation, value: bytes | None) -> tuple[ChangeAnswer, 
         return ChangeAnswer(ChangeStatus.DONE, len(longer)), longer
     is_delete = change.action is Action.DELETE
     return _ABSENT if value is None else _DONE, None if is_delete else value
+
+
+def keeps_expiry(change: Mutation) -> bool:
+    """Returns whether `change` leaves the expiry of an existing key as it is."""
+    is_relative = change.action is Action.INCREMENT or change.action is Action.APPEND
+    return change.keeps_ttl or (is_relative and change.ttl_ms is None)
 
 
 def _sum(by: int, initial: int, value: bytes | None) -> tuple[ChangeAnswer, bytes | None]:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.errors import InvalidArgument
+from kvstore.cluster.levels import LEVEL, VERSIONED_RULES
+from kvstore.errors import InvalidArgument, Unavailable
 
 KEY_BYTES_MAX: Final = 4096
 RANGE_BOUND_BYTES_MAX: Final = 2 * KEY_BYTES_MAX
@@ -28,12 +29,20 @@ def check_scan_bound(name: str, bound: bytes) -> None:
         )
 
 
+def check_versioned_rules(level: int, feature: str) -> None:
+    """Raises Unavailable, which names `feature`, if the cluster's `level` is too low for it."""
+    if level < VERSIONED_RULES:
+        raise Unavailable(f"{feature} needs release 0.3.0 on all nodes: finish the upgrade first")
+
+
 @dataclass(frozen=True, slots=True)
 class Limits:
     """Size limits in bytes. The cluster's settings give `value_bytes_max`; the others follow."""
 
     value_bytes_max: int = VALUE_BYTES_MAX_DEFAULT
     key_bytes_max: int = KEY_BYTES_MAX
+    level: int = LEVEL
+    """The cluster's feature level, which limits the formats that may enter a log."""
 
     @property
     def batch_bytes_max(self) -> int:

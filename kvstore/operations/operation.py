@@ -111,6 +111,8 @@ class Put(Write[int | PutResult]):
     if_revision: int | None = field(default=None, kw_only=True)
     if_value: bytes | str | None = field(default=None, kw_only=True)
     return_previous: bool = field(default=False, kw_only=True)
+    keep_ttl: bool = field(default=False, kw_only=True)
+    """Whether an existing key keeps its expiry, so that `ttl` applies only to a new key."""
 
     def _change(self, fence: Fence | None) -> Mutation:
         if checked_flag("if_absent", self.if_absent) and (
@@ -128,6 +130,7 @@ class Put(Write[int | PutResult]):
             checked_ttl_ms(self.ttl),
             checked_flag("return_previous", self.return_previous),
             fence,
+            checked_flag("keep_ttl", self.keep_ttl),
         )
 
     def _result(self, revision: int, answer: ChangeAnswer | None) -> int | PutResult:
@@ -170,12 +173,19 @@ class Increment(Write[int]):
     initial: int = 0
     ttl: Ttl | None = None
     """The new time to live. None keeps the current expiry."""
+    keep_ttl: bool = field(default=False, kw_only=True)
+    """Whether an existing key keeps its expiry, so that `ttl` applies only to a new key."""
 
     def _change(self, fence: Fence | None) -> Mutation:
         by = checked_whole("by", self.by, INTEGER_MIN, INTEGER_MAX)
         initial = checked_whole("initial", self.initial, INTEGER_MIN, INTEGER_MAX)
-        operand = increment_operand(by, initial)
-        return Mutation(Action.INCREMENT, operand, ttl_ms=checked_ttl_ms(self.ttl), fence=fence)
+        return Mutation(
+            Action.INCREMENT,
+            increment_operand(by, initial),
+            ttl_ms=checked_ttl_ms(self.ttl),
+            fence=fence,
+            keeps_ttl=checked_flag("keep_ttl", self.keep_ttl),
+        )
 
     def _result(self, revision: int, answer: ChangeAnswer | None) -> int:
         return revision if answer is None else answer.number

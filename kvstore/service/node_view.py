@@ -55,12 +55,12 @@ class NodeView:
 
     @property
     def limits(self) -> Limits:
-        """The limits of the cluster, fixed at its first start."""
+        """The size limits of the cluster, fixed at its first start, and its feature level."""
         cluster_map = self.host.meta.map
         if cluster_map is None:
             return Limits()
         settings = cluster_map.settings
-        return Limits(settings.value_bytes_max, settings.key_bytes_max)
+        return Limits(settings.value_bytes_max, settings.key_bytes_max, cluster_map.level)
 
     @property
     def epoch(self) -> int:

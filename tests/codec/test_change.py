@@ -180,7 +180,8 @@ def test_any_bytes_are_refused_by_codec_error_alone(
     [
         pytest.param("00 00", id="action zero"),
         pytest.param("06 00", id="an unknown action"),
-        pytest.param("01 40", id="an unknown option"),
+        pytest.param("01 80", id="an unknown option"),
+        pytest.param("05 40", id="a touch that keeps the TTL"),
         pytest.param("02 00 00", id="a delete with an operand"),
         pytest.param("05 00 00", id="a touch with an operand"),
         pytest.param("02 08 0100000000000000", id="a delete that begins a lifetime"),

@@ -198,7 +198,9 @@ class Partition:
             value = (old.value if old else b"") + suffix
             if len(value) > bytes_max:
                 return ChangeStatus.TOO_LARGE
-        if change.ttl_ms is not None:
+        if old and change.keeps_ttl:
+            expiry_ms = old.expiry_ms
+        elif change.ttl_ms is not None:
             expiry_ms = self.clock_ms + change.ttl_ms
         elif old and action in (Action.INCREMENT, Action.APPEND):
             expiry_ms = old.expiry_ms

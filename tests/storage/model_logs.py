@@ -64,6 +64,8 @@ class Draws:
             setattr(change, *choice(conditions))
         if action is not Action.DELETE and self._has("TTLs", 0.5):
             change.ttl_ms = choice([1, 10, 30])
+        if self._partition.rules and action not in (Action.DELETE, Action.TOUCH):
+            change.keeps_ttl = self._has("TTLs", 0.3)
         if self._has("fences", 0.7):
             seen = self._partition.fences.get(LOCKS[0], 1)
             change.fence = Fence(choice(LOCKS), max(1, seen + choice([-1, 0, 0, 1, 1, 2])))

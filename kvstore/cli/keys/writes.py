@@ -47,12 +47,14 @@ def add_put(parser: Parser) -> None:
       kvstore put greeting hello
       kvstore put logo - < logo.png
       kvstore put session/7 alice --ttl 30m --if-absent
+      kvstore put session/7 bob --keep-ttl
       kvstore put price 12 --if-revision 381
       kvstore put -- -key "begins with a dash"
     """
     _add_key(parser)
     _add_value(parser, "VALUE", "The value; - reads standard input.")
     _add_ttl(parser)
+    _add_keep_ttl(parser)
     parser.switch("--if-absent", "Only if there is no such key.")
     _add_conditions(parser)
     _add_previous(parser)
@@ -89,12 +91,13 @@ def add_increment(parser: Parser) -> None:
     examples:
       kvstore increment visits
       kvstore increment stock --by -3 --initial 100
-      kvstore increment requests/10.0.0.7 --ttl 1m
+      kvstore increment requests/10.0.0.7 --ttl 1m --keep-ttl
     """
     _add_key(parser)
     parser.option("--by N", "How much to add.", whole(None), default=1)
     parser.option("--initial N", "The value of an absent key.", whole(None), default=0)
     _add_ttl(parser)
+    _add_keep_ttl(parser)
     add_receipt_option(parser)
     parser.surplus = "--by {}"
     parser.set_defaults(run=_write, operation=Increment)
@@ -180,6 +183,10 @@ def _add_key(parser: Parser) -> None:
 
 def _add_ttl(parser: Parser) -> None:
     parser.option("--ttl TIME", "The key expires after TIME: 90, 250ms, 15m, 2h, 7d.", duration())
+
+
+def _add_keep_ttl(parser: Parser) -> None:
+    parser.switch("--keep-ttl", "An existing key keeps its expiry; only a new key gets --ttl.")
 
 
 def _add_value(parser: Parser, metavar: str, text: str) -> None:

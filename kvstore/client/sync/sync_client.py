@@ -478,6 +478,7 @@ class Client(ThreadedClient[V]):
         value: V | str,
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
         if_absent: bool = False,
         if_revision: int | None = None,
         if_value: V | str | None = None,
@@ -493,6 +494,7 @@ class Client(ThreadedClient[V]):
         value: V | str,
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
         if_absent: bool = False,
         if_revision: int | None = None,
         if_value: V | str | None = None,
@@ -508,6 +510,7 @@ class Client(ThreadedClient[V]):
         value: V | str,
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
         if_absent: bool = False,
         if_revision: int | None = None,
         if_value: V | str | None = None,
@@ -522,6 +525,7 @@ class Client(ThreadedClient[V]):
         value: V | str,
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
         if_absent: bool = False,
         if_revision: int | None = None,
         if_value: V | str | None = None,
@@ -535,7 +539,8 @@ class Client(ThreadedClient[V]):
         When the call returns, the write is on disk on a majority of the partition's replicas.
 
         `ttl` is the time to live: seconds or a timedelta, up to 100 years. Without it the key does
-        not expire, even if it had a TTL before.
+        not expire, even if it had a TTL before. With `keep_ttl`, an existing key keeps its expiry,
+        and `ttl` applies only to a new key.
 
         The call raises ConditionFailed if the key exists (`if_absent`), has a different revision
         (`if_revision`; 0 means absent) or has a different value (`if_value`). With `fence`, it
@@ -549,6 +554,7 @@ class Client(ThreadedClient[V]):
                 key,
                 value,
                 ttl=ttl,
+                keep_ttl=keep_ttl,
                 if_absent=if_absent,
                 if_revision=if_revision,
                 if_value=if_value,
@@ -631,6 +637,7 @@ class Client(ThreadedClient[V]):
         *,
         initial: int = 0,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
@@ -640,7 +647,8 @@ class Client(ThreadedClient[V]):
         An absent key counts as `initial`. Numbers are signed 64-bit integers, stored as decimal
         digits. The call raises NotANumber if the key holds something else, and CounterOverflow if
         the sum does not fit. `ttl` resets the key's TTL on every call; without it the expiry is
-        unchanged. `fence` and `receipts` work as in `put`.
+        unchanged. With `keep_ttl`, only a new key gets `ttl`, as a rate limiter needs it. `fence`
+        and `receipts` work as in `put`.
         """
         return self._do(
             lambda client: client.increment(
@@ -648,6 +656,7 @@ class Client(ThreadedClient[V]):
                 by,
                 initial=initial,
                 ttl=ttl,
+                keep_ttl=keep_ttl,
                 fence=fence,
                 receipts=receipts,
                 timeout_s=timeout_s,

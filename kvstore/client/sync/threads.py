@@ -26,6 +26,7 @@ from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.client.txn.transaction_writes import TransactionWrites
 from kvstore.client.txn.tries import Tries
 from kvstore.client.values import ByKey, V
+from kvstore.codec.record import Record
 from kvstore.errors import ClientClosed, InvalidArgument, InvariantViolation, KVStoreError
 from kvstore.operations.arguments import checked_fence
 from kvstore.security.tls import Tls
@@ -253,6 +254,14 @@ class Transaction(TransactionWrites[V]):
     def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
         """Returns the values of `keys` by key, in their order, without those that do not exist."""
         return self._background.run(self._source.get_many(keys))
+
+    def get_many_records(self, keys: Iterable[bytes | str]) -> ByKey[Record]:
+        """Returns the committed records of `keys` by key, without the transaction's own writes."""
+        return self._background.run(self._source.get_many_records(keys))
+
+    def ttl(self, key: bytes | str) -> float | None:
+        """Returns the remaining TTL of `key` in seconds: None without one, 0.0 if it is absent."""
+        return self._background.run(self._source.ttl(key))
 
     def do(self, operation: Write[Any]) -> None:
         """Does one operation: Put, Delete, Increment, Append or Touch."""

@@ -177,6 +177,12 @@ async def read_records(
     }
 
 
+async def read_ttl_ms(dispatcher: Dispatcher, key: bytes, deadline_s: float) -> int:
+    """Returns the remaining TTL of a key that was read with one; 1 if it has changed since."""
+    head, _receipt = (await _read(dispatcher, TtlReads, 0, [key], deadline_s))[key]
+    return max(1, 0 if head is None else decode_record(head).expiry_ms)
+
+
 async def changed_key(
     dispatcher: Dispatcher,
     found: Mapping[bytes, Record | None],

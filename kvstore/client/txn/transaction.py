@@ -7,13 +7,19 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Self
 
 from kvstore.client.dispatch.core import Begun, Core
-from kvstore.client.txn.compare import changed_key, parts_read, read_records
+from kvstore.client.levels import require_versioned_rules
+from kvstore.client.txn.compare import (
+    changed_key,
+    parts_read,
+    read_records,
+    read_ttl_ms,
+)
 from kvstore.client.txn.key_queue import Turn
 from kvstore.client.txn.parts import Part, Parts, check_limits
 from kvstore.client.txn.transaction_writes import TransactionWrites
 from kvstore.client.txn.two_phase import TwoPhase, not_applied, require_level
 from kvstore.client.values import ByKey, V
-from kvstore.codec.change import ChangeStatus, Mutation, changed_value, decode_answer
+from kvstore.codec.change import ChangeStatus, Mutation, changed_value, decode_answer, keeps_expiry
 from kvstore.codec.command import OperationKind
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import (
@@ -102,16 +108,51 @@ class AsyncTransaction(TransactionWrites[V]):
 
     async def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
         """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
-        if isinstance(keys, bytes | str):
-            raise InvalidArgument(f"keys must be several, in a list or the like, not {keys!r}")
-        named = {as_bytes("key", key): self._client._full(key) for key in keys}
-        await self._read([full for full in named.values() if full not in self._found])
+        named = await self._read_named(keys)
         values: ByKey[V] = ByKey()
         for name, full in named.items():
             value = self._client._as_value(name, self._present(full))
             if value is not None:
                 values[name] = value
         return values
+
+    async def get_many_records(self, keys: Iterable[bytes | str]) -> ByKey[Record]:
+        """Returns a dict of the committed records of `keys`. Absent keys are omitted.
+
+        The records do not show the transaction's own writes, which have no revisions yet.
+        """
+        named = await self._read_named(keys)
+        records = {name: self._found[full] for name, full in named.items()}
+        return ByKey({name: record for name, record in records.items() if record is not None})
+
+    async def ttl(self, key: bytes | str) -> float | None:
+        """Returns the remaining TTL of `key` in seconds, or None if the key does not expire.
+
+        Returns 0.0 if the key does not exist. A TTL that the transaction sets starts at the commit.
+        """
+        (full,) = (await self._read_named([key])).values()
+        record = self._found[full]
+        if self._present(full) is None:
+            return 0.0
+        value, setter = None if record is None else record.value, None
+        for change in self._mine.get(full, ()):
+            if value is None or not keeps_expiry(change):
+                setter = change
+            value = changed_value(change, value)[1]
+        if setter is not None:
+            return None if setter.ttl_ms is None else setter.ttl_ms / 1000
+        if record is None or not record.expiry_ms:
+            return None
+        dispatcher, deadline_s = self._open()
+        return await read_ttl_ms(dispatcher, full, deadline_s) / 1000
+
+    async def _read_named(self, keys: Iterable[bytes | str]) -> dict[bytes, bytes]:
+        """Reads the `keys` that are not known yet. Maps each key to its form with the prefix."""
+        if isinstance(keys, bytes | str):
+            raise InvalidArgument(f"keys must be several, in a list or the like, not {keys!r}")
+        named = {as_bytes("key", key): self._client._full(key) for key in keys}
+        await self._read([full for full in named.values() if full not in self._found])
+        return named
 
     async def _read(self, keys: Iterable[bytes]) -> None:
         dispatcher, deadline_s = self._open()
@@ -215,6 +256,8 @@ class AsyncTransaction(TransactionWrites[V]):
         for written in self._writes:
             parts.setdefault(dispatcher.partition_of(written[1]), Part()).add(*written)
         check_limits(parts, dispatcher.routing.limits, len(self._client._prefix))
+        if any(change.keeps_ttl for changes in self._mine.values() for change in changes):
+            await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
         if dispatcher.loop.time() > deadline_s:
             raise DeadlineExceeded(
                 "the transaction took longer than its timeout; nothing was applied. Give it a "

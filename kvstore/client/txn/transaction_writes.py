@@ -29,6 +29,7 @@ class TransactionWrites(ABC, Generic[V]):
         value: V | str,
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
         if_absent: bool = False,
         if_revision: int | None = None,
         if_value: V | str | None = None,
@@ -40,6 +41,7 @@ class TransactionWrites(ABC, Generic[V]):
                 key,
                 client._data("value", value),
                 ttl,
+                keep_ttl=keep_ttl,
                 if_absent=if_absent,
                 if_revision=if_revision,
                 if_value=client._condition(if_value),
@@ -58,10 +60,16 @@ class TransactionWrites(ABC, Generic[V]):
         self.do(Delete(key, if_revision=if_revision, if_value=expected))
 
     def increment(
-        self, key: bytes | str, by: int = 1, *, initial: int = 0, ttl: Ttl | None = None
+        self,
+        key: bytes | str,
+        by: int = 1,
+        *,
+        initial: int = 0,
+        ttl: Ttl | None = None,
+        keep_ttl: bool = False,
     ) -> None:
         """Adds `by` to the decimal number under `key`; an absent key counts as `initial`."""
-        self.do(Increment(key, by, initial, ttl))
+        self.do(Increment(key, by, initial, ttl, keep_ttl=keep_ttl))
 
     def append(self, key: bytes | str, suffix: bytes | str, *, ttl: Ttl | None = None) -> None:
         """Appends `suffix` to the value under `key`."""

@@ -12,7 +12,7 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.limits import MESSAGE_BYTES_MAX, Limits, check_scan_bound
 from kvstore.codec.read_level import decode_level_read, split_bound
 from kvstore.codec.scan import Scan, ViewAction, decode_scan
-from kvstore.errors import InvalidArgument
+from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.host import Host
 from kvstore.replica.requests import (
@@ -132,7 +132,7 @@ def enter(
                 read = checked_read(reply, slot, kind, body, partitions, limits, rights)
                 requests.append(read)
                 enter_read(host, partition, read, expires_in_ticks)
-        except (InvalidArgument, CodecError, Denied) as problem:
+        except (InvalidArgument, CodecError, Denied, Unavailable) as problem:
             reply.settle(slot, refusal_of(host, problem))
     return requests
 
@@ -191,7 +191,8 @@ def refusal_of(host: Host, problem: Exception) -> SectionResult:
     """Returns the result for a section whose check raised `problem`."""
     if isinstance(problem, Denied):
         return _denied(host, problem)
-    return SectionResult(Status.INVALID, detail=str(problem))
+    status = Status.UNAVAILABLE if isinstance(problem, Unavailable) else Status.INVALID
+    return SectionResult(status, detail=str(problem))
 
 
 def _denied(host: Host, denial: Denied) -> SectionResult:

@@ -17,7 +17,7 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.command import SIMPLE_KINDS, Command, with_operations
 from kvstore.codec.limits import SECTION_OPERATIONS_MAX
 from kvstore.codec.weight import postpone_transactions, weight_bound, weight_of
-from kvstore.errors import InvalidArgument
+from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.requests import (
     ReadRequest,
@@ -119,7 +119,7 @@ class Waves:
                     self.settle(slot, self._no_room)
                 else:
                     entered([await self._read(slot, partition, kind, body)])
-            except (InvalidArgument, CodecError, Denied) as problem:
+            except (InvalidArgument, CodecError, Denied, Unavailable) as problem:
                 self.settle(slot, refusal_of(self._host, problem))
                 # Finding the fault may have cost as much as a whole section.
                 await self._pause(len(body) // _REFUSED_BYTES_PER_WEIGHT + 1)

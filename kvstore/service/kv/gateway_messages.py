@@ -47,7 +47,7 @@ _ANSWERS: Final[dict[type[Any], tuple[Any, str]]] = {
     Touch: (pb.TouchResponse, "touched"),
 }
 """For each operation: the response, and the field that has the result."""
-_TAKEN: Final = frozenset({"key", "value", "by", "initial", "suffix", "ttl_ms"})
+_TAKEN: Final = frozenset({"key", "value", "by", "initial", "suffix", "ttl_ms", "keep_ttl"})
 """The fields that an operation may have inside a transaction."""
 _RELATIONS: Final = {
     pb.Comparison.RELATION_EQUAL: "==",

@@ -1,7 +1,8 @@
 """Validates a section before it reaches the host, because replicas apply it unchecked.
 
 A command is proposed as the client encoded it, and stays in the log of every replica. Any broken
-rule or limit must therefore be caught here. All checks raise InvalidArgument or CodecError.
+rule or limit must therefore be caught here. All checks raise InvalidArgument or CodecError, or
+Unavailable for a format that not all nodes can read yet.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from kvstore.codec.command import (
     OperationKind,
     decode_command,
 )
-from kvstore.codec.limits import SECTION_OPERATIONS_MAX, Limits
+from kvstore.codec.limits import SECTION_OPERATIONS_MAX, Limits, check_versioned_rules
 from kvstore.codec.routing import key_hash
 from kvstore.codec.scan import Scan, decode_scan
 from kvstore.codec.steps import (
@@ -192,6 +193,8 @@ def _check_change(change: Mutation, limits: Limits) -> bool:
                 f"an append may make a value of {bytes_max} bytes; "
                 f"the limit is {limits.value_bytes_max}"
             )
+    if change.keeps_ttl:
+        check_versioned_rules(limits.level, "keep_ttl")
     if change.if_value is not None:
         limits.check_value(change.if_value)
     if change.fence is not None:

@@ -20,6 +20,7 @@ from kvstore.codec.change import (
     changed_value,
     decode_change,
     encode_answer,
+    keeps_expiry,
 )
 from kvstore.codec.command import (
     BLIND_KINDS,
@@ -61,7 +62,6 @@ WORK_BYTES_MAX: Final = 32 << 20
 """The limit on the stored bytes that one command may rewrite or return."""
 
 _U64: Final = Struct("<Q")
-_KEEP_TTL: Final = frozenset((Action.INCREMENT, Action.APPEND))
 _HELD: Final = ChangeAnswer(ChangeStatus.HELD)
 _STEPS: Final = STEP_KINDS + bytes((OperationKind.YIELD,))
 _WRITES_ONE: Final = bytes((OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE))
@@ -337,7 +337,7 @@ class PartitionChanges:
             self._delete(key)
             return answer
         expiry_ms = 0 if change.ttl_ms is None else self.clock_ms + change.ttl_ms
-        if change.ttl_ms is None and old is not None and change.action in _KEEP_TTL:
+        if old is not None and keeps_expiry(change):
             expiry_ms = old.expiry_ms
         self._put(key, value, expiry_ms)
         return answer

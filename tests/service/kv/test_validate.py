@@ -30,7 +30,7 @@ from kvstore.codec.transaction import (
     encode_transaction,
     number_operand,
 )
-from kvstore.errors import InvalidArgument
+from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.service.kv.validate import check_command
 
 PUT, DELETE, CHANGE, TRANSACTION, GET, EXPIRE, HISTORY, *_ = OperationKind
@@ -232,6 +232,14 @@ def test_what_breaks_a_rule_is_refused_and_named(command: bytes, words: str) -> 
 def test_what_does_not_follow_the_format_is_refused(command: bytes) -> None:
     with pytest.raises(CodecError):
         check_command(command, HOME, PARTITIONS, LIMITS)
+
+
+def test_keep_ttl_waits_until_all_nodes_can_read_it() -> None:
+    change = encode_change(Mutation(Action.PUT, keeps_ttl=True))
+    command = encode_command(bytes([CHANGE]), [KEY], [change])
+    check_command(command, HOME, PARTITIONS, LIMITS)
+    with pytest.raises(Unavailable, match="finish the upgrade"):
+        check_command(command, HOME, PARTITIONS, replace(LIMITS, level=1))
 
 
 def test_numbers_are_compared_whatever_the_limit_of_values() -> None:

@@ -176,7 +176,7 @@ class Receipt(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., partition_id: _Optional[int] = ..., term: _Optional[int] = ..., revision: _Optional[int] = ..., index: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., age_ms: _Optional[int] = ...) -> None: ...
 
 class PutRequest(_message.Message):
-    __slots__ = ("key", "value", "ttl_ms", "if_absent", "if_revision", "if_value", "return_previous", "fence")
+    __slots__ = ("key", "value", "ttl_ms", "if_absent", "if_revision", "if_value", "return_previous", "fence", "keep_ttl")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
@@ -185,6 +185,7 @@ class PutRequest(_message.Message):
     IF_VALUE_FIELD_NUMBER: _ClassVar[int]
     RETURN_PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     FENCE_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     ttl_ms: int
@@ -193,7 +194,8 @@ class PutRequest(_message.Message):
     if_value: bytes
     return_previous: bool
     fence: Fence
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., if_absent: bool = ..., if_revision: _Optional[int] = ..., if_value: _Optional[bytes] = ..., return_previous: bool = ..., fence: _Optional[_Union[Fence, _Mapping]] = ...) -> None: ...
+    keep_ttl: bool
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., if_absent: bool = ..., if_revision: _Optional[int] = ..., if_value: _Optional[bytes] = ..., return_previous: bool = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., keep_ttl: bool = ...) -> None: ...
 
 class PutResponse(_message.Message):
     __slots__ = ("revision", "previous", "index", "receipt")
@@ -234,18 +236,20 @@ class DeleteResponse(_message.Message):
     def __init__(self, deleted: bool = ..., previous: _Optional[_Union[Record, _Mapping]] = ..., index: _Optional[int] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ...) -> None: ...
 
 class IncrementRequest(_message.Message):
-    __slots__ = ("key", "by", "initial", "ttl_ms", "fence")
+    __slots__ = ("key", "by", "initial", "ttl_ms", "fence", "keep_ttl")
     KEY_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
     INITIAL_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     FENCE_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     by: int
     initial: int
     ttl_ms: int
     fence: Fence
-    def __init__(self, key: _Optional[bytes] = ..., by: _Optional[int] = ..., initial: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ...) -> None: ...
+    keep_ttl: bool
+    def __init__(self, key: _Optional[bytes] = ..., by: _Optional[int] = ..., initial: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., keep_ttl: bool = ...) -> None: ...
 
 class IncrementResponse(_message.Message):
     __slots__ = ("number", "receipt")
