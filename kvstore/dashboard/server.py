@@ -28,6 +28,7 @@ from kvstore.dashboard.web import (
     refusal,
 )
 from kvstore.errors import ConfigurationError, KVStoreError
+from kvstore.net.closing import close_server
 from kvstore.spelling.values import checked_address
 
 DEFAULT_LISTEN: Final = "127.0.0.1:7070"
@@ -156,7 +157,7 @@ async def serving(
             yield f"http://{host}:{server.sockets[0].getsockname()[1]}/"
         finally:
             looking.cancel()
-            server.close()  # do not wait for the idle connections that browsers keep
+            await close_server(server)  # does not wait for the idle connections of browsers
 
 
 async def _bound(site: Site, host: str, port: int, tries: int) -> asyncio.Server:

@@ -12,6 +12,7 @@ import grpc
 import grpc.aio
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
+from kvstore.net.closing import close_server
 from kvstore.net.http2 import frames
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.frames import ErrorCode, FrameType, Setting
@@ -20,6 +21,7 @@ from kvstore.net.http2.served_call import Handler
 from kvstore.net.http2.serving import ServerLink
 from kvstore.net.http2.stream import prefix_of
 from kvstore.net.status import CallFailed, Code
+from tests.support.turns import settled
 
 SERVICE = "test.Service"
 OPTIONS = [
@@ -295,7 +297,8 @@ async def direct_server(
     try:
         yield f"{host}:{server.sockets[0].getsockname()[1]}"
     finally:
-        server.close()
+        await close_server(server)
+        await settled()
         for link in made:
             await link.stop(None)
 

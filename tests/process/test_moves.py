@@ -19,6 +19,7 @@ from kvstore.node.node import Node
 from kvstore.node.process import real_seams
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.system.real import SystemClock
+from tests.support.turns import settled
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -97,6 +98,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     await cluster.until(lambda: cluster.map is not None and cluster.map.is_paused)
     yield cluster
     await asyncio.gather(*(node.stop() for node in cluster.nodes.values()))
+    await settled()  # closed transports release their sockets some turns later
 
 
 class Load:

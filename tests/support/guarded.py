@@ -21,6 +21,7 @@ from kvstore.security import certificates
 from kvstore.security.access import Role
 from kvstore.security.tls import Credentials
 from kvstore.system.real import SystemClock
+from tests.support.turns import settled
 
 HOST: Final = "127.0.0.1"
 NAMES: Final = ("n1", "n2", "n3")
@@ -28,7 +29,8 @@ PARTITIONS: Final = 4
 
 
 class Guarded:
-    """See the module. There are certificates of the nodes and of the users "ada" and "eve"."""
+    """Nodes with TLS and users, in this process. There are certificates of the nodes and of the
+    users "ada" and "eve"."""
 
     def __init__(self, folder: Path) -> None:
         ports = free_ports(HOST, len(NAMES))
@@ -127,3 +129,4 @@ async def guarded(folder: Path, auth: str = "on", election_ms: int = 600) -> Asy
     finally:
         for name in list(cluster.nodes):
             await cluster.stop(name)
+        await settled()  # closed transports release their sockets some turns later

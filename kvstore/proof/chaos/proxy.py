@@ -16,6 +16,8 @@ import struct
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
+from kvstore.net.closing import close_server
+
 _NEVER_S: Final = float("-inf")
 
 
@@ -236,12 +238,13 @@ class Link:
     async def close(self) -> None:
         """Stops listening and resets all connections."""
         if self._server is not None:
-            self._server.close()
+            await close_server(self._server)
+            self._server = None
         self.reset()
         await asyncio.gather(*self._connections.values(), return_exceptions=True)
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if len(self._connections) >= _CONNECTIONS_MAX:
+        if self._server is None or len(self._connections) >= _CONNECTIONS_MAX:
             writer.transport.abort()
             return
         connection = _Connection((reader, writer), self._forward, self._backward)
