@@ -91,7 +91,7 @@ class MemoryChannel:
 
 
 class World:
-    """See the module. Calls beyond the last fate are answered."""
+    """A client and a cluster in memory. Calls beyond the last fate are answered."""
 
     def __init__(self, fates: Iterator[Fate], seed: int = 0, nodes: int = 3) -> None:
         self.cluster = FakeCluster(nodes)

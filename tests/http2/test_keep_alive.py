@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from kvstore.net.http2 import frames, link, serving
+from kvstore.net.http2 import frames, link, server_end
 from kvstore.net.http2.frames import FrameType
 from kvstore.net.status import CallFailed, Code
 from tests.http2.support import (
@@ -82,7 +82,7 @@ async def test_a_peer_that_takes_what_is_written_is_not_given_up() -> None:
 async def test_a_peer_whose_answer_would_not_be_read_is_not_given_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(serving, "_INBOX_BYTES_MAX", 10)
+    monkeypatch.setattr(server_end, "_INBOX_BYTES_MAX", 10)
     server, pipe = served(Service())
     looks = 0
 

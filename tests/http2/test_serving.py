@@ -11,7 +11,7 @@ import grpc.aio
 import pytest
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
-from kvstore.net.http2 import serving
+from kvstore.net.http2 import server_end
 from kvstore.net.http2.connecting import connect
 from kvstore.net.http2.served_call import Handler, ServedCall
 from kvstore.net.http2.serving import ServerLink
@@ -238,7 +238,7 @@ async def test_a_handler_that_does_not_read_holds_its_sender_up(
     links: list[ServerLink],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(serving, "_INBOX_BYTES_MAX", 200_000)
+    monkeypatch.setattr(server_end, "_INBOX_BYTES_MAX", 200_000)
     call: Any = channel.stream_unary(path("Slow"))(timeout=60)
     written = 0
 

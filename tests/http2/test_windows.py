@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.net.http2 import frames, link, serving
+from kvstore.net.http2 import frames, link, server_end
 from kvstore.net.http2.frames import ErrorCode, FrameType, Setting
 from tests.http2.support import (
     SETTINGS,
@@ -145,7 +145,7 @@ async def test_whoever_waits_for_room_is_told_when_a_blocked_call_ends() -> None
 async def test_a_handler_that_does_not_read_stops_the_connection_and_one_that_reads_starts_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(serving, "_INBOX_BYTES_MAX", 1000)
+    monkeypatch.setattr(server_end, "_INBOX_BYTES_MAX", 1000)
     service = Service()
     server, pipe = served(service)
     server.data_received(SETTINGS + headers_frame(1, "Slow"))
@@ -164,7 +164,7 @@ async def test_a_handler_that_does_not_read_stops_the_connection_and_one_that_re
 async def test_a_call_that_ends_unread_does_not_leave_the_connection_stopped(
     end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(serving, "_INBOX_BYTES_MAX", 1000)
+    monkeypatch.setattr(server_end, "_INBOX_BYTES_MAX", 1000)
     server, pipe = served(Service())
     aborts = end == "it aborts"
     server.data_received(SETTINGS + headers_frame(1, "Leave" if aborts else "Slow"))
@@ -181,7 +181,7 @@ async def test_a_call_that_ends_unread_does_not_leave_the_connection_stopped(
 async def test_a_large_request_does_not_stop_the_connection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(serving, "_INBOX_BYTES_MAX", 1000)
+    monkeypatch.setattr(server_end, "_INBOX_BYTES_MAX", 1000)
     server, pipe = served(Service())
     server.data_received(SETTINGS + headers_frame(1, "Echo"))
     server.data_received(data_frame(1, with_prefix(bytes(5000))))

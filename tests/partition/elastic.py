@@ -43,7 +43,7 @@ SETTINGS = PlannerSettings(replace_after_s=1800, reserve_bytes=128 * MIB)
 
 
 class ElasticCluster:
-    """See the module."""
+    """Nodes and groups that follow the planner, without Raft or time."""
 
     def __init__(self, cluster_map: ClusterMap) -> None:
         self.map = cluster_map

@@ -20,7 +20,7 @@ from kvstore.service.rpc.handlers import with_status
 
 
 class MetaLeader:
-    """See the module. Commands are applied at once."""
+    """A stand-in for the leader of the meta group. Commands are applied at once."""
 
     def __init__(self, cluster_map: ClusterMap) -> None:
         self.map = cluster_map

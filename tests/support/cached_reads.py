@@ -52,7 +52,7 @@ class Key:
 
 
 class CachedReads:
-    """See the module."""
+    """Cached reads and writes of a few keys, each judged as it returns."""
 
     def __init__(
         self, endpoints: str, partitions: int, clients: int, reads: int, at_once: int

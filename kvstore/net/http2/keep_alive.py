@@ -2,16 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from kvstore.net.http2.link import Link
+import asyncio
+from collections.abc import Callable, Sized
+from typing import Final, Protocol
 
 LOOK_S: Final = 0.25
 """The interval between checks of a connection in use. It doubles after a ping was answered."""
 PONG_S: Final = 0.25
 """A peer that sends nothing for this long after a ping is either gone or busy."""
+
+
+class Pingable(Protocol):
+    """The parts of a `Link` that a keep-alive uses. `Link` documents them."""
+
+    transport: asyncio.Transport
+    has_heard: bool
+    is_closed: bool
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop: ...  # noqa: D102
+    @property
+    def streams(self) -> Sized: ...  # noqa: D102
+    def is_spent(self) -> bool: ...  # noqa: D102
+    def is_deaf(self) -> bool: ...  # noqa: D102
+    def ping(self) -> None: ...  # noqa: D102
+    def on_look(self) -> None: ...  # noqa: D102
+    def lose(self, reason: str, *, abort: bool = False) -> None: ...  # noqa: D102
 
 
 class KeepAlive:
@@ -30,7 +46,9 @@ class KeepAlive:
         "_without_calls",
     )
 
-    def __init__(self, link: Link, idle_s: float, answer_s: float, *, without_calls: bool) -> None:
+    def __init__(
+        self, link: Pingable, idle_s: float, answer_s: float, *, without_calls: bool
+    ) -> None:
         self._link = link
         self._idle_s = idle_s
         self._answer_s = answer_s
@@ -81,7 +99,7 @@ class Watch(KeepAlive):
     __slots__ = ("_is_silent", "_on_silence", "_rest_s", "is_resting")
 
     def __init__(
-        self, link: Link, idle_s: float, answer_s: float, on_silence: Callable[[], None]
+        self, link: Pingable, idle_s: float, answer_s: float, on_silence: Callable[[], None]
     ) -> None:
         super().__init__(link, min(idle_s, LOOK_S), answer_s, without_calls=False)
         self._rest_s = idle_s

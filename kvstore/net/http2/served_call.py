@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import structlog
 
@@ -18,12 +18,10 @@ from kvstore.net.http2 import frames
 from kvstore.net.http2.endings import NOT_READ
 from kvstore.net.http2.frames import ErrorCode, ProtocolViolation
 from kvstore.net.http2.headers import OK_TRAILERS, RESPONSE_BLOCK, HeadersTooLarge, error_trailers
+from kvstore.net.http2.server_end import ServerEnd
 from kvstore.net.http2.stream import PREFIX_BYTES, Stream
 from kvstore.net.status import OUTCOME_KEY, CallFailed, Code
 from kvstore.security.caller import Caller
-
-if TYPE_CHECKING:
-    from kvstore.net.http2.serving import ServerLink
 
 DoneCallback = Callable[[Any], None]
 
@@ -80,7 +78,7 @@ class ServedCall(Stream):
 
     def __init__(
         self,
-        link: ServerLink,
+        link: ServerEnd,
         number: int,
         handler: Handler,
         timeout_s: float | None,

@@ -8,15 +8,16 @@ import ssl
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Final
 
 from kvstore.net.http2 import frames
 from kvstore.net.http2 import headers as header_blocks
 from kvstore.net.http2.frames import ErrorCode
-from kvstore.net.http2.headers import BlockReader, HeadersTooLarge
-from kvstore.net.http2.link import PREFACE, Link
+from kvstore.net.http2.headers import HeadersTooLarge
+from kvstore.net.http2.link import PREFACE
 from kvstore.net.http2.requests import Refused, handler_for
 from kvstore.net.http2.served_call import Handler, ServedCall
+from kvstore.net.http2.server_end import ServerEnd
 from kvstore.net.http2.stream import Stream
 from kvstore.net.status import Code
 from kvstore.security.caller import Caller
@@ -25,11 +26,9 @@ from kvstore.security.tls_contexts import names_of
 _STREAMS_MAX: Final = 4096
 _HANDSHAKE_S: Final = 5.0
 """A client that has not sent its settings within this time is disconnected."""
-_INBOX_BYTES_MAX: Final = 8 << 20
-"""If a handler has more unread bytes than this, the node stops reading from the peer."""
 
 
-class ServerLink(Link):
+class ServerLink(ServerEnd):
     """The server's end of an HTTP/2 connection. It is listed in `links` while it is open.
 
     With a `refusal`, only client-streaming calls are accepted, which other nodes open. Any other
@@ -50,31 +49,16 @@ class ServerLink(Link):
         admit: Callable[[str, int], bool] = lambda _peer, _size: True,
         release: Callable[[str, int], None] = lambda _peer, _size: None,
     ) -> None:
-        super().__init__(streams_max=_STREAMS_MAX)
+        super().__init__(_STREAMS_MAX, admit, release)
         self.expected = PREFACE
         self._refusal = refusal
         self.waits_for_peer = bool(refusal) and not methods
-        self.admit = admit
-        self.release = release
-        self.tasks: dict[asyncio.Task[None], None] = {}
         self._methods = methods
         self._links = links
         self._timeout: asyncio.TimerHandle | None = None
-        self.blocks: Final = BlockReader()
         self._last = 0
         self._is_going_away = False
-        self.is_stopping = False
-        """Whether the grace period is over, and the remaining calls are being ended."""
-        self._paused: dict[int, None] = {}
         self._drained: asyncio.Future[None] | None = None
-        self._writers: list[asyncio.Future[None]] = []
-        self.outflow.on_room = self.wake_writers
-        self.peer = ""
-        """The peer's address; empty if it is unavailable."""
-        self.caller = Caller("")
-        """The identity that the connection itself has proven, by its certificate."""
-        self.callers: dict[Any, Any] = {}
-        """What handlers have learned about callers, cached for the duration of the connection."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Registers the link in `links`, starts the handshake timeout and notes the peer."""
@@ -97,53 +81,6 @@ class ServerLink(Link):
         node, user = names_of(connection)
         self.caller = replace(self.caller, node=node, user=user, is_encrypted=True)
         return ""
-
-    # --- backpressure
-
-    def pause_writing(self) -> None:
-        """Stops reading from a client that does not read its responses."""
-        super().pause_writing()
-        self._pause(0)
-
-    def resume_writing(self) -> None:
-        """Resumes reading once the client has read its responses."""
-        super().resume_writing()
-        self._resume(0)
-
-    async def has_room_for(self, call: ServedCall) -> None:
-        """Waits until `call` has no unsent data and the socket takes more, or the link closes."""
-        while (call.unsent or self.outflow.is_transport_full) and not self.is_closed:
-            turn = self.loop.create_future()
-            self._writers.append(turn)
-            await turn
-
-    def wake_writers(self) -> None:
-        """Wakes the handlers that wait in `has_room_for`."""
-        writers, self._writers = self._writers, []
-        for turn in writers:
-            if not turn.done():
-                turn.set_result(None)
-
-    def pace(self, call: ServedCall, unread_bytes: int) -> None:
-        """Pauses or resumes reading, depending on the `unread_bytes` of the handler of `call`."""
-        if unread_bytes > _INBOX_BYTES_MAX:
-            self._pause(call.number)
-        elif self._paused:
-            self._resume(call.number)
-
-    def _pause(self, number: int) -> None:
-        if not self._paused:
-            self.transport.pause_reading()
-        self._paused[number] = None
-
-    def _resume(self, number: int) -> None:
-        if self._paused.pop(number, self) is None and not self._paused and not self.is_closed:
-            self.transport.resume_reading()
-
-    def is_deaf(self) -> bool:
-        """Returns whether reading is paused for a slow handler. A pause for a client that does not
-        read (stream 0) does not count."""
-        return any(self._paused)
 
     # --- calls
 

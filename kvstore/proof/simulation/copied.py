@@ -5,16 +5,15 @@ The process must exit, and must do no harm while it runs. Checkers do not see it
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.errors import KVStoreError
 from kvstore.node.node import Node
 from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.node_world import World
+from kvstore.proof.simulation.roster import Roster
 from kvstore.proof.simulation.runtime.machine import State
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-
-if TYPE_CHECKING:
-    from kvstore.proof.simulation.cluster import Cluster
 
 _PORT: Final = 7001
 
@@ -22,7 +21,7 @@ _PORT: Final = 7001
 class CopiedNode(SimulatedNode):
     """A machine that runs on a copy of another node's data."""
 
-    def __init__(self, cluster: Cluster, original: SimulatedNode, *, is_clone: bool) -> None:
+    def __init__(self, cluster: Roster, original: SimulatedNode, *, is_clone: bool) -> None:
         """With `is_clone`, the copy advertises the original's address; otherwise, its own."""
         name = f"{original.name}-copy-{len(cluster.copies) + 1}"
         changes: dict[str, object] = {"listen": f"{name}:{_PORT}"}
@@ -41,14 +40,29 @@ class CopiedNode(SimulatedNode):
         """Always False, which hides the copy from checkers and faults."""
         return False
 
-    async def _live(self, loop: ProcessLoop) -> None:
+
+class CopiedProcess:
+    """Runs a node on a copy of its data, until the node notices and exits."""
+
+    def __init__(self, machine: CopiedNode, world: World) -> None:
+        self._machine = machine
+        self._world = world
+
+    async def stop(self, node: Node, loop: ProcessLoop) -> None:
+        """Stops `node` gracefully, and exits."""
+        await node.stop()
+        self._machine.exit(loop)
+
+    async def run(self, loop: ProcessLoop) -> None:
+        """Runs the real node until the cluster refuses it."""
+        machine = self._machine
         try:
-            self.running = node = await Node.start(self.settings, self.world.seams(loop))
+            machine.running = node = await Node.start(machine.settings, self._world.seams(loop))
             await node.find_address()
             problem = await node.failed
         except (KVStoreError, OSError) as refusal:
             problem = refusal
-        self.note("refuse", type(problem).__name__)
-        self.say("refuse", str(problem))
-        if self.state is State.RUNNING:
-            self.kill()
+        machine.note("refuse", type(problem).__name__)
+        machine.say("refuse", str(problem))
+        if machine.state is State.RUNNING:
+            machine.kill()

@@ -1,34 +1,71 @@
 """A simulated node: a machine with a disk and a clock, and the real node that runs on it.
 
 The node's process may exit and restart many times, and the disk keeps what a real disk would.
-`node_life.py` is the process, and `node_world.py` simulates everything that the real node touches.
+`node_process.py` is the process, and `node_world.py` simulates everything that the real node
+touches.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from random import Random
+from typing import Final, Protocol
 
 from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.node.node import Node
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.proof.simulation.node_life import NodeProcess
-from kvstore.proof.simulation.node_world import World
+from kvstore.proof.simulation.checkers.checker import Observers
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.engine import SilentDamage, SimulatedEngine
-from kvstore.proof.simulation.runtime.kernel import NS_PER_S
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.machine import Machine, State
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer
 from kvstore.proof.simulation.runtime.trace import Field
-from kvstore.proof.simulation.runtime.workers import DiskSpeed
+from kvstore.proof.simulation.runtime.workers import DiskSpeed, LogWorker
 from kvstore.replica.admission import Admission
 from kvstore.replica.host import Host
 from kvstore.security.caller import Caller
 
-if TYPE_CHECKING:
-    from kvstore.proof.simulation.cluster import Cluster
+
+class Process(Protocol):
+    """The program that a simulated node runs."""
+
+    async def run(self, loop: ProcessLoop) -> None:
+        """Runs the real node until the process exits."""
+        ...
+
+    async def stop(self, node: Node, loop: ProcessLoop) -> None:
+        """Stops `node` gracefully, and exits."""
+        ...
+
+
+class Supervisor(Protocol):
+    """The cluster, as one of its machines sees it."""
+
+    @property
+    def kernel(self) -> Kernel:
+        """The virtual time and the random numbers of the run."""
+        ...
+
+    @property
+    def observers(self) -> Observers:
+        """The checkers."""
+        ...
+
+    @property
+    def owners(self) -> dict[str, str]:
+        """The name of the machine at each address."""
+        ...
+
+    def is_removed(self, node: SimulatedNode) -> bool:
+        """Returns whether the operator has removed `node`."""
+        ...
+
+    def on_exit(self, node: SimulatedNode) -> None:
+        """Schedules the restart of a node whose process has exited."""
+        ...
 
 
 class SimulatedNode(Machine):
@@ -40,14 +77,15 @@ class SimulatedNode(Machine):
     held_ns = 0
     """When the process last resumed, or its clock last jumped."""
 
-    def __init__(self, cluster: Cluster, name: str, me: ReplicaId, settings: NodeSettings) -> None:
+    def __init__(
+        self, cluster: Supervisor, name: str, me: ReplicaId, settings: NodeSettings
+    ) -> None:
         super().__init__(cluster.kernel, name)
         self.replica_id = me
         """The replica id of the current or most recent incarnation."""
         self.settings = settings
         self.original_address: Final = settings.advertised_address
-        """The node's original address, which faults change only
-        temporarily."""
+        """The node's original address, which faults change only temporarily."""
         self.files = MemoryFileSystem()
         self.engine = SimulatedEngine()
         self.speed: Final = DiskSpeed()
@@ -83,8 +121,13 @@ class SimulatedNode(Machine):
         self._cluster = cluster
         self.running: Node | None = None
         """The real node, once its process has come up."""
-        self.world: Final = World(self, cluster)
-        self._incarnation = NodeProcess(self, cluster)
+        self.process: Process
+        """What `start` runs. The cluster installs it."""
+        now_s = cluster.kernel.now_ns / NS_PER_S
+        self.unique_name: Final = name if me else f"{name} from {now_s}"
+        """Differs from that of an earlier machine, whose name a joining node may reuse."""
+        self.disk_random: Final[Random] = cluster.kernel.random(f"disk {self.unique_name}")
+        self.log_worker: LogWorker | None = None
         self.changed_ns = 0
         """When the process last started, ended, paused or resumed, or its clock last jumped."""
 
@@ -146,7 +189,7 @@ class SimulatedNode(Machine):
 
     def has_waited_for_disk(self, since_ns: int) -> bool:
         """Returns whether a disk write has timed out at or after `since_ns`."""
-        worker, loop = self.world.log_worker, self.loop
+        worker, loop = self.log_worker, self.loop
         if worker is None or loop is None:
             return False
         ago_s = (self.kernel.now_ns - since_ns) / NS_PER_S * self.rate
@@ -171,14 +214,14 @@ class SimulatedNode(Machine):
         self.may_fail = False
         self.is_on = True
         loop = self.new_process()
-        loop.spawn(self._live(loop))
+        loop.spawn(self.process.run(loop))
 
     def crash(self) -> None:
         """Cuts the power. A random part of the unsynced writes is lost."""
         if self._end("crash", power_is_on=False):
             self.is_on = False
             self.server = None
-            self.files.crash(self.world.disk_random)
+            self.files.crash(self.disk_random)
 
     def kill(self) -> None:
         """Kills only the process: writes survive, and the OS closes the connections."""
@@ -190,7 +233,7 @@ class SimulatedNode(Machine):
         node, loop = self.running, self.loop
         if node is not None and loop is not None and self.state is State.RUNNING:
             self.note_change("stop")
-            loop.spawn(self._incarnation.stop(node, loop))
+            loop.spawn(self.process.stop(node, loop))
 
     def lose(self, reason: str) -> None:
         """Destroys the machine for good."""
@@ -261,8 +304,8 @@ class SimulatedNode(Machine):
         self.note_change(how)
         if self.is_up:
             self.observe("on_crash")
-        if self.world.log_worker is not None:
-            self.world.log_worker.break_off()
+        if self.log_worker is not None:
+            self.log_worker.break_off()
         self.end_process(power_is_on=power_is_on)
         self.running = None
         self.state = State.DOWN
@@ -277,11 +320,6 @@ class SimulatedNode(Machine):
             self.state = State.DOWN
             self._leave_to_system()
             self._cluster.on_exit(self)
-
-    async def _live(self, loop: ProcessLoop) -> None:
-        """Runs the node and, like the real process, restarts it at once if its data is corrupt."""
-        while await self._incarnation.live(loop):
-            pass
 
     def _leave_to_system(self) -> None:
         """Does what the OS does when a process ends: releases files and closes connections."""

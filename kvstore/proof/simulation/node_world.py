@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
@@ -19,21 +19,20 @@ from kvstore.net.wire.peer import Introduction
 from kvstore.node.node import Node
 from kvstore.node.seams import Seams
 from kvstore.proof.judge.finding import Violation
+from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.older import OlderServer
-from kvstore.proof.simulation.reasons import watch_reads
+from kvstore.proof.simulation.reasons import Leadership, watch_reads
+from kvstore.proof.simulation.roster import Roster
 from kvstore.proof.simulation.runtime.engine import SimulatedEngine
 from kvstore.proof.simulation.runtime.machine import State
 from kvstore.proof.simulation.runtime.peers import SimulatedLinks
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer
 from kvstore.proof.simulation.runtime.workers import FlushWorker, LogWorker
+from kvstore.proof.simulation.soundness import Soundness
 from kvstore.replica.host import Host
 from kvstore.security.login import passed_on_for
 from kvstore.system.environment import GroupMessage
-
-if TYPE_CHECKING:
-    from kvstore.proof.simulation.cluster import Cluster
-    from kvstore.proof.simulation.node import SimulatedNode
 
 _PROCESS_ID: Final = 1
 _FLUSH_S_MEAN: Final = 2.0
@@ -43,14 +42,20 @@ _FLUSH_S_MEAN: Final = 2.0
 class World:
     """Builds the seams for each process of one machine, and outlives those processes."""
 
-    def __init__(self, machine: SimulatedNode, cluster: Cluster) -> None:
+    def __init__(
+        self,
+        machine: SimulatedNode,
+        cluster: Roster,
+        soundness: Soundness,
+        leadership: Leadership,
+        sessions_max: int,
+    ) -> None:
+        self._soundness = soundness
+        self._leadership = leadership
+        self._sessions_max = sessions_max
         self._machine = machine
         self._cluster = cluster
-        # A joining node may reuse the name of an earlier one.
-        place = machine.name if machine.replica_id else f"{machine.name} from {cluster.now_s}"
-        self._random: Random = cluster.kernel.random(f"node {place}")
-        self.disk_random: Final[Random] = cluster.kernel.random(f"disk {place}")
-        self.log_worker: LogWorker | None = None
+        self._random: Random = cluster.kernel.random(f"node {machine.unique_name}")
         self._map: ClusterMap | None = None
         """The node's cluster map after its last round."""
         self._roles: dict[GroupId, Role] = {}
@@ -73,12 +78,12 @@ class World:
             bind=partial(self._bind, loop),
             open_engine=partial(self._open_engine, loop),
             start_log_worker=partial(self._start_log_worker, loop),
-            start_flush_worker=lambda: FlushWorker(loop, self.disk_random, self._on_flushed),
+            start_flush_worker=lambda: FlushWorker(loop, machine.disk_random, self._on_flushed),
             open_peer_links=partial(self._open_links, loop),
             open_channel=partial(machine.open_channel, cluster),
             open_channel_for=self._open_for if cluster.shape.is_guarded else None,
             call_soon=partial(self._run_soon, loop),
-            sessions_max=cluster.sessions_max,
+            sessions_max=self._sessions_max,
             level=machine.level,
         )
 
@@ -117,10 +122,10 @@ class World:
 
     def _start_log_worker(self, loop: ProcessLoop) -> LogWorker:
         machine = self._machine
-        self.log_worker = LogWorker(
-            loop, machine.files, machine.speed, self.disk_random, self._on_persisted
+        machine.log_worker = LogWorker(
+            loop, machine.files, machine.speed, machine.disk_random, self._on_persisted
         )
-        return self.log_worker
+        return machine.log_worker
 
     def _open_links(
         self,
@@ -172,15 +177,22 @@ class World:
             machine.server.look_at(host.meta.map)
         if host.meta.map is not self._map:
             self._map = host.meta.map
-            self._cluster.follow(self._map)
-        if len(self._cluster.soundness.electorates) > 1:
-            self._cluster.soundness.see_voters(host.replicas[META_GROUP])
+            self._follow(self._map)
+        if len(self._soundness.electorates) > 1:
+            self._soundness.see_voters(host.replicas[META_GROUP])
         # A replica that changes its role sends or persists something, sooner or later.
         done = (host.messages_sent, host.pipeline.syncs, len(host.replicas))
         if done != self._done:
             self._done = done
             self._note_roles(host)
         machine.observe("on_round")
+
+    def _follow(self, cluster_map: ClusterMap | None) -> None:
+        """Records a map that the node has applied, if it is the newest so far."""
+        newest = self._cluster.map
+        if cluster_map is not None and (newest is None or cluster_map.epoch > newest.epoch):
+            self._cluster.map = cluster_map
+            self._soundness.follow(cluster_map)
 
     def forget_roles(self) -> None:
         """Resets the known roles after a restart, as replicas begin as followers."""
@@ -195,7 +207,7 @@ class World:
                 self._roles[group] = role
                 machine.note("role", group, role.name, replica.core.term)
                 if was is Role.LEADER:
-                    self._cluster.leadership.on_fall(machine, group)
+                    self._leadership.on_fall(machine, group)
                 if role is Role.LEADER and machine.is_damaged(group):
                     self._mend()
 
@@ -211,7 +223,7 @@ class World:
 
     def _on_send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
         machine = self._machine
-        self._cluster.leadership.on_send(messages)
+        self._leadership.on_send(messages)
         if machine.is_up:
             machine.observe("on_send", to, messages)
 

@@ -6,18 +6,16 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.client import AsyncClient
 from kvstore.client.admin.reshaping import ShapeChange
 from kvstore.client.admin.status import ClusterStatus
 from kvstore.errors import InvalidArgument, KVStoreError
+from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.roster import Roster
 from kvstore.proof.simulation.runtime.machine import Machine
 from kvstore.security.caller import Caller
-
-if TYPE_CHECKING:
-    from kvstore.proof.simulation.cluster import Cluster
-    from kvstore.proof.simulation.node import SimulatedNode
 
 ADMIN_USER: Final = "admin"
 _PAUSE_S: Final = 0.5
@@ -30,7 +28,7 @@ _DRAIN_S_MAX: Final = 30.0
 class Operator(Machine):
     """The machine that runs admin commands. Its process starts with the first command."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Roster) -> None:
         super().__init__(cluster.kernel, "op")
         self._cluster = cluster
         self._client: AsyncClient | None = None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, GroupId, partition_of, replica_of
 from kvstore.cluster.raft.messages import TimeoutNow
@@ -13,16 +13,13 @@ from kvstore.cluster.raft.quorum import is_majority
 from kvstore.commitlog.commit_log import CommitLogFailed
 from kvstore.errors import CorruptionError, KVStoreError, ResourceExhausted
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.simulation.runtime.engine import SilentDamage
+from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.roster import Roster
+from kvstore.proof.simulation.runtime.engine import SilentDamage, SimulatedEngine
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S
 from kvstore.proof.simulation.runtime.machine import State
 from kvstore.proof.simulation.runtime.network import DELAY_S_MAX
 from kvstore.system.environment import GroupMessage
-
-if TYPE_CHECKING:
-    from kvstore.proof.simulation.cluster import Cluster
-    from kvstore.proof.simulation.node import SimulatedNode
-    from kvstore.proof.simulation.runtime.engine import SimulatedEngine
 
 _AFTERMATH_TIMEOUTS: Final = 2.0
 """How long a fault may still cause a leader to step down, in maximum election timeouts."""
@@ -37,7 +34,7 @@ class Leadership:
     a link to a voter, or if it cannot reach a majority whose disks respond.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Roster) -> None:
         self._cluster = cluster
         self._handed_over_ns: dict[GroupId, int] = {}
         """When a voter was last told to campaign."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.cluster.ids import (
     META_GROUP,
@@ -17,18 +17,18 @@ from kvstore.cluster.ids import (
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import ClusterMap, PartitionInfo
 from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.operator import Operator
+from kvstore.proof.simulation.roster import Roster
 from kvstore.proof.simulation.runtime.machine import State
 from kvstore.replica.replica import Replica
 from kvstore.storage.apply.meta_machine import MetaMachine
-
-if TYPE_CHECKING:
-    from kvstore.proof.simulation.cluster import Cluster
 
 
 class Soundness:
     """An outside view of all nodes that decides which faults are allowed and what must heal."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Roster, operator: Operator) -> None:
+        self._operator = operator
         self._cluster = cluster
         self.rebuilding: Final[dict[str, ReplicaId]] = {}
         """The nodes with lost or damaged data and their old replica ids, until they are rebuilt."""
@@ -88,9 +88,7 @@ class Soundness:
         """The members that are not being drained, and so may be voters in the end."""
         nodes = () if self._cluster.map is None else self._cluster.map.nodes
         staying = self.member_names - {node.node_id for node in nodes if node.is_draining}
-        return frozenset(
-            name for name in staying if not self._cluster.operator.is_about_to_drain(name)
-        )
+        return frozenset(name for name in staying if not self._operator.is_about_to_drain(name))
 
     @property
     def needs_everybody(self) -> bool:

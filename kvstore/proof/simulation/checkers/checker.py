@@ -5,7 +5,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from kvstore.cluster.ids import GroupId, Index, MemberId, ReplicaId, Term
 from kvstore.cluster.raft.messages import Entry
@@ -13,14 +13,13 @@ from kvstore.cluster.raft.ready import Role
 from kvstore.cluster.raft.status import Status
 from kvstore.codec.peer.host_messages import ROW, LeadershipRequest, LeadershipResponse
 from kvstore.commitlog.commit_log import CommitLog
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.proof.simulation.runtime.engine import SimulatedEngine
 from kvstore.proof.simulation.runtime.kernel import Kernel
 from kvstore.replica.host import Host
 from kvstore.replica.log.log_store import LogStore
 from kvstore.replica.replica import Replica
 from kvstore.system.environment import GroupMessage
-
-if TYPE_CHECKING:
-    from kvstore.proof.simulation.node import SimulatedNode
 
 _ALL_BYTES: Final = 1 << 62
 
@@ -51,6 +50,13 @@ class Node(Protocol):
     def is_damaged(self, group: GroupId) -> bool:
         """Returns whether the node's state of `group` was damaged on purpose."""
         ...
+
+
+class Storage(Protocol):
+    """The disk and the engine of a simulated node, whose faults spare the checkers."""
+
+    files: MemoryFileSystem
+    engine: SimulatedEngine
 
 
 class Cluster(Protocol):
@@ -246,7 +252,7 @@ class Observers:
             for name in _HOOKS
         }
 
-    def tell(self, hook: str, *arguments: Any, nodes: Iterable[SimulatedNode] = ()) -> None:
+    def tell(self, hook: str, *arguments: Any, nodes: Iterable[Storage] = ()) -> None:
         """Calls `hook` on all checkers, which may inspect `nodes`.
 
         Checkers read a node's log through the node's own code. Injected disk failures and bit rot
@@ -259,7 +265,7 @@ class Observers:
         for node in watched:
             node.files.is_watched = node.engine.is_watched = False
 
-    def tell_of(self, node: SimulatedNode, hook: str, *arguments: Any) -> None:
+    def tell_of(self, node: Storage, hook: str, *arguments: Any) -> None:
         """Calls `hook` on all checkers for an event of one node, which is the common case."""
         files, engine = node.files, node.engine
         files.is_watched = engine.is_watched = True

@@ -5,19 +5,18 @@ from __future__ import annotations
 from enum import Enum, auto, unique
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from kvstore.client import AsyncClient
 from kvstore.proof.simulation.runtime.channel import SimulatedChannel
 from kvstore.proof.simulation.runtime.kernel import Kernel
+from kvstore.proof.simulation.runtime.network import Network
+from kvstore.proof.simulation.runtime.peers import Directory
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import Shown
 from kvstore.proof.simulation.runtime.trace import Field
 from kvstore.security.caller import Caller
 from kvstore.security.login import NO_LOGIN, Login
-
-if TYPE_CHECKING:
-    from kvstore.proof.simulation.cluster import Cluster
 
 LOAD_USER: Final = "load"
 """With auth on, the user who may read and write all keys."""
@@ -35,6 +34,25 @@ class State(Enum):
     """The node can be started."""
     LOST = auto()
     """The node will never start again. Its data may have been the last copy."""
+
+
+class Reachable(Directory, Protocol):
+    """A cluster, as a machine that connects to it sees it."""
+
+    @property
+    def network(self) -> Network:
+        """The network between all machines."""
+        ...
+
+    @property
+    def endpoints(self) -> list[str]:
+        """The addresses of the cluster's nodes."""
+        ...
+
+    @property
+    def client_timeout_s(self) -> float:
+        """The timeout of clients."""
+        ...
 
 
 class Machine:
@@ -99,7 +117,7 @@ class Machine:
 
     def open_client(
         self,
-        cluster: Cluster,
+        cluster: Reachable,
         random: Random,
         *,
         knows_all: bool = False,
@@ -114,7 +132,7 @@ class Machine:
         known = len(endpoints) if knows_all else random.randint(1, len(endpoints))
         return AsyncClient(
             random.sample(endpoints, known),
-            timeout_s=cluster.shape.load.timeout_s,
+            timeout_s=cluster.client_timeout_s,
             random=Random(random.getrandbits(64)),
             open_channel=partial(self.open_channel, cluster),
             boot_time=loop.time,
@@ -127,7 +145,7 @@ class Machine:
         return Caller(f"{self.name}:1", user=LOAD_USER)
 
     def open_channel(
-        self, cluster: Cluster, address: str, login: Login = NO_LOGIN
+        self, cluster: Reachable, address: str, login: Login = NO_LOGIN
     ) -> SimulatedChannel:
         """Opens a channel from the running process to `address`."""
         if self.loop is None:

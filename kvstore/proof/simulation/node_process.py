@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.errors import (
     ConfigurationError,
@@ -12,12 +12,12 @@ from kvstore.errors import (
 )
 from kvstore.node.node import Node
 from kvstore.proof.judge.finding import Violation
+from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.node_world import World
 from kvstore.proof.simulation.reasons import is_want_of_room, may_stop, was_named
+from kvstore.proof.simulation.roster import Roster
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-
-if TYPE_CHECKING:
-    from kvstore.proof.simulation.cluster import Cluster
-    from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.soundness import Soundness
 
 _REFUSALS: Final = 2
 
@@ -25,21 +25,30 @@ _REFUSALS: Final = 2
 class NodeProcess:
     """Runs the real node, and checks that it refuses to start, or exits, only for good reason."""
 
-    def __init__(self, machine: SimulatedNode, cluster: Cluster) -> None:
+    def __init__(
+        self, machine: SimulatedNode, world: World, cluster: Roster, soundness: Soundness
+    ) -> None:
+        self._world = world
+        self._soundness = soundness
         self._machine = machine
         self._cluster = cluster
 
-    async def live(self, loop: ProcessLoop) -> bool:
+    async def run(self, loop: ProcessLoop) -> None:
+        """Runs the node and, like the real process, restarts it at once if its data is corrupt."""
+        while await self._run_once(loop):
+            pass
+
+    async def _run_once(self, loop: ProcessLoop) -> bool:
         """Runs the node until it stops. Returns whether its data turned out to be corrupt."""
         machine = self._machine
         settings = machine.settings.model_copy(update={"rejoin": machine.rejoins})
         try:
-            node = await Node.start(settings, machine.world.seams(loop))
+            node = await Node.start(settings, self._world.seams(loop))
         except (KVStoreError, OSError) as problem:
             return self._on_refused(problem)
         machine.running = node
         machine.has_failed_to_begin = False
-        machine.world.forget_roles()
+        self._world.forget_roles()
         machine.note_change("up", node.me)
         if not machine.is_stranger:
             # Every start detects damage in the log, and this start found none.
@@ -51,7 +60,7 @@ class NodeProcess:
             machine.rejoins = False
             machine.observe("on_start")
             loop.spawn(self._find_address(node))
-        machine.world.flush_later(node)
+        self._world.flush_later(node)
         failure = await node.failed
         self._on_stopped_itself(failure)
         await node.abandon()
@@ -90,9 +99,7 @@ class NodeProcess:
         machine.has_failed_to_begin = machine.may_fail or is_want_of_room(problem)
         gives_up = machine.is_rotten or machine.rejoins or machine.damage is not None
         # A partition may have lost replicas since then.
-        is_expendable = machine.is_expendable and self._cluster.soundness.can_do_without(
-            machine.name
-        )
+        is_expendable = machine.is_expendable and self._soundness.can_do_without(machine.name)
         if isinstance(problem, ConfigurationError) and self._cluster.is_removed(machine):
             machine.lose("removed")
         elif gives_up and is_last_copy and not is_expendable:
@@ -121,7 +128,7 @@ class NodeProcess:
             return
         if not may_stop(machine, problem):
             raise Violation("nodes go on", f"{machine.name}: {problem!r}") from problem
-        soundness = self._cluster.soundness
+        soundness = self._soundness
         if isinstance(problem, CorruptionError) and machine.name not in soundness.rebuilding:
             # A scrub blamed the node for damage that has since been overwritten. The node has given
             # up its incarnation anyway.
@@ -133,5 +140,5 @@ class NodeProcess:
         The next start sees a missing log, and asks for another incarnation.
         """
         machine = self._machine
-        is_new = not machine.replica_id or machine.name in self._cluster.soundness.rebuilding
+        is_new = not machine.replica_id or machine.name in self._soundness.rebuilding
         return machine.has_failed_to_begin and is_new

@@ -1,0 +1,87 @@
+"""What the calls on a server's connection share: the caller's identity, and backpressure."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Final
+
+from kvstore.net.http2.headers import BlockReader
+from kvstore.net.http2.link import Link
+from kvstore.net.http2.stream import Stream
+from kvstore.security.caller import Caller
+
+_INBOX_BYTES_MAX: Final = 8 << 20
+"""If a handler has more unread bytes than this, the node stops reading from the peer."""
+
+
+class ServerEnd(Link):
+    """A server's connection, as its calls use it. The subclass ServerLink opens the calls."""
+
+    def __init__(
+        self,
+        streams_max: int,
+        admit: Callable[[str, int], bool],
+        release: Callable[[str, int], None],
+    ) -> None:
+        super().__init__(streams_max=streams_max)
+        self.admit = admit
+        self.release = release
+        self.tasks: dict[asyncio.Task[None], None] = {}
+        self.blocks: Final = BlockReader()
+        self.is_stopping = False
+        """Whether the grace period is over, and the remaining calls are being ended."""
+        self._paused: dict[int, None] = {}
+        self._writers: list[asyncio.Future[None]] = []
+        self.outflow.on_room = self.wake_writers
+        self.peer = ""
+        """The peer's address; empty if it is unavailable."""
+        self.caller = Caller("")
+        """The identity that the connection itself has proven, by its certificate."""
+        self.callers: dict[Any, Any] = {}
+        """What handlers have learned about callers, cached for the duration of the connection."""
+
+    def pause_writing(self) -> None:
+        """Stops reading from a client that does not read its responses."""
+        super().pause_writing()
+        self._pause(0)
+
+    def resume_writing(self) -> None:
+        """Resumes reading once the client has read its responses."""
+        super().resume_writing()
+        self._resume(0)
+
+    async def has_room_for(self, call: Stream) -> None:
+        """Waits until `call` has no unsent data and the socket takes more, or the link closes."""
+        while (call.unsent or self.outflow.is_transport_full) and not self.is_closed:
+            turn = self.loop.create_future()
+            self._writers.append(turn)
+            await turn
+
+    def wake_writers(self) -> None:
+        """Wakes the handlers that wait in `has_room_for`."""
+        writers, self._writers = self._writers, []
+        for turn in writers:
+            if not turn.done():
+                turn.set_result(None)
+
+    def pace(self, call: Stream, unread_bytes: int) -> None:
+        """Pauses or resumes reading, depending on the `unread_bytes` of the handler of `call`."""
+        if unread_bytes > _INBOX_BYTES_MAX:
+            self._pause(call.number)
+        elif self._paused:
+            self._resume(call.number)
+
+    def _pause(self, number: int) -> None:
+        if not self._paused:
+            self.transport.pause_reading()
+        self._paused[number] = None
+
+    def _resume(self, number: int) -> None:
+        if self._paused.pop(number, self) is None and not self._paused and not self.is_closed:
+            self.transport.resume_reading()
+
+    def is_deaf(self) -> bool:
+        """Returns whether reading is paused for a slow handler. A pause for a client that does not
+        read (stream 0) does not count."""
+        return any(self._paused)

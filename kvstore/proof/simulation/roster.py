@@ -1,0 +1,121 @@
+"""The machines of a simulated cluster, their addresses, and the network between them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from kvstore.cluster.ids import META_GROUP, NodeId
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.proof.simulation.checkers.checker import Observers
+from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
+from kvstore.proof.simulation.runtime.machine import State
+from kvstore.proof.simulation.runtime.network import Network
+from kvstore.proof.simulation.runtime.rpc import SimulatedServer
+from kvstore.proof.simulation.shape import Shape
+
+NOBODY: Final = "nobody"
+"""The machine name for an address that belongs to no node."""
+_RESTART_S_MIN: Final = 0.5
+_RESTART_S_MAX: Final = 5.0
+"""A process that exits is restarted after a delay, as a service manager would do."""
+
+
+class Roster:
+    """All machines of a cluster, seen from outside.
+
+    Implements `Cluster` for checkers, `Reachable` for machines, and `Supervisor` for nodes.
+    """
+
+    def __init__(self, kernel: Kernel, shape: Shape, checkers: Iterable[object]) -> None:
+        self.kernel: Final = kernel
+        self.shape: Final = shape
+        self.network: Final = Network(kernel, shape.conditions)
+        for link, distance_s in shape.distances_s.items():
+            self.network.link(*link).distance_s = distance_s
+        self.observers: Final = Observers(kernel, checkers)
+        self.random = kernel.random("cluster")
+        self.jumps: Final[list[tuple[int, float]]] = []
+        """When node clocks jumped ahead, and by how many seconds."""
+        self.map: ClusterMap | None = None
+        """The newest map that any node has known, whether or not that node is still up."""
+        self.machines: Final[dict[str, SimulatedNode]] = {}
+        """All nodes that ever existed, by name."""
+        self.copies: Final[dict[str, SimulatedNode]] = {}
+        """The processes that run on copies of a node's data, by machine name."""
+        self.owners: Final[dict[str, str]] = {}
+        """The name of the machine at each address."""
+
+    @property
+    def nodes(self) -> list[SimulatedNode]:
+        """The nodes that are up, excluding paused ones, which are not at rest."""
+        return [node for node in self.up if node.state is State.RUNNING]
+
+    @property
+    def up(self) -> list[SimulatedNode]:
+        """The nodes that are up, including paused ones."""
+        return [node for node in self.machines.values() if node.is_up]
+
+    @property
+    def endpoints(self) -> list[str]:
+        """The addresses of all nodes that belong to the cluster."""
+        return [node.original_address for node in self.machines.values() if node.is_member]
+
+    @property
+    def now_s(self) -> float:
+        """The virtual time since the start of the run."""
+        return self.kernel.now_ns / NS_PER_S
+
+    @property
+    def client_timeout_s(self) -> float:
+        """The timeout of clients."""
+        return self.shape.load.timeout_s
+
+    def leader_names(self) -> list[str]:
+        """Returns the names of the nodes that believe they lead a partition."""
+        return [
+            node.name
+            for node in self.up
+            if any(
+                replica.is_leader
+                for group, replica in node.host.replicas.items()
+                if group != META_GROUP
+            )
+        ]
+
+    def is_removed(self, node: SimulatedNode) -> bool:
+        """Returns whether the operator has removed `node`."""
+        return (
+            node.is_to_go
+            and self.map is not None
+            and self.map.node(NodeId(node.name)) is None
+            and self.map.has_replaced(node.replica_id)
+        )
+
+    def newest_map(self) -> ClusterMap | None:
+        """Returns the newest map among the nodes that are up."""
+        maps = [node.host.meta.map for node in self.up]
+        return max(
+            (each for each in maps if each is not None), key=lambda each: each.epoch, default=None
+        )
+
+    def on_exit(self, node: SimulatedNode) -> None:
+        """Schedules the restart of a node whose process has exited, like a service manager."""
+        delay_s = self.random.uniform(_RESTART_S_MIN, _RESTART_S_MAX)
+        self.kernel.after(delay_s, node.start)
+
+    # Directory
+
+    def machine_at(self, address: str) -> str:
+        """Returns the name of the machine at `address`."""
+        return self.owners.get(address, NOBODY)
+
+    def is_on(self, machine: str) -> bool:
+        """Returns whether `machine` has power."""
+        return machine == NOBODY or (self.machines.get(machine) or self.copies[machine]).is_on
+
+    def server_on(self, machine: str) -> SimulatedServer | None:
+        """Returns the server of the process on `machine`, or None if there is none."""
+        node = self.machines.get(machine) or self.copies.get(machine)
+        return node.server if node is not None and node.loop is not None else None
