@@ -33,10 +33,7 @@ _FOR_THREADS: Final = {
 }
 """What a method gives, what the one for threads gives, and how that is made of the first."""
 _FIRST: Final = {
-    "get": "if self._calls is not None and consistency is _LINEARIZABLE:\n"
-    "    return self._calls.get(self._client, key, timeout_s)\n"
-    "if (known := self._known(key, consistency)) is not None:\n"
-    "    return known[0]\n"
+    "get": "if (known := self._known(key, consistency)) is not None:\n    return known[0]\n"
 }
 """What a method tries before it asks the client."""
 _ON_ONE_KEY: Final = frozenset(
@@ -62,7 +59,6 @@ def render() -> str:
             "from kvstore.client.sync.threads import ThreadedLock, Transaction",
             *_imports(trees),
             *dict.fromkeys(_type_variables(trees)),
-            "_LINEARIZABLE = Consistency.LINEARIZABLE",
             *_for_threads(
                 "Client(ThreadedClient[V])", "self._client", _class(reader), _class(client)
             ),

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Iterator
 from enum import Enum
 from importlib import import_module
-from itertools import chain
+from itertools import chain, pairwise
 from typing import Any, Final
 
 import kvstore
@@ -96,8 +96,11 @@ def _members(cls: type) -> Iterator[tuple[str, Any]]:
 def _set_by_constructors(cls: type) -> Iterator[str]:
     for base in cls.__mro__:
         if inspect.isfunction(constructor := vars(base).get("__init__")):
-            instructions = dis.get_instructions(constructor)
-            yield from (each.argval for each in instructions if each.opname == "STORE_ATTR")
+            for target, step in pairwise(dis.get_instructions(constructor)):
+                # Python 3.13 loads the value and `self` with one instruction.
+                loaded = target.argval[-1] if isinstance(target.argval, tuple) else target.argval
+                if step.opname == "STORE_ATTR" and loaded == "self":
+                    yield step.argval
 
 
 def _of_function(function: Callable[..., Any]) -> Surface:

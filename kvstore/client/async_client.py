@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from copy import copy
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 
 from kvstore.client.async_reader import AsyncReader
 from kvstore.client.consistency import Receipt, checked_receipts
@@ -35,7 +35,7 @@ from kvstore.operations import (
     Touch,
     TransactionResult,
 )
-from kvstore.operations.arguments import Ttl, as_bytes, checked_fence
+from kvstore.operations.arguments import Ttl, checked_fence
 from kvstore.operations.operation import (
     Write,
     check_operation_bytes,
@@ -116,13 +116,6 @@ class AsyncClient(AsyncReader[V]):
         view: AsyncClient[Any] = copy(self)
         view._codec, view._value_of = codec, value_of
         return view
-
-    def _data(self, name: str, value: V | str) -> bytes:
-        codec = self._codec
-        return as_bytes(name, value) if codec is None else codec.encoded(name, cast("V", value))
-
-    def _condition(self, value: V | str | None) -> bytes | None:
-        return None if value is None else self._data("if_value", value)
 
     @overload
     async def put(
@@ -220,8 +213,8 @@ class AsyncClient(AsyncReader[V]):
                 if type(value) is bytes and self._codec is None
                 else self._data("value", value)
             )
-            core = self._core
-            dispatcher, deadline_s = core.begun(timeout_s) or await core.begin(timeout_s)
+            calls = self._key_calls
+            dispatcher, deadline_s = calls.begun(timeout_s) or await calls.begin(timeout_s)
             limits = dispatcher.routing.limits
             limits.check_key(full)
             limits.check_value(data)
@@ -387,7 +380,7 @@ class AsyncClient(AsyncReader[V]):
         key = self._full(operation.key)
         change = checked(operation, fence)
         receipts = checked_receipts(receipts)
-        dispatcher, deadline_s = await self._core.begin(timeout_s)
+        dispatcher, deadline_s = await self._key_calls.begin(timeout_s)
         kind, argument = encoded(key, change, dispatcher.routing.limits)
         if change.keeps_ttl:
             await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")

@@ -8,7 +8,7 @@ from contextlib import aclosing
 from copy import copy
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, Self
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 from kvstore.client.consistency import Answer, Consistency, Level, Receipt, checked_receipts
 from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, Core
@@ -21,13 +21,13 @@ from kvstore.client.scan.ranges import asked_range, asked_scan, decoded_cursor
 from kvstore.client.scan.scan import AsyncScan, begin_scan, close_views, only_key
 from kvstore.client.transport.channel import DirectChannel, OpenChannel
 from kvstore.client.transport.connection import Suspects, suspects_nobody
-from kvstore.client.values import ByKey, Codec, V, record_of, value_of
+from kvstore.client.values import ByKey, V, record_of
+from kvstore.client.view import ClientView
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.record import Record
 from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.operations.arguments import as_bytes
-from kvstore.security.login import NO_LOGIN, with_token
 from kvstore.security.tls import Tls
 from kvstore.system.boot_time import boot_time
 
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from kvstore.client.admin.hot_keys import HotBy, HotKey
     from kvstore.client.admin.node_metrics import NodeMetrics
     from kvstore.client.admin.status import ClusterStatus, Location
-    from kvstore.client.cache.near_cache import NearCacheStatus
+    from kvstore.client.cache.near_cache import NearCache, NearCacheStatus
     from kvstore.client.metrics import ClientMetrics
     from kvstore.client.traces import ClientTraces
     from kvstore.client.watch.wait_for import Until
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 _LINEARIZABLE: Final = Consistency.LINEARIZABLE
 
 
-class AsyncReader(Generic[V]):
+class AsyncReader(ClientView[V]):
     """The read-only methods of AsyncClient, its subclass. Use it from one event loop."""
 
     def __init__(
@@ -63,31 +63,34 @@ class AsyncReader(Generic[V]):
         token: str | Path | None = None,
         traces: ClientTraces | None = None,
     ) -> None:
-        login = NO_LOGIN if token is None else with_token(token)
-        self._core = Core(
+        core = Core(
             endpoints,
             timeout_s,
             random,
-            suspects,
-            open_channel,
-            boot_time,
-            tls,
-            metrics,
-            login,
-            traces,
+            suspects=suspects,
+            open_channel=open_channel,
+            boot_time=boot_time,
+            tls=tls,
+            metrics=metrics,
+            token=token,
+            traces=traces,
         )
-        if near_cache_bytes != 0:
-            from kvstore.client.cache.near_cache import NearCache  # noqa: PLC0415 - only if enabled
+        self._set_up(core, near_cache_bytes, traces)
 
-            self._core.near_cache = NearCache(self._core, near_cache_bytes)
-        self._prefix = b""
-        """Prepended to every key. Set by `prefixed`."""
-        self._exact: type | None = bytes
-        """Keys of this type are sent without conversion. None if the client has a prefix."""
-        self._codec: Codec[V] | None = None
-        """Converts values. None if values are plain bytes."""
-        # Without a codec, V is bytes.
-        self._value_of: Callable[[bytes | str, bytes], V] = value_of  # type: ignore[assignment]
+    @classmethod
+    def _of(cls, core: Core, near_cache_bytes: int, traces: ClientTraces | None) -> Self:
+        """Returns a client that owns `core`."""
+        client = object.__new__(cls)
+        client._set_up(core, near_cache_bytes, traces)
+        return client
+
+    def _set_up(self, core: Core, near_cache_bytes: int, traces: ClientTraces | None) -> None:
+        super().__init__(core)
+        self._near_cache: NearCache | None = None
+        if near_cache_bytes != 0:
+            from kvstore.client.cache import near_cache  # noqa: PLC0415 - only if enabled
+
+            self._near_cache = near_cache.NearCache(core, near_cache_bytes)
         self._owner: AsyncReader[Any] | None = None
         """The client whose connections this one shares, or None if it owns them."""
         if traces is not None:
@@ -130,10 +133,7 @@ class AsyncReader(Generic[V]):
         Pending calls raise ClientClosed, or OutcomeUnknown if they have already sent a write.
         """
         if self._owner is None:
-            await self._core.close()
-
-    def _full(self, key: bytes | str) -> bytes:
-        return self._prefix + as_bytes("key", key)
+            await self._core.close(self._near_cache)
 
     # --- reading keys
 
@@ -152,12 +152,12 @@ class AsyncReader(Generic[V]):
         if consistency is _LINEARIZABLE:
             # Inlines `_read` to save a coroutine, because this is the most frequent call.
             full: bytes = key if type(key) is self._exact else self._full(key)  # type: ignore[assignment]
-            core = self._core
-            dispatcher, deadline_s = core.begun(timeout_s) or await core.begin(timeout_s)
+            calls = self._key_calls
+            dispatcher, deadline_s = calls.begun(timeout_s) or await calls.begin(timeout_s)
             dispatcher.routing.limits.check_key(full)
             record = await dispatcher.read(full, deadline_s)
         else:
-            near = self._core.near_cache
+            near = self._near_cache
             if near is not None:
                 if near.hits >= near.pause_at:
                     await near.pause()
@@ -167,11 +167,6 @@ class AsyncReader(Generic[V]):
             level = kind_of_reads(consistency)
             record, _ = await self._read_at(self._full(key), *level, timeout_s)
         return None if record is None else self._value_of(key, record)
-
-    def _as_value(self, key: bytes | str, data: bytes | None) -> V | None:
-        """Decodes a stored value with the client's codec, if any. None stays None."""
-        codec = self._codec
-        return data if codec is None or data is None else codec.decoded(key, data)  # type: ignore[return-value]
 
     async def get_record(
         self,
@@ -189,27 +184,27 @@ class AsyncReader(Generic[V]):
     ) -> bytes | None:
         full = self._full(key)
         if consistency is not _LINEARIZABLE:
-            near = self._core.near_cache
+            near = self._near_cache
             if near is not None and (entry := near.find(full, consistency)) is not None:
                 if near.hits >= near.pause_at:
                     await near.pause()
                 return near.record(entry)
             return (await self._read_at(full, *kind_of_reads(consistency), timeout_s))[0]
-        dispatcher, deadline_s = await self._core.begin(timeout_s)
+        dispatcher, deadline_s = await self._key_calls.begin(timeout_s)
         dispatcher.routing.limits.check_key(full)
         return await dispatcher.read(full, deadline_s)
 
     async def _read_at(
         self, key: bytes, kind: type[Section], bound: Bound, timeout_s: float | None
     ) -> tuple[bytes | None, Receipt]:
-        core = self._core
-        dispatcher, deadline_s = core.begun(timeout_s) or await core.begin(timeout_s)
+        calls = self._key_calls
+        dispatcher, deadline_s = calls.begun(timeout_s) or await calls.begin(timeout_s)
         dispatcher.routing.limits.check_key(key)
         asked = dispatcher.ask(kind, dispatcher.partition_of(key), key, deadline_s, bound)
         found: tuple[bytes | None, Receipt]
         # TTL reads return no values, so they bypass the near cache.
-        near = None if kind is TtlReads else core.near_cache
-        found = await (asked if near is None else near.read(dispatcher, key, asked))
+        near = None if kind is TtlReads else self._near_cache
+        found = await (asked if near is None else near.read(key, asked))
         return found
 
     async def read(
@@ -229,7 +224,7 @@ class AsyncReader(Generic[V]):
         partitions.
         """
         full, level = self._full(key), kind_of_reads(consistency, min_index)
-        near = self._core.near_cache
+        near = self._near_cache
         found = None if near is None or min_index is not None else near.answer(full, consistency)
         record, receipt = found or await self._read_at(full, *level, timeout_s)
         return Answer(None if record is None else record_of(key, record), receipt)
@@ -267,7 +262,9 @@ class AsyncReader(Generic[V]):
         key cannot be read, the call raises that error. The call appends a receipt to `receipts` for
         each request to a partition.
         """
-        found = await get_each(self._core, self._prefix, keys, consistency, receipts, timeout_s)
+        found = await get_each(
+            self._core, self._near_cache, self._prefix, keys, consistency, receipts, timeout_s
+        )
         return ByKey({key: self._value_of(key, record) for key, record in found.items()})
 
     async def get_many_records(
@@ -279,12 +276,14 @@ class AsyncReader(Generic[V]):
         timeout_s: float | None = None,
     ) -> ByKey[Record]:
         """Returns records (value, version, revisions and expiry); otherwise like `get_many`."""
-        found = await get_each(self._core, self._prefix, keys, consistency, receipts, timeout_s)
+        found = await get_each(
+            self._core, self._near_cache, self._prefix, keys, consistency, receipts, timeout_s
+        )
         return ByKey({key: record_of(key, record) for key, record in found.items()})
 
     def near_cache_status(self) -> NearCacheStatus | None:
         """Returns the near cache's hit counts and size, or None if the cache is disabled."""
-        near = self._core.near_cache
+        near = self._near_cache
         return None if near is None else near.status
 
     def token(self) -> str:

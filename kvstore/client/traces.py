@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator, Sequence, Sized
 from contextlib import contextmanager, nullcontext
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.traced import CallerSpan, Followed, TracedDispatcher, TracedLane
@@ -13,10 +13,6 @@ from kvstore.client.transport.channel import OpenChannel
 from kvstore.client.transport.connection import Suspects
 from kvstore.errors import KVStoreError
 from kvstore.operations.operation import Write
-
-if TYPE_CHECKING:
-    from kvstore.client.async_reader import AsyncReader
-    from kvstore.client.sync.threads import ThreadedClient
 
 _CALLS: Final = (
     *("get", "get_record", "read", "ttl", "get_many", "get_many_records", "count", "wait_for"),
@@ -56,13 +52,13 @@ class ClientTraces:
         """The number of operations that nodes did not trace, because too many were in flight."""
         return self._followed.dropped
 
-    def _follow(self, client: AsyncReader[Any]) -> None:
+    def _follow(self, client: object) -> None:
         """Traces the calls of `client` by giving it a subclass, so other clients pay nothing."""
         kind = type(client)
         calls = {name: self._spanning(kind, name) for name in _CALLS if hasattr(kind, name)}
         client.__class__ = _derived(kind, calls)
 
-    def _follow_thread(self, client: ThreadedClient[Any]) -> None:
+    def _follow_thread(self, client: Any) -> None:
         """Traces `Client.run`, the only call that a Client does not delegate to its AsyncClient."""
         kind = type(client)
 

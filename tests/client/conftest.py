@@ -7,7 +7,7 @@ import pytest
 
 from kvstore.client import AsyncClient
 from kvstore.client.dispatch import lane
-from kvstore.client.sync import direct as own_sockets
+from kvstore.client.sync import direct
 from kvstore.net.http2 import calls
 from tests.client.background import Background, in_background
 from tests.client.fake_cluster import FakeCluster, running
@@ -22,8 +22,8 @@ def without_real_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
     it, and gRPC's servers, which cancel calls by the real clock, get a timeout of an hour."""
     monkeypatch.setitem(AsyncClient.__init__.__kwdefaults__, "boot_time", solo_time.boot_time)
     monkeypatch.setattr(calls, "_coarse", lambda _timeout_ms: HOUR_MS)
-    monkeypatch.setattr(own_sockets, "_TIMEOUT_MS", HOUR_MS)
-    monkeypatch.setattr(own_sockets, "_CONNECT_S", 60.0)
+    monkeypatch.setattr(direct, "_TIMEOUT_MS", HOUR_MS)
+    monkeypatch.setattr(direct, "_CONNECT_S", 60.0)
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """No call is ever overdue, so that what waits behind it waits however slow the machine is."""
     monkeypatch.setattr(lane, "OVERDUE_S_MIN", 60.0)
     monkeypatch.setattr(lane, "OVERDUE_S_MAX", 60.0)
-    monkeypatch.setattr(own_sockets, "TIMEOUT_S", 60.0)
+    monkeypatch.setattr(direct, "TIMEOUT_S", 60.0)
 
 
 @pytest.fixture

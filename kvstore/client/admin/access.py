@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 from kvstore.client.admin.leaders import ChangeRun
 from kvstore.client.transport.channel import STATUS
 from kvstore.client.transport.connection import Connection
+from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import InvalidArgument, InvariantViolation
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
@@ -22,7 +23,7 @@ from kvstore.security.access import Role, hash_of, token_id_in
 from kvstore.security.login import new_token
 
 if TYPE_CHECKING:
-    from kvstore.client.async_reader import AsyncReader
+    from kvstore.client.view import ClientView
 
 GET_ACCESS: Final = Method(pb.GetAccessRequest, pb.GetAccessResponse)
 CHANGE_ACCESS: Final = Method(pb.ChangeAccessRequest, pb.ChangeAccessResponse)
@@ -65,7 +66,7 @@ class Users:
 
     def __init__(
         self,
-        client: AsyncReader[bytes],
+        client: ClientView[bytes],
         timeout_s: float | None = None,
         *,
         make_token: Callable[[], str] = new_token,
@@ -77,7 +78,7 @@ class Users:
         mistyped name does not look like success.
         """
         self._is_strict = is_strict
-        self._client = client
+        self._core = client._core
         self._timeout_s = timeout_s
         self._make_token = make_token
 
@@ -164,7 +165,7 @@ class Users:
 
     async def _is_known(self, epoch: int) -> bool:
         """Returns whether all responding nodes have the users and roles as of `epoch`."""
-        dispatcher, _ = await self._client._core.begin(self._timeout_s)
+        dispatcher, _ = await self._core.begin(self._timeout_s)
         answers = await asyncio.gather(
             *(
                 _status_of(dispatcher.connections.to(node.address))
@@ -174,10 +175,13 @@ class Users:
         return all(answer is None or answer.access_epoch >= epoch for answer in answers)
 
     async def _ask(self, method: Method[Q, R], request: Q) -> R:
-        dispatcher, deadline_s = await self._client._core.refreshed(self._timeout_s)
-        newest_map = partial(self._client.cluster_map, timeout_s=self._timeout_s)
-        run = AccessRun(dispatcher.connections, newest_map, deadline_s)
+        dispatcher, deadline_s = await self._core.refreshed(self._timeout_s)
+        run = AccessRun(dispatcher.connections, self._newest_map, deadline_s)
         return await run.run(method, request)
+
+    async def _newest_map(self) -> ClusterMap:
+        dispatcher, _ = await self._core.refreshed(self._timeout_s)
+        return dispatcher.routing.map
 
 
 def _user_in(access: pb.GetAccessResponse, name: str) -> pb.User:

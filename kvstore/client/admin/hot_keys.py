@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Literal, get_args
+from typing import Final, Literal, Protocol, get_args
 
 from kvstore.client.transport.connection import Connections
 from kvstore.client.transport.retry import Verdict, judge
@@ -22,9 +22,6 @@ from kvstore.errors import InvalidArgument, KVStoreError, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed
-
-if TYPE_CHECKING:
-    from kvstore.client.admin.status import GroupStatus
 
 HOT_KEYS: Final = Method(pb.HotKeysRequest, pb.HotKeysResponse)
 HotBy = Literal["reads", "writes", "bytes"]
@@ -111,10 +108,22 @@ async def ask_hot_keys(
     )
 
 
+class PartitionLoad(Protocol):
+    """The request rates in the status of a partition."""
+
+    @property
+    def reads_per_s(self) -> float:
+        """The reads per second."""
+
+    @property
+    def writes_per_s(self) -> float:
+        """The writes per second."""
+
+
 async def ask_hot_spots(
     connections: Connections,
     cluster_map: ClusterMap,
-    groups: Sequence[GroupStatus],
+    groups: Sequence[PartitionLoad],
     timeout_s: float,
 ) -> tuple[HotSpot, ...]:
     """Returns the partitions with far more than their share of the load, hottest first.

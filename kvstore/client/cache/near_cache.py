@@ -17,14 +17,14 @@ to time, one of a partition's stale reads goes to a replica.
 from __future__ import annotations
 
 import asyncio
-from asyncio import Future
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from kvstore.client.cache.near_stream import NearPartition, NearStream
 from kvstore.client.consistency import Consistency, Level, Receipt, Stale
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.transport.fork import tell_in_child
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.record import HEADER_BYTES, record_expiry_ms
 from kvstore.errors import InvalidArgument
@@ -77,8 +77,12 @@ class NearCache:
         self.size_bytes = checked_whole("near_cache_bytes", size_bytes, 1, NEAR_CACHE_BYTES_MAX)
         self._core = core
         self._clock_s = core.boot_time
+        self._reset()
+        tell_in_child(self, NearCache._reset)  # the stream belongs to the parent
+
+    def _reset(self) -> None:
         self._entries = _new_entries(self.size_bytes)
-        self.stream = NearStream(core, self._entries.remove)
+        self.stream = NearStream(self._core, self._entries.remove)
         self.hits = 0
         self.misses = 0
         self.pause_at = HITS_IN_A_ROW_MAX
@@ -134,9 +138,11 @@ class NearCache:
             return self.record(entry), Receipt("", *seen, Consistency.STALE, age_s)
         return self.record(entry), Receipt("", *seen, Consistency.SESSION)
 
-    def records(self, keys: Iterable[bytes], level: Level) -> dict[bytes, bytes | None]:
+    async def records(self, keys: Iterable[bytes], level: Level) -> dict[bytes, bytes | None]:
         """Returns the stored records of the `keys` whose entries are fresh enough for `level`."""
         entries = {key: self.find(key, level) for key in keys}
+        if self.hits >= self.pause_at:
+            await self.pause()
         return {key: self.record(entry) for key, entry in entries.items() if entry is not None}
 
     @staticmethod
@@ -151,12 +157,13 @@ class NearCache:
         await asyncio.sleep(0)
 
     async def read(
-        self, dispatcher: Dispatcher, key: bytes, asked: Future[tuple[bytes | None, Receipt]]
+        self, key: bytes, asked: Awaitable[tuple[bytes | None, Receipt]]
     ) -> tuple[bytes | None, Receipt]:
         """Awaits the result of a read that has just been sent, caches it and returns it."""
         began_s = self._clock_s()
         answer = await asked
-        self.keep(dispatcher, key, answer, began_s)
+        if (dispatcher := self._core.dispatcher) is not None:
+            self.keep(dispatcher, key, answer, began_s)
         return answer
 
     def keep(
@@ -187,10 +194,6 @@ class NearCache:
             # Keys with a TTL are not cached: they vanish on expiry, before the stream says so.
             head, value = record[:HEADER_BYTES], record[HEADER_BYTES:]
             self._entries.set(key, (value, head, receipt.index, partition))
-
-    def anew(self) -> NearCache:
-        """Returns an empty cache for a forked child, since this one uses the parent's stream."""
-        return NearCache(self._core, self.size_bytes)
 
     async def close(self) -> None:
         """Closes the change stream, after which the cache serves no reads."""

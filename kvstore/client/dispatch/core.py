@@ -3,30 +3,30 @@
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop, Semaphore, Task, current_task, get_running_loop, wait
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
+from pathlib import Path
 from random import Random, SystemRandom
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.lane import Schedule
 from kvstore.client.dispatch.responses import AnsweredLane
 from kvstore.client.transport.channel import DirectChannel, OpenChannel
-from kvstore.client.transport.connection import Suspects
+from kvstore.client.transport.connection import Suspects, suspects_nobody
 from kvstore.client.transport.fork import tell_in_child
 from kvstore.errors import ClientClosed, ConfigurationError, InvalidArgument
 from kvstore.operations.arguments import checked_timeout_s
-from kvstore.security.login import NO_LOGIN, Login
+from kvstore.security.login import NO_LOGIN, with_token
 from kvstore.security.tls import Credentials, Tls
 from kvstore.spelling.values import checked_address, split_list
+from kvstore.system.boot_time import boot_time
 
 if TYPE_CHECKING:
-    from kvstore.client.cache.near_cache import NearCache
     from kvstore.client.metrics import ClientMetrics
-    from kvstore.client.traces import ClientTraces
-    from kvstore.client.txn.key_queue import Lines
-    from kvstore.client.watch.feeds import Feeds
 
 ENDPOINTS_DEFAULT: Final = "127.0.0.1:7001"
 ENDPOINTS_MAX: Final = 64
@@ -39,6 +39,25 @@ Begun = tuple[Dispatcher, float]
 """A dispatcher that has a map, and the deadline of a call on its loop's clock."""
 
 
+class Closable(Protocol):
+    """A part of a client that uses the dispatcher in the background, and is closed before it."""
+
+    async def close(self) -> None:
+        """Ends the part's tasks, and waits for them."""
+
+
+C = TypeVar("C", bound=Closable)
+
+
+class Tracing(Protocol):
+    """The part of ClientTraces that a Core uses."""
+
+    def _connecting(
+        self, endpoints: Sequence[str], suspects: Suspects, open_channel: OpenChannel
+    ) -> Callable[..., Dispatcher]:
+        """Returns a factory of dispatchers that send the trace context to nodes."""
+
+
 class Core:
     """The shared state of a client. Connects on first use; raises ClientClosed after `close`."""
 
@@ -47,15 +66,23 @@ class Core:
         endpoints: str | Sequence[str],
         timeout_s: float,
         random: Random | None,
-        suspects: Suspects,
-        open_channel: OpenChannel,
-        boot_time: Callable[[], float],
+        *,
+        suspects: Suspects = suspects_nobody,
+        open_channel: OpenChannel = DirectChannel,
+        boot_time: Callable[[], float] = boot_time,
         tls: Tls | None = None,
         metrics: ClientMetrics | None = None,
-        login: Login = NO_LOGIN,
-        traces: ClientTraces | None = None,
+        token: str | Path | None = None,
+        traces: Tracing | None = None,
+        behind_callers: Schedule | None = None,
+        survives_forks: bool = False,
     ) -> None:
-        """Validates and stores the options of AsyncClient, without connecting."""
+        """Validates and stores the options of AsyncClient, without connecting.
+
+        The last two are for `Client`. `behind_callers` schedules a function to run after the woken
+        threads have called again. With `survives_forks`, a forked child reconnects on a new loop.
+        """
+        login = NO_LOGIN if token is None else with_token(token)
         self.endpoints = parsed_endpoints(endpoints)
         self.timeout_s = checked_timeout_s(timeout_s)
         # Processes that fork must not write under the same identity.
@@ -78,20 +105,15 @@ class Core:
             self._connect = traces._connecting(self.endpoints, suspects, open_channel)
         self.dispatcher: Dispatcher | None = None
         """None until the first call."""
-        self.feeds: Feeds | None = None
-        """The change feeds; None until the first watch."""
-        self.near_cache: NearCache | None = None
-        """None unless the client was given `near_cache_bytes`."""
+        self._shared: dict[type, Any] = {}
         self.endings: set[Task[None]] = set()
         """The tasks that finish decided transactions in their remaining partitions."""
-        self.lines: Lines = {}
+        self.lines: dict[bytes, deque[Any]] = {}
         """The queues of this client's transactions that contend for the same keys."""
         self.lock_rooms: WeakValueDictionary[bytes, Semaphore] = WeakValueDictionary()
         """For each lock being waited for, limits this client's entries in the lock's queue."""
-        self.behind_callers: Callable[[Callable[[], object]], object] | None = None
-        """Overrides `Dispatcher.behind_callers`. Set by `Client`, whose callers are threads."""
-        self.survives_forks = False
-        """Whether a forked child reconnects. The owner must then provide a new event loop."""
+        self._behind_callers = behind_callers
+        self._survives_forks = survives_forks
         self._is_inherited = False
         """True in a forked child whose connections belong to the parent."""
         self._seen: tuple[str, list[int]] | None = None
@@ -137,9 +159,9 @@ class Core:
         loop = get_running_loop()
         deadline_s = loop.time() + self.checked_timeout_s(timeout_s)
         if self.dispatcher is None:
-            self.dispatcher = self._connect(random=self.random, seen=self._seen)
-            if self.behind_callers is not None:
-                self.dispatcher.behind_callers = self.behind_callers
+            self.dispatcher = self._connect(
+                random=self.random, seen=self._seen, behind_callers=self._behind_callers
+            )
         _check_loop(self.dispatcher, loop)
         self._thread = get_ident()
         await self.dispatcher.start(deadline_s)
@@ -155,14 +177,24 @@ class Core:
         """Returns `timeout_s` after validating it, or the client's default if it is None."""
         return self.timeout_s if timeout_s is None else checked_timeout_s(timeout_s)
 
-    async def close(self) -> None:
-        """Ends all calls and closes all connections. Idempotent."""
+    def shared(self, kind: type[C], *arguments: object) -> C:
+        """Returns the instance of `kind` that all views share, made from `arguments` on first use.
+
+        The instance is closed with the client. A forked child makes its own.
+        """
+        if kind not in self._shared:
+            self._shared[kind] = kind(*arguments)
+        part: C = self._shared[kind]
+        return part
+
+    async def close(self, first: Closable | None) -> None:
+        """Closes `first` and the shared parts, ends all calls and disconnects. Idempotent."""
         if self.dispatcher is not None and not self._is_inherited:
             _check_loop(self.dispatcher, get_running_loop())
-            if self.near_cache is not None:
-                await self.near_cache.close()
-            if self.feeds is not None:
-                await self.feeds.close()
+            if first is not None:
+                await first.close()
+            for part in list(self._shared.values()):
+                await part.close()
             await self._await_endings()
             await self.dispatcher.close()
             await self._await_endings()  # their steps have failed, so they end at once
@@ -175,16 +207,14 @@ class Core:
     def _on_fork(self) -> None:
         # Otherwise parent and child would write under the same client ids.
         self.random = SystemRandom()
-        self.feeds = None
+        self._shared = {}
         self.endings = set()
         self.lines = {}
         self.lock_rooms = WeakValueDictionary()
-        if self.near_cache is not None:
-            self.near_cache = self.near_cache.anew()
         if self.dispatcher is None:
             return
         self.dispatcher.is_started = False
-        if self.survives_forks:
+        if self._survives_forks:
             self._seen, self.dispatcher = self.dispatcher.seen, None
         else:
             self._is_inherited = True

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from kvstore.client.consistency import Receipt, ReceiptFuture
 from kvstore.client.dispatch.deadlines import Deadlines, time_left
-from kvstore.client.dispatch.lane import Lane, Queue
+from kvstore.client.dispatch.lane import Lane, Queue, Schedule
 from kvstore.client.dispatch.last_results import releasing_write
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX, Outbox, PartitionQueue
 from kvstore.client.dispatch.read_sections import AHEAD, Bound, ReadSection, ScanSection
@@ -73,10 +73,11 @@ class Dispatcher:
         make_lane: Callable[[Dispatcher, type[Section], NodeInfo], Lane],
         random: Random,
         seen: tuple[str, list[int]] | None,
+        behind_callers: Schedule | None,
     ) -> None:
         """`seen` is a cluster id and the session floors with which to start in that cluster."""
         self.loop = asyncio.get_running_loop()
-        self.behind_callers: Callable[[Callable[[], object]], object] = self.loop.call_soon
+        self.behind_callers: Schedule = behind_callers or self.loop.call_soon
         """Schedules a function to run after the callers just woken have queued more operations."""
         self.connections = Connections(suspects, open_channel)
         self.routing = Routing(random, self.loop.time, self.connections.is_down)

@@ -60,6 +60,8 @@ split when it is resent and would otherwise never get through a slow network."""
 WRITE_BYTES_PER_S: Final = 1 << 20
 """The assumed bandwidth to a node, by which the timeout of a large call is extended."""
 
+Schedule = Callable[[Callable[[], object]], object]
+"""Has the event loop call a function soon."""
 Queue = PartitionQueue[Any]
 Parts = list[tuple[Queue, Section]]
 """The contents of a call: sections, each with its queue."""
@@ -100,7 +102,7 @@ class Lane(ABC):
         connection: Connection,
         kind: type[Section],
         node: NodeInfo,
-        behind_callers: Callable[[Callable[[], object]], object],
+        behind_callers: Schedule,
     ) -> None:
         """`behind_callers` schedules a flush for after the woken callers have queued more work."""
         self._routing = routing

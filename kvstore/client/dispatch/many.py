@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from kvstore.client.consistency import Receipt, checked_receipts
 from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.key_calls import ReadCache
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX
 from kvstore.client.dispatch.read_sections import ReceiptReads, kind_of_reads
 from kvstore.client.dispatch.sections import OPERATION_COST_BYTES
@@ -30,7 +31,13 @@ _PUT: Final = int(OperationKind.PUT)
 
 
 async def get_each(
-    core: Core, prefix: bytes, keys: Any, consistency: Any, receipts: Any, timeout_s: Any
+    core: Core,
+    near_cache: ReadCache | None,
+    prefix: bytes,
+    keys: Any,
+    consistency: Any,
+    receipts: Any,
+    timeout_s: Any,
 ) -> dict[bytes, bytes]:
     """Implements `AsyncClient.get_many`: returns the stored records of the `keys` that exist.
 
@@ -47,18 +54,14 @@ async def get_each(
     dispatcher, deadline_s = await core.begin(timeout_s)
     for key in wanted:
         dispatcher.routing.limits.check_key(key)
-    near = None if is_plain or receipts is not None else core.near_cache
-    records: dict[bytes, Any] = {}
-    if near is not None:
-        records = near.records(wanted, consistency)
-        if near.hits >= near.pause_at:
-            await near.pause()
+    near = None if is_plain or receipts is not None else near_cache
+    records: dict[bytes, Any] = {} if near is None else await near.records(wanted, consistency)
 
     def ask(key: bytes, _argument: bytes) -> Future[Any]:
         if is_plain:
             return dispatcher.read(key, deadline_s)
         asked = dispatcher.ask(kind, dispatcher.partition_of(key), key, deadline_s, bound)
-        return asked if near is None else ensure_future(near.read(dispatcher, key, asked))
+        return asked if near is None else ensure_future(near.read(key, asked))
 
     given: dict[Receipt, None] = {}
     unknown = {key: b"" for key in wanted if key not in records}

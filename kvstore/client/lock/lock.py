@@ -28,7 +28,7 @@ from kvstore.operations.arguments import TIMEOUT_S_MAX, Ttl, as_bytes, checked_t
 from kvstore.system.boot_time import boot_time
 
 if TYPE_CHECKING:
-    from kvstore.client.async_client import AsyncClient
+    from kvstore.client.lock.lock_client import LockClient
 
 LOCK_TTL_S: Final = 10.0
 """The default TTL of a lock."""
@@ -74,7 +74,7 @@ class Lock:
 
     def __init__(
         self,
-        client: AsyncClient,
+        client: LockClient,
         name: bytes | str,
         ttl: Ttl,
         timeout_s: float,

@@ -40,7 +40,7 @@ from kvstore.errors import OutcomeUnknown
 from kvstore.operations import Compare, Delete, Get, Operation, Put
 
 if TYPE_CHECKING:
-    from kvstore.client.async_client import AsyncClient
+    from kvstore.client.lock.lock_client import LockClient
 
 SIGN_TTL_S_MIN: Final = 10.0
 """The marker's minimum TTL. Waiters renew it more often than this, so a waiter with a short TTL
@@ -89,7 +89,7 @@ class Call:
 class LockQueue:
     """The queue of the lock `name`. `prefix` is the key prefix of `client`."""
 
-    def __init__(self, client: AsyncClient, prefix: bytes, name: bytes) -> None:
+    def __init__(self, client: LockClient, prefix: bytes, name: bytes) -> None:
         self.name = name
         self.key = prefix + name
         self._client = client

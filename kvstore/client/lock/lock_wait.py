@@ -40,7 +40,7 @@ from kvstore.errors import (
 from kvstore.operations import Compare, Delete, Get, Operation, Put, Touch
 
 if TYPE_CHECKING:
-    from kvstore.client.async_client import AsyncClient
+    from kvstore.client.lock.lock_client import LockClient
 
 Moment = tuple[float, float]
 """A time on two clocks: the event loop's, and one that keeps running during suspend."""
@@ -67,7 +67,7 @@ class Waiter:
 
     def __init__(
         self,
-        client: AsyncClient,
+        client: LockClient,
         queue: LockQueue,
         owner: bytes,
         ttl_s: float,

@@ -1,13 +1,12 @@
 """Runs operations on a single key in the calling thread.
 
 `Client` has an event loop in a thread of its own, but callers run the single-key methods of
-AsyncClient themselves: `BlockingCalls` replaces the client's Core and Dispatcher, and hands only
-the operation over to the event loop.
+AsyncClient themselves: `BlockingCalls` takes the place of Core and Dispatcher there, and hands
+only the operation over to the event loop.
 
 A handover wakes two threads, which costs a third of a get. So a thread that calls alone blocks on a
-socket of its own instead (direct.py), and concurrent gets are batched (shared_reads.py). All
-unusual cases are left to the real dispatcher. A write without a response goes there with the same
-request id, so it takes effect once.
+socket of its own instead (direct.py). All unusual cases are left to the real dispatcher. A write
+without a response goes there with the same request id, so it takes effect once.
 
 This module is compiled, so arguments are typed Any: invalid ones must reach their checks.
 """
@@ -20,13 +19,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.client.dispatch.read_sections import ReadSection
+from kvstore.client.dispatch.read_sections import Bound, ReadSection
 from kvstore.client.dispatch.sections import Section, WriteSection
 from kvstore.client.dispatch.write_queue import Session
-from kvstore.client.sync.direct import TIMEOUT_S, InDoubt, NotDone, OwnSockets
-from kvstore.client.sync.shared_reads import Group, SharedReads
+from kvstore.client.sync.direct import InDoubt, NotDone, OwnSockets
 from kvstore.client.transport.retry import closed
-from kvstore.client.values import V
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import CodecError
@@ -34,7 +31,6 @@ from kvstore.codec.results import CommandOutcome, Refusal
 from kvstore.errors import ClientClosed
 
 if TYPE_CHECKING:
-    from kvstore.client.async_client import AsyncClient
     from kvstore.client.consistency import Receipt
     from kvstore.client.dispatch.core import Core
     from kvstore.client.sync.background import Background
@@ -43,8 +39,6 @@ CALLS_BEFORE: Final = 8
 """The first calls use the event loop, so that short programs open no extra connections."""
 CROWDED_S: Final = 0.1
 """For this long after two threads have called at once, calls are batched and none goes alone."""
-WRITING_S: Final = 0.02
-"""For this long after a write through the event loop, gets use it too: mixing paths is slower."""
 
 
 class AskLoop(Exception):
@@ -52,28 +46,21 @@ class AskLoop(Exception):
 
 
 class BlockingCalls:
-    """A blocking stand-in for Core and Dispatcher, shared by all threads of one Client."""
-
-    near_cache: Final = None
+    """Implements `KeyCalls` and `KeyDispatcher` by blocking, for all threads of one Client."""
 
     def __init__(self, core: Core, background: Background) -> None:
         self._core = core
         self._background = background
         self._calls = 0
         self._crowded_until_s = 0.0
-        self._writing_until_s = 0.0
         self._sockets = OwnSockets(core, background)
-        self._begin()
-
-    def _begin(self) -> None:
-        self._shared = SharedReads(self._sockets)
         self._sessions: dict[PartitionId, Session] = {}
         """The idle session of each partition. A write takes its session out while it runs."""
 
     def on_fork(self) -> None:
         """Leaves the connections and sessions to the parent process."""
         self._sockets.on_fork()
-        self._begin()
+        self._sessions = {}
 
     def close(self) -> None:
         """Closes the connections, and passes the sessions to the dispatcher, which closes next."""
@@ -96,22 +83,10 @@ class BlockingCalls:
             return False
         return True
 
-    def get(self, client: AsyncClient[V], key: Any, timeout_s: Any) -> V | None:
-        """Does a linearizable `client.get` without coroutines. Threads share the GIL, so each step
-        of one thread delays all."""
-        full: Any = key if type(key) is client._exact else client._full(key)
-        try:
-            _, deadline_s = self.begun(timeout_s)
-        except AskLoop:
-            return self._background.run(client.get(key, timeout_s=timeout_s))
-        self.routing.limits.check_key(full)
-        record = self._record(full, deadline_s)
-        return None if record is None else client._value_of(key, record)
-
-    # --- as Core
+    # --- KeyCalls
 
     def begun(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
-        """Implements `Core.begun`: returns this object and the deadline. Raises AskLoop."""
+        """Implements `KeyCalls.begun`: returns this object and the deadline. Raises AskLoop."""
         dispatcher = self._core.dispatcher
         if dispatcher is None or not dispatcher.is_started:
             raise AskLoop
@@ -124,24 +99,30 @@ class BlockingCalls:
         return self, time.monotonic() + effective_timeout_s
 
     async def begin(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
-        """Implements `Core.begin` like `begun`, without ever suspending."""
+        """Implements `KeyCalls.begin` like `begun`, without ever suspending."""
         return self.begun(timeout_s)
 
-    # --- as Dispatcher
+    # --- KeyDispatcher
 
     def partition_of(self, key: bytes) -> PartitionId:
-        """Implements `Dispatcher.partition_of`: returns the partition of `key`."""
+        """Implements `KeyDispatcher.partition_of`: returns the partition of `key`."""
         return self._dispatcher.partition_of(key)
 
-    async def ask(self, *query: Any) -> Any:
-        """Implements `Dispatcher.ask`: sends the request through the event loop, and blocks."""
-        return self._ask_loop(partial(self._dispatcher.ask, *query))
+    async def ask(
+        self,
+        kind: type[Section],
+        partition: PartitionId,
+        query: bytes,
+        deadline_s: float,
+        bound: Bound,
+    ) -> Any:
+        """Implements `KeyDispatcher.ask`: sends the request through the event loop, and blocks."""
+        return self._ask_loop(
+            partial(self._dispatcher.ask, kind, partition, query, deadline_s, bound)
+        )
 
     async def read(self, key: bytes, deadline_s: float) -> bytes | None:
-        """Implements `Dispatcher.read`: returns the stored record of `key`, or None."""
-        return self._record(key, deadline_s)
-
-    def _record(self, key: bytes, deadline_s: float) -> bytes | None:
+        """Implements `KeyDispatcher.read`: returns the stored record of `key`, or None."""
         now_s = time.monotonic()
         try:
             if self._is_alone(now_s):
@@ -149,9 +130,6 @@ class BlockingCalls:
                     return self._read(key, deadline_s)
                 finally:
                     self._sockets.end_turn()
-            group = self._group(now_s, deadline_s)
-            if group is not None:
-                return group.read(key)
         except (NotDone, InDoubt, CodecError):
             pass
         except BaseException:  # whatever a signal handler raises
@@ -159,17 +137,6 @@ class BlockingCalls:
             raise
         record: bytes | None = self._ask_loop(partial(self._dispatcher.read, key, deadline_s))
         return record
-
-    def _group(self, now_s: float, deadline_s: float) -> Group | None:
-        """Returns the group to read with; None if there is none, or no time for a retry."""
-        if not self._writing_until_s <= now_s < self._crowded_until_s:
-            return None
-        if deadline_s - now_s < TIMEOUT_S or not self._sockets.are_usable(now_s):
-            return None
-        group = self._shared.group(self._dispatcher, now_s)
-        if group is not None:
-            self._crowded_until_s = max(self._crowded_until_s, group.company_s + CROWDED_S)
-        return group
 
     async def write(
         self,
@@ -179,7 +146,7 @@ class BlockingCalls:
         deadline_s: float,
         receipts: list[Receipt] | None = None,
     ) -> Any:
-        """Implements `Dispatcher.write`: writes directly if alone, else through the event loop."""
+        """Implements `KeyDispatcher.write`: writes directly if alone, else through the event loop."""
         now_s = time.monotonic()
         try:
             if receipts is None and self._is_alone(now_s):
@@ -189,10 +156,9 @@ class BlockingCalls:
                     self._sockets.end_turn()
         except NotDone:
             pass
-        except BaseException:  # as in `_record`
+        except BaseException:  # as in `read`
             self._sockets.drop_turn()
             raise
-        self._writing_until_s = now_s + WRITING_S
         return self._ask_loop(
             partial(self._dispatcher.write, code, key, argument, deadline_s, receipts)
         )

@@ -8,7 +8,6 @@ come at any moment, and a connection that it interrupts is not used again.
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from threading import RLock
@@ -40,15 +39,15 @@ TROUBLE_S: Final = 1.0
 """For this long after a failure, all calls use the event loop, which finds the right node."""
 TIMEOUT_S: Final = 0.5
 """A node that takes longer may be paused or cut off."""
-FAILURES: Final = (OSError, ValueError, DecodeError)
+_FAILURES: Final = (OSError, ValueError, DecodeError)
 """The errors of a broken connection or a malformed response."""
 _CONNECT_S: Final = 0.25
 _IDLE_S: Final = 10.0
 """A connection that was idle for this long may have been dropped by a firewall or proxy."""
-CONNECTIONS_MAX: Final = 16
+_CONNECTIONS_MAX: Final = 16
 _TIMEOUT_MS: Final = round(TIMEOUT_S * 1000)
 
-OK: Final = int(kv_pb2.SECTION_STATUS_OK)
+_OK: Final = int(kv_pb2.SECTION_STATUS_OK)
 _REFUSED: Final = frozenset(
     (
         kv_pb2.SECTION_STATUS_NOT_LEADER,
@@ -118,48 +117,49 @@ class OwnSockets:
         self, dispatcher: Dispatcher, partition: PartitionId, section: Section, deadline_s: float
     ) -> bytes:
         """Sends one section and returns its result. Raises NotDone or InDoubt."""
-        node = leader_of(dispatcher.routing, partition)
+        node = _leader_of(dispatcher.routing, partition)
         if node is None:
             raise NotDone
-        request = batch_of(dispatcher.routing, section.wire, [partition], [section.body()])
-        connection = self.connection_to(dispatcher, node)
+        batch = batch_request(dispatcher.routing, section.wire, [partition], [section.body()])
+        request = batch.SerializeToString()
+        if len(request) >= REQUEST_BYTES_MAX:
+            raise NotDone
+        connection = self._connection_to(dispatcher, node)
         timeout_s = min(TIMEOUT_S, deadline_s - time.monotonic())
         if timeout_s <= 0:
             raise NotDone
         try:
-            data = _answer(connection, self.opening(connection, node), request, timeout_s)
-            response = self.response_in(dispatcher, data, [partition])
-        except FAILURES as problem:
+            data = _answer(connection, self._opening(connection, node), request, timeout_s)
+            response = self._response_in(dispatcher, data, partition)
+        except _FAILURES as problem:
             self._not_before_s = time.monotonic() + TROUBLE_S
             raise InDoubt(f"{node.node_id} ({node.address}): {problem}") from None
         status = response.statuses[0]
         if status in _REFUSED:
             raise NotDone
-        if status != OK:
+        if status != _OK:
             raise InDoubt(", ".join(response.details))
         return response.results[0]
 
-    def opening(self, connection: BlockingConnection, node: NodeInfo) -> bytes:
+    def _opening(self, connection: BlockingConnection, node: NodeInfo) -> bytes:
         """Returns the header block of a call to `node`."""
         more = (*self._core.login.headers, (NODE_KEY, node.node_id))
         return request_block(BATCH.path, connection.authority, _TIMEOUT_MS, more, connection.scheme)
 
-    def response_in(
-        self, dispatcher: Dispatcher, data: bytes, partitions: Sequence[PartitionId]
+    def _response_in(
+        self, dispatcher: Dispatcher, data: bytes, partition: PartitionId
     ) -> kv_pb2.BatchResponse:
-        """Decodes a response, and records its map and indexes. Raises one of FAILURES."""
+        """Decodes a response, and records its map and index. Raises one of _FAILURES."""
         response = kv_pb2.BatchResponse.FromString(data)
         if response.HasField("map"):
             self._background.call(partial(dispatcher.adopt, response.map))
-        statuses = response.statuses[:]
-        if not len(statuses) == len(response.results) == len(partitions):
-            raise ValueError(f"{len(statuses)} sections answered of {len(partitions)}")
-        for partition, status, index in zip(partitions, statuses, response.indexes, strict=False):
-            if status == OK:
-                dispatcher.routing.note_index(partition, index)
+        if not len(response.statuses) == len(response.results) == 1:
+            raise ValueError(f"{len(response.statuses)} sections answered of 1")
+        if response.statuses[0] == _OK and response.indexes:
+            dispatcher.routing.note_index(partition, response.indexes[0])
         return response
 
-    def connection_to(self, dispatcher: Dispatcher, node: NodeInfo) -> BlockingConnection:
+    def _connection_to(self, dispatcher: Dispatcher, node: NodeInfo) -> BlockingConnection:
         """Returns a connection to where the event loop reaches `node`. Raises NotDone."""
         place = dispatcher.connections.place_of(node.address)
         if place is None:
@@ -173,7 +173,7 @@ class OwnSockets:
                 return connection
             del self._connections[key]
             connection.close()
-        if len(self._connections) >= CONNECTIONS_MAX:
+        if len(self._connections) >= _CONNECTIONS_MAX:
             self._drop_connections()
         try:
             connection = self._connect(dispatcher.connections.to(node.address).endpoint, place)
@@ -195,20 +195,10 @@ class OwnSockets:
             self._connections.popitem()[1].close()
 
 
-def leader_of(routing: Routing, partition: PartitionId) -> NodeInfo | None:
+def _leader_of(routing: Routing, partition: PartitionId) -> NodeInfo | None:
     """Returns the partition's leader, or None if no node has responded for the partition yet."""
     leader = routing.routes[partition].leader
     return None if leader is None or not routing.floors[partition] else routing.nodes.get(leader)
-
-
-def batch_of(
-    routing: Routing, kind: int, partitions: list[PartitionId], bodies: list[bytes]
-) -> bytes:
-    """Returns an encoded `batch_request`. Raises NotDone if it is too large."""
-    request = batch_request(routing, kind, partitions, bodies).SerializeToString()
-    if len(request) >= REQUEST_BYTES_MAX:
-        raise NotDone
-    return request
 
 
 def _answer(

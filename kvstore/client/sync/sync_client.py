@@ -4,13 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import (
-    TYPE_CHECKING,
-    Literal,
-    Self,
-    TypeVar,
-    overload,
-)
+from typing import TYPE_CHECKING, Literal, Self, TypeVar, overload
 
 from kvstore.client.consistency import Answer, Consistency, Level, Receipt
 from kvstore.client.lock.lock import LOCK_TTL_S
@@ -47,7 +41,6 @@ if TYPE_CHECKING:
     from kvstore.client.watch.wait_for import Until
 R = TypeVar("R")
 T = TypeVar("T")
-_LINEARIZABLE = Consistency.LINEARIZABLE
 
 
 class Client(ThreadedClient[V]):
@@ -92,8 +85,6 @@ class Client(ThreadedClient[V]):
         By default the read is linearizable: it sees every write that was acknowledged before it
         began. `consistency` selects a weaker level.
         """
-        if self._calls is not None and consistency is _LINEARIZABLE:
-            return self._calls.get(self._client, key, timeout_s)
         if (known := self._known(key, consistency)) is not None:
             return known[0]
         return self._do(

@@ -12,7 +12,7 @@ from contextlib import suppress
 from copy import copy
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, Self, TypeVar
 
 from kvstore.client.async_client import AsyncClient
 from kvstore.client.consistency import Level
@@ -76,21 +76,20 @@ class ThreadedClient(Generic[V]):
         token: str | Path | None = None,
         traces: ClientTraces | None = None,
     ) -> None:
-        self._client: AsyncClient[V] = AsyncClient(
+        self._background = Background()
+        core = Core(
             endpoints,
-            timeout_s=timeout_s,
-            random=random,
-            near_cache_bytes=near_cache_bytes,
+            timeout_s,
+            random,
             tls=tls,
             metrics=metrics,
             token=token,
             traces=traces,
+            behind_callers=self._background.behind_callers,
+            survives_forks=True,
         )
-        self._background = Background()
-        self._client._core.survives_forks = True
-        self._client._core.behind_callers = self._background.behind_callers
+        self._client: AsyncClient[V] = AsyncClient._of(core, near_cache_bytes, traces)
         is_plain = metrics is None and traces is None and not near_cache_bytes
-        core = self._client._core
         self._calls = BlockingCalls(core, self._background) if is_plain else None
         """None with metrics, traces or a near cache, which all work on the event loop."""
         self._here = _here(self._client, self._calls)
@@ -194,7 +193,7 @@ class ThreadedClient(Generic[V]):
     def _known(self, key: bytes | str, consistency: Level) -> tuple[V | None] | None:
         """Looks `key` up in the near cache, in this thread. Returns None for a miss."""
         client = self._client
-        near = client._core.near_cache
+        near = client._near_cache
         if near is None:
             return None
         entry = near.find_from_thread(client._full(key), consistency)
@@ -212,7 +211,7 @@ def _here(client: AsyncClient[V], calls: BlockingCalls | None) -> AsyncClient[V]
     """Returns a copy of `client` that makes blocking calls."""
     here = copy(client)
     if calls is not None:
-        here._core = cast("Core", calls)
+        here._key_calls = calls
     return here
 
 

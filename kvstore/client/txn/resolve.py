@@ -22,7 +22,7 @@ from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2
 
 if TYPE_CHECKING:
-    from kvstore.client.async_client import AsyncClient
+    from kvstore.client.view import ClientView
 
 
 class TxnStatusReads(ReadSection):
@@ -37,7 +37,7 @@ class HolderReads(ReadSection):
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_HOLDERS
 
 
-async def holder_of(client: AsyncClient[Any], key: bytes) -> Holder | None:
+async def holder_of(client: ClientView[Any], key: bytes) -> Holder | None:
     """Returns the cross-partition transaction that has an intent on `key`, or None."""
     dispatcher, deadline_s = await client._core.begin(None)
     if dispatcher.routing.map.level < levels.ELASTIC:
@@ -47,7 +47,7 @@ async def holder_of(client: AsyncClient[Any], key: bytes) -> Holder | None:
 
 
 async def txn_statuses_of(
-    client: AsyncClient, key: bytes, names: Sequence[bytes], timeout_s: float
+    client: ClientView, key: bytes, names: Sequence[bytes], timeout_s: float
 ) -> list[TxnStatus | None]:
     """Returns the status of each transaction in `names` in the partition of `key`, or None."""
     dispatcher, deadline_s = await client._core.begin(timeout_s)
@@ -56,7 +56,7 @@ async def txn_statuses_of(
     return [None if each is None else decode_txn_status(each) for each in await gather(*asked)]
 
 
-async def abort(client: AsyncClient, primary: bytes, name: bytes, timeout_s: float) -> TxnStatus:
+async def abort(client: ClientView, primary: bytes, name: bytes, timeout_s: float) -> TxnStatus:
     """Aborts transaction `name` unless it is already decided, and returns its final status.
 
     `primary` is a key in the transaction's primary partition.

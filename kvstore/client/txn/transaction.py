@@ -41,8 +41,8 @@ from kvstore.operations.operation import Write, refusal
 from kvstore.operations.transaction import encoded_operation
 
 if TYPE_CHECKING:
-    from kvstore.client.async_client import AsyncClient
     from kvstore.client.dispatch.dispatcher import Dispatcher
+    from kvstore.client.view import ClientView
     from kvstore.codec.change import Fence
 
 
@@ -55,7 +55,7 @@ class AsyncTransaction(TransactionWrites[V]):
 
     def __init__(
         self,
-        client: AsyncClient[V],
+        client: ClientView[V],
         fence: Fence | None,
         timeout_s: float | None,
         turn: Turn | None = None,

@@ -11,13 +11,13 @@ from kvstore.operations.arguments import Ttl
 from kvstore.operations.operation import Write
 
 if TYPE_CHECKING:
-    from kvstore.client.async_client import AsyncClient
+    from kvstore.client.view import ClientView
 
 
 class TransactionWrites(ABC, Generic[V]):
     """Write methods that build an operation from their arguments and pass it to `do`."""
 
-    _client: AsyncClient[V]
+    _client: ClientView[V]
 
     @abstractmethod
     def do(self, operation: Write[Any]) -> None:

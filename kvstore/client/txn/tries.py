@@ -22,7 +22,7 @@ from kvstore.errors import (
 )
 
 if TYPE_CHECKING:
-    from kvstore.client.async_client import AsyncClient
+    from kvstore.client.view import ClientView
     from kvstore.codec.change import Fence
 
 T = TypeVar("T")
@@ -36,9 +36,7 @@ class Tries(Generic[V]):
 
     _last: AsyncTransaction[V]
 
-    def __init__(
-        self, client: AsyncClient[V], fence: Fence | None, timeout_s: float | None
-    ) -> None:
+    def __init__(self, client: ClientView[V], fence: Fence | None, timeout_s: float | None) -> None:
         self._client = client
         self._fence = fence
         self._timeout_s = client._core.checked_timeout_s(timeout_s)
@@ -148,7 +146,7 @@ class Tries(Generic[V]):
 
 
 async def run_until_done(
-    client: AsyncClient[V],
+    client: ClientView[V],
     function: Callable[[AsyncTransaction[V]], Awaitable[T]],
     fence: Fence | None,
     timeout_s: float | None,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from asyncio import Future
 from collections.abc import Iterable
+from random import Random
 from typing import Any, Final
 
 from kvstore.client.consistency import Receipt
@@ -25,8 +26,8 @@ _SAME_S: Final = 0.05
 class Feeds:
     """The feeds of one client, created on demand. `feeds_of` returns the client's instance."""
 
-    def __init__(self, core: Core, dispatcher: Dispatcher) -> None:
-        self._random = core.random
+    def __init__(self, dispatcher: Dispatcher, random: Random) -> None:
+        self._random = random
         self._dispatcher = dispatcher
         self._feeds: dict[tuple[bool, bool], Feed] = {}
         self._asked: dict[int, tuple[float, Future[Any], list[Receipt]]] = {}
@@ -88,6 +89,4 @@ def _look_at(future: Future[Any]) -> None:
 
 def feeds_of(core: Core, dispatcher: Dispatcher) -> Feeds:
     """Returns the feeds of a client, creating them on first use."""
-    if core.feeds is None:
-        core.feeds = Feeds(core, dispatcher)
-    return core.feeds
+    return core.shared(Feeds, dispatcher, core.random)

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, Literal, get_args
+from typing import Final, Literal, Protocol, get_args
 
-from kvstore.client.consistency import Receipt
+from kvstore.client.consistency import Answer, Receipt
+from kvstore.client.dispatch.core import Core
 from kvstore.client.watch.change import Change, ChangeKind
 from kvstore.client.watch.watch import asked_watch, make_watch
 from kvstore.client.watch.watch_run import AGAIN_S
@@ -15,15 +16,25 @@ from kvstore.codec.record import Record
 from kvstore.errors import ClientClosed, DeadlineExceeded, HistoryGone, InvalidArgument
 from kvstore.operations.arguments import optional_revision
 
-if TYPE_CHECKING:
-    from kvstore.client.async_reader import AsyncReader
-
 Until = Literal["exists", "gone", "changed"]
 _SAYS: Final = {"exists": "does not exist", "gone": "is still there", "changed": "has not changed"}
 
 
+class KeyReader(Protocol):
+    """The part of AsyncClient that `wait_until` uses."""
+
+    _core: Core
+    _prefix: bytes
+
+    async def read(self, key: bytes | str, *, timeout_s: float) -> Answer:
+        """Returns the record of `key` or None, with a receipt."""
+
+    async def get_record(self, key: bytes | str, *, timeout_s: float) -> Record | None:
+        """Returns the record of `key`, or None."""
+
+
 async def wait_until(
-    client: AsyncReader[Any],
+    client: KeyReader,
     key: bytes | str,
     until: Until,
     revision: int | None,
@@ -46,7 +57,7 @@ async def wait_until(
 
 
 async def _wait(
-    client: AsyncReader[Any], key: bytes | str, until: Until, known: int | None, timeout_s: float
+    client: KeyReader, key: bytes | str, until: Until, known: int | None, timeout_s: float
 ) -> Record | None:
     look = await client.read(key, timeout_s=timeout_s)
     first = look.record
@@ -70,7 +81,7 @@ async def _wait(
 
 
 async def _happens(
-    client: AsyncReader[Any], key: bytes | str, until: Until, behind: Receipt, timeout_s: float
+    client: KeyReader, key: bytes | str, until: Until, behind: Receipt, timeout_s: float
 ) -> Record | None:
     """Watches `key` from the revision in the receipt `behind` until the condition holds."""
     since = asked_watch(client._prefix, key, None, None, None, None)

@@ -62,7 +62,7 @@ def hits(kv: AsyncClient) -> int:
 
 
 def stream_of(kv: AsyncClient) -> NearStream:
-    own = kv._core.near_cache
+    own = kv._near_cache
     assert own is not None
     return own.stream
 
@@ -219,8 +219,8 @@ async def test_changes_are_remembered_for_a_while_only_and_then_answers_are_not_
     dispatcher = near._core.dispatcher
     assert dispatcher is not None
     assert len(stream._changed) + len(stream._changed_before) <= 10
-    assert near._core.near_cache is not None
-    near._core.near_cache.keep(dispatcher, b"key", (None, answer.receipt), 0.0)
+    assert near._near_cache is not None
+    near._near_cache.keep(dispatcher, b"key", (None, answer.receipt), 0.0)
     assert not await is_hit(near, "key")
 
 

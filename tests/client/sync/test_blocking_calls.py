@@ -12,8 +12,7 @@ from typing import Any
 import pytest
 
 from kvstore import Client, Put
-from kvstore.client.sync import blocking_calls
-from kvstore.client.sync import direct as own_sockets
+from kvstore.client.sync import blocking_calls, direct
 from kvstore.client.sync.blocking_calls import CALLS_BEFORE
 from kvstore.errors import ClientClosed, KVStoreError, OutcomeUnknown
 from kvstore.generated.kvstore.v1 import kv_pb2
@@ -53,7 +52,7 @@ def wire(monkeypatch: pytest.MonkeyPatch) -> Wire:
         return fault(lambda: call(connection, *arguments))
 
     monkeypatch.setattr(BlockingConnection, "call", counted)
-    monkeypatch.setattr(own_sockets, "TROUBLE_S", 0.0)
+    monkeypatch.setattr(direct, "TROUBLE_S", 0.0)
     return wire
 
 

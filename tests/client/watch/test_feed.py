@@ -14,6 +14,7 @@ import pytest
 from kvstore import AsyncWatch, HistoryGone, Unavailable
 from kvstore.client import AsyncClient
 from kvstore.client.watch import feed, long_poll
+from kvstore.client.watch.feeds import Feeds
 from kvstore.client.watch.inbox import BYTES_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.client.fake_cluster import FakeCluster, FakeNode, cut_off, until
@@ -37,8 +38,7 @@ def _is_after(question: pb.EventsRequest, partition: int, revision: int) -> bool
 
 def is_busy(kv: AsyncClient) -> bool:
     """Whether a feed of the client asks for anything."""
-    feeds = kv._core.feeds
-    assert feeds is not None
+    feeds = kv._core.shared(Feeds)
     return any(
         each._followings or each._long_polls or each._readers for each in feeds._feeds.values()
     )

@@ -1,0 +1,69 @@
+"""What operations on keys need from the rest of a client.
+
+The protocols have a module of their own, which is not compiled: mypyc would turn them into traits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Iterable
+from typing import Any, Protocol
+
+from kvstore.client.consistency import Level, Receipt
+from kvstore.client.dispatch.read_sections import Bound
+from kvstore.client.dispatch.routing import Routing
+from kvstore.client.dispatch.sections import Section
+from kvstore.cluster.ids import PartitionId
+
+
+class KeyDispatcher(Protocol):
+    """Reads and writes single keys: `Dispatcher` on an event loop, `BlockingCalls` in a thread."""
+
+    routing: Routing
+
+    def partition_of(self, key: bytes) -> PartitionId:
+        """Returns the partition of `key`."""
+
+    def ask(
+        self,
+        kind: type[Section],
+        partition: PartitionId,
+        query: bytes,
+        deadline_s: float,
+        bound: Bound,
+    ) -> Awaitable[Any]:
+        """Reads a key from a replica as fresh as `bound`. `kind` defines the result."""
+
+    def read(self, key: bytes, deadline_s: float) -> Awaitable[bytes | None]:
+        """Returns the stored record of `key`, or None. The read is linearizable."""
+
+    def write(
+        self,
+        code: int,
+        key: bytes,
+        argument: bytes,
+        deadline_s: float,
+        receipts: list[Receipt] | None = None,
+    ) -> Awaitable[Any]:
+        """Returns the revision of the write, with its encoded result if it has one."""
+
+
+class KeyCalls(Protocol):
+    """Starts a call on a single key: `Core` on an event loop, `BlockingCalls` in a thread."""
+
+    def begun(self, timeout_s: float | None) -> tuple[KeyDispatcher, float] | None:
+        """Returns the result of `begin` without waiting, or None if `begin` must be awaited."""
+
+    async def begin(self, timeout_s: float | None) -> tuple[KeyDispatcher, float]:
+        """Returns a dispatcher that has the cluster map, and the deadline of the call."""
+
+
+class ReadCache(Protocol):
+    """The part of the near cache that a read of many keys uses."""
+
+    async def records(self, keys: Iterable[bytes], level: Level) -> dict[bytes, bytes | None]:
+        """Returns the stored records of the `keys` whose entries are fresh enough for `level`."""
+
+    async def read(
+        self, key: bytes, asked: Awaitable[tuple[bytes | None, Receipt]]
+    ) -> tuple[bytes | None, Receipt]:
+        """Awaits the result of a read that has just been sent, caches it and returns it."""

@@ -1,0 +1,44 @@
+"""What a lock needs from AsyncClient."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterable, Sequence
+from typing import Protocol
+
+from kvstore.client.consistency import Receipt
+from kvstore.client.dispatch.core import Core
+from kvstore.codec.change import Fence
+from kvstore.codec.record import Record
+from kvstore.operations import Compare, Operation, TransactionResult
+
+
+class LockClient(Protocol):
+    """The methods of an AsyncClient without a codec from which locks are built."""
+
+    _core: Core
+
+    def index_of(self, key: bytes) -> int:
+        """Returns the highest log index that the client has seen in the partition of `key`."""
+
+    def scan_records(
+        self, *, prefix: bytes, limit: int, timeout_s: float | None
+    ) -> AsyncIterable[tuple[bytes, Record]]:
+        """Iterates over the first `limit` keys that start with `prefix`, with their records."""
+
+    async def touch(self, key: bytes, ttl: float, *, if_value: bytes, timeout_s: float) -> bool:
+        """Sets the TTL of `key` if it has the value `if_value`. Returns whether `key` exists."""
+
+    async def delete(self, key: bytes, *, if_value: bytes | None = None) -> bool:
+        """Deletes `key`, and returns whether it existed."""
+
+    async def transaction(
+        self,
+        compare: Sequence[Compare],
+        then: Sequence[Operation],
+        otherwise: Sequence[Operation] = (),
+        *,
+        fence: Fence | None = None,
+        receipts: list[Receipt] | None = None,
+        timeout_s: float | None = None,
+    ) -> TransactionResult:
+        """Atomically runs `then` if all comparisons hold, and `otherwise` if not."""

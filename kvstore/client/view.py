@@ -1,0 +1,46 @@
+"""The base class of AsyncClient: what features such as transactions need to know of a client."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Generic, cast
+
+from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.key_calls import KeyCalls
+from kvstore.client.values import Codec, V, value_of
+from kvstore.operations.arguments import as_bytes
+
+
+class ClientView(Generic[V]):
+    """A Core as seen through a key prefix and a codec. Many views can share one Core."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._key_calls: KeyCalls = core
+        """Starts operations on a single key. `Client` runs those in the calling thread."""
+        self._prefix = b""
+        """Prepended to every key. Set by `prefixed`."""
+        self._exact: type | None = bytes
+        """Keys of this type are sent without conversion. None if the client has a prefix."""
+        self._codec: Codec[V] | None = None
+        """Converts values. None if values are plain bytes."""
+        # Without a codec, V is bytes.
+        self._value_of: Callable[[bytes | str, bytes], V] = value_of  # type: ignore[assignment]
+
+    def _full(self, key: bytes | str) -> bytes:
+        """Returns `key` as it is stored, with the prefix."""
+        return self._prefix + as_bytes("key", key)
+
+    def _as_value(self, key: bytes | str, data: bytes | None) -> V | None:
+        """Decodes a stored value with the codec, if any. None stays None."""
+        codec = self._codec
+        return data if codec is None or data is None else codec.decoded(key, data)  # type: ignore[return-value]
+
+    def _data(self, name: str, value: V | str) -> bytes:
+        """Encodes `value`, which errors call `name`, with the codec, if any."""
+        codec = self._codec
+        return as_bytes(name, value) if codec is None else codec.encoded(name, cast("V", value))
+
+    def _condition(self, value: V | str | None) -> bytes | None:
+        """Encodes an `if_value` argument. None stays None."""
+        return None if value is None else self._data("if_value", value)
