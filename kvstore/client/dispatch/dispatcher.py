@@ -5,7 +5,7 @@ A pending operation is either in the queue of its partition (`outbox`) or in a c
 two calls (`write_queue`). So the client always knows whether a write was sent, and its errors say
 so.
 
-A non-empty queue is either listed on the lane to its node, or parked until its backoff ends or
+A non-empty queue is either on the lane to its node, or parked until its backoff ends or
 another leader is known.
 """
 
@@ -22,7 +22,7 @@ from kvstore.client.consistency import Receipt, ReceiptFuture
 from kvstore.client.dispatch.deadlines import Deadlines, time_left
 from kvstore.client.dispatch.lane import Lane, Queue, Schedule
 from kvstore.client.dispatch.last_results import releasing_write
-from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX, Outbox, PartitionQueue
+from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX, Outbox, PartitionQueue, QueueState
 from kvstore.client.dispatch.read_sections import AHEAD, Bound, ReadSection, ScanSection
 from kvstore.client.dispatch.routing import Routing
 from kvstore.client.dispatch.sections import (
@@ -54,6 +54,8 @@ HELD_S_MIN: Final = 0.002
 HELD_S_MAX: Final = 0.03
 """Bounds on the retry delay of a write whose key is locked by an intent, before 50% jitter. A
 leader keeps new readers away from such a key only briefly, so the write must be retried soon."""
+_IDLE: Final = QueueState.IDLE
+"""Every operation reads it, and looking up an enum member is slow."""
 
 
 class Dispatcher:
@@ -148,7 +150,7 @@ class Dispatcher:
         queue = self._outbox(LateSection).queues[self.partition_of(key)]
         if beat_s:
             self._send_by(queue, self.loop.time() // beat_s * beat_s + beat_s)
-        elif queue.timer is not None and not queue.failures:
+        elif queue.state is QueueState.PARKED and not queue.failures:
             self.resubmit(queue)
         future = self._add(queue, key, len(argument), deadline_s, receipts)
         queue.section.codes.append(code)
@@ -160,18 +162,15 @@ class Dispatcher:
         queue = self.writes.queues[partition]
         queue.give_back(section)
         self._deadlines.note(min(section.deadlines))
-        if not queue.listed:
+        if queue.state is _IDLE:
             self._lane_for(queue).enlist(queue)
 
     def _send_by(self, queue: Queue, due_s: float) -> None:
-        """Schedules `queue` for `due_s`, unless it is already due sooner or is parked."""
-        if queue.timer is not None and not queue.failures and due_s < queue.due_s:
-            queue.timer.cancel()
-            queue.listed = False
-        if not queue.listed:
-            queue.listed = True
-            queue.due_s = due_s
-            queue.timer = self.loop.call_at(due_s, self.resubmit, queue)
+        """Schedules `queue` for `due_s`, unless it is already due sooner or is backing off."""
+        if queue.state is QueueState.PARKED and not queue.failures and due_s < queue.due_s:
+            queue.unpark()
+        if queue.state is _IDLE:
+            queue.park(self.loop.call_at(due_s, self.resubmit, queue), due_s)
 
     def read(self, key: bytes, deadline_s: float) -> asyncio.Future[bytes | None]:
         """Queues a linearizable read. The future yields the stored record, or None."""
@@ -229,7 +228,7 @@ class Dispatcher:
         section.keys.append(key)
         section.deadlines.append(deadline_s)
         section.futures.append(future)
-        if not queue.listed:
+        if queue.state is _IDLE:
             self._lane_for(queue).enlist(queue)
         if deadline_s < self._deadlines.next_s:
             self._deadlines.note(deadline_s)
@@ -263,14 +262,11 @@ class Dispatcher:
         return lane
 
     def resubmit(self, queue: Queue) -> None:
-        """Moves a queue, whether parked or listed, to the lane of its current target node."""
-        if queue.timer is not None:
-            queue.timer.cancel()
-            queue.timer = None
-            queue.listed = False
+        """Moves a queue, whether parked or on a lane, to the lane of its current target node."""
+        queue.unpark()
         if queue.lane is not None and queue.lane is not self._lane_for(queue):
             queue.lane.unlist(queue)
-        if not queue.listed and queue.waits:
+        if queue.state is _IDLE and queue.waits:
             self._lane_for(queue).enlist(queue)
 
     def park(self, queue: Queue, at_least_s: float = 0.0) -> None:
@@ -278,10 +274,9 @@ class Dispatcher:
         clients do not all retry together."""
         if queue.lane is not None:
             queue.lane.unlist(queue)
-        if queue.timer is None and queue.waits:
-            queue.listed = True
+        if queue.state is _IDLE and queue.waits:
             delay_s = at_least_s + backoff_s(max(1, queue.failures), self._random)
-            queue.timer = self.loop.call_later(delay_s, self.resubmit, queue)
+            queue.park(self.loop.call_later(delay_s, self.resubmit, queue))
 
     def pause(self, queue: Queue, section: WriteSection, usual_s: float) -> None:
         """Delays writes whose keys are locked by an intent for about as long as a transaction takes
@@ -308,7 +303,7 @@ class Dispatcher:
         for partition in self.routing.learn(leaders):
             for kind, outbox in self._outboxes.items():
                 queue = outbox.queues[partition]
-                if queue.listed and not kind.is_anywhere:
+                if queue.state is not _IDLE and not kind.is_anywhere:
                     self.resubmit(queue)
 
     # --- the map
@@ -437,8 +432,6 @@ class Dispatcher:
         self._deadlines.close()
         for queue in self._queues:
             queue.close()
-            if queue.timer is not None:
-                queue.timer.cancel()
         for paused, timer in self._paused.items():
             timer.cancel()
             paused.fail(closed)

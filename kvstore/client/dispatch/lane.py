@@ -1,8 +1,7 @@
 """A lane sends the queues of one kind of operation to one node, in as few calls as possible.
 
 An idle lane sends at once, and operations accumulate while a call is in flight, so batching needs
-no delay. A call that carries such a batch is a *main* call. Under heavy load there are two, each
-with half of the partitions: the node works on one while the client serves the callers of the other.
+no delay. A call that carries such a batch is a *main* call. A lane has one at a time.
 
 If a main call takes longer than usual, one of its partitions may be stuck and delay the results of
 all the others. That call then stops blocking the next main call, and its partitions become
@@ -18,7 +17,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvstore.client.dispatch.deadlines import CATCH_UP_S_MAX
-from kvstore.client.dispatch.outbox import PartitionQueue
+from kvstore.client.dispatch.outbox import PartitionQueue, QueueState
 from kvstore.client.dispatch.routing import Routing
 from kvstore.client.dispatch.sections import PAGE_BYTES_MAX, Section, WriteSection
 from kvstore.client.transport.channel import BATCH, CONNECT_TIMEOUT_S
@@ -30,16 +29,10 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 
 CALLS_MAX: Final = 8
 """The most calls in flight on one lane. Probes leave one slot free for the main call."""
-MAINS_MAX: Final = 2
 CALL_BYTES_MAX: Final = 8 << 20
 SMALL_CALLS_S: Final = 60.0
 """After a proxy has refused a large call, calls stay smaller for this long."""
 CALL_OPERATIONS_MAX: Final = 16_384
-HALVES_OPERATIONS_MIN: Final = 512
-"""With this many operations waiting, a main call takes only half of the partitions. The overhead
-per call is negligible at that size."""
-SECOND_OPERATIONS_MIN: Final = 192
-"""A second main call needs this many waiting operations in partitions that the first one lacks."""
 READ_ANSWER_BYTES_AIM: Final = 8 << 20
 OVERDUE_S_MIN: Final = 0.02
 OVERDUE_S_MAX: Final = 0.5
@@ -119,7 +112,7 @@ class Lane(ABC):
         self._small_until_s = 0.0
         self._queues: dict[PartitionId, Queue] = {}
         self._calls: dict[Call, None] = {}
-        self._mains: dict[Call, None] = {}
+        self._main: Call | None = None
         self._suspects: dict[PartitionId, Call | None] = {}
         """The suspect partitions, each with its probe in flight, if any."""
         self._usual_s = 0.0
@@ -135,16 +128,14 @@ class Lane(ABC):
 
     def enlist(self, queue: Queue) -> None:
         """Adds `queue` to the lane, to be sent at the end of this event loop turn if possible."""
-        queue.listed = True
-        queue.lane = self
+        queue.join(self)
         self._queues[queue.partition] = queue
         self._schedule_flush()
 
     def unlist(self, queue: Queue) -> None:
         """Removes `queue` from the lane."""
         del self._queues[queue.partition]
-        queue.listed = False
-        queue.lane = None
+        queue.leave()
 
     @abstractmethod
     def _answered(self, parts: Parts, response: kv_pb2.BatchResponse) -> None:
@@ -198,11 +189,8 @@ class Lane(ABC):
             return
         if self._bytes_max < CALL_BYTES_MAX and self._loop.time() >= self._small_until_s:
             self._bytes_max = CALL_BYTES_MAX
-        while self._queues and len(self._mains) < MAINS_MAX and len(self._calls) < CALLS_MAX:
-            main = self._send(self._gather())
-            if main is None:
-                break
-            self._mains[main] = None
+        if self._main is None and len(self._calls) < CALLS_MAX:
+            self._main = self._send(self._gather())
         if self._suspects:
             self._probe()
         if self._calls and self._watch is None:
@@ -211,17 +199,12 @@ class Lane(ABC):
     def _gather(self) -> Parts:
         """Takes the sections for the next main call from the queues, within the size limits."""
         parts: Parts = []
-        free = self._free()
         room = self._bytes_max
-        waiting = sum([len(queue.section) for queue in free])
-        if self._mains and waiting < SECOND_OPERATIONS_MIN:
-            return parts
-        rest_min = waiting // 2 if waiting >= HALVES_OPERATIONS_MIN and not self._mains else -1
         is_single = self.kind.is_single
         count = min(self.operations_max, self._pages_max()) if is_single else self.operations_max
-        for queue in free:
-            if waiting <= rest_min:
-                break  # the rest go with the second main call
+        for queue in list(self._queues.values()):
+            if queue.partition in self._suspects:
+                continue
             while count > 0 and (not parts or queue.least_cost_bytes() < room):
                 section = self._take(queue, room, 1 if is_single else count)
                 if section is None:
@@ -229,7 +212,6 @@ class Lane(ABC):
                 parts.append((queue, section))
                 room -= section.cost_bytes()
                 count -= len(section)
-                waiting -= len(section)
                 if not is_single:
                     break  # one log entry for each partition and call
         return parts
@@ -239,15 +221,6 @@ class Lane(ABC):
         limits = self._routing.limits
         record_bytes_max = limits.value_bytes_max + limits.key_bytes_max
         return max(1, MESSAGE_BYTES_MAX // 2 // max(PAGE_BYTES_MAX, record_bytes_max))
-
-    def _free(self) -> list[Queue]:
-        """Returns the listed queues that are neither in a main call nor suspects."""
-        queues, suspects = self._queues, self._suspects
-        if not self._mains and not suspects:
-            return list(queues.values())
-        taken = {queue.partition for main in self._mains for queue, _ in main.parts}
-        taken |= suspects.keys()
-        return [each for each in queues.values() if each.partition not in taken]
 
     def _take(self, queue: Queue, room: int, count: int) -> Section | None:
         if queue.failures and self.kind.is_write:
@@ -265,7 +238,7 @@ class Lane(ABC):
         if queue.waits:
             # Serve the other queues first next time.
             self._queues[queue.partition] = self._queues.pop(queue.partition)
-        elif queue.listed:
+        elif queue.state is QueueState.ON_LANE:
             self.unlist(queue)
         return section
 
@@ -318,7 +291,8 @@ class Lane(ABC):
         del self._calls[call]
         took_s = min(self._loop.time() - call.started_s, OVERDUE_S_MAX)
         self._usual_s += (took_s - self._usual_s) / 8
-        self._mains.pop(call, None)
+        if call is self._main:
+            self._main = None
         if self._suspects:
             for queue, _ in call.parts:
                 if self._suspects.get(queue.partition) in (None, call):
@@ -355,12 +329,11 @@ class Lane(ABC):
             return
         now = self._loop.time()
         due_s = self._overdue_s
-        for main in list(self._mains):  # the oldest first
-            left_s = self._overdue_s - (now - main.started_s)
-            if left_s > 0:
-                due_s = min(due_s, left_s)
-                continue
-            del self._mains[main]
+        main = self._main
+        if main is not None and (left_s := due_s - (now - main.started_s)) > 0:
+            due_s = left_s
+        elif main is not None:
+            self._main = None
             for queue, _ in main.parts:
                 self._suspects.setdefault(queue.partition, None)
             self._schedule_flush()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from asyncio import TimerHandle
 from collections.abc import Callable
+from enum import Enum, auto
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from kvstore.client.dispatch.sections import OPERATION_COST_BYTES, Section
@@ -30,37 +31,46 @@ class Carrier(Protocol):
         """Removes `queue` from the lane."""
 
 
+class QueueState(Enum):
+    """Who is responsible for sending a queue."""
+
+    IDLE = auto()
+    """Nobody: the queue is empty."""
+    ON_LANE = auto()
+    """A lane, with its next call."""
+    PARKED = auto()
+    """A timer: after a failure, or for background writes. Operations added meanwhile wait too."""
+
+
 class PartitionQueue(Generic[S]):
     """The operations of one kind on one partition that wait to be sent.
 
-    A queue is *listed* while a lane or a timer is responsible for it. After a failure it is
-    *parked*: it stays off all lanes until its backoff ends, together with operations added
-    meanwhile.
+    `join` and `park` end the state IDLE, and `leave` and `unpark` return to it.
     """
 
     __slots__ = (
+        "_timer",
         "due_s",
         "failure",
         "failures",
         "lane",
-        "listed",
         "operations_max",
         "outbox",
         "partition",
         "section",
-        "timer",
+        "state",
     )
 
     def __init__(self, partition: PartitionId, outbox: Outbox[S]) -> None:
         self.partition = partition
         self.outbox = outbox
         self.section: S = outbox.kind()
-        self.listed = False
+        self.state = QueueState.IDLE
         self.lane: Carrier | None = None
-        self.timer: TimerHandle | None = None
-        """Set while parked."""
+        """None unless the queue is on a lane."""
+        self._timer: TimerHandle | None = None
         self.due_s = 0.0
-        """For background writes, when the timer fires."""
+        """For parked background writes, when the timer fires."""
         self.failures = 0
         """Consecutive failures since the partition last served this kind."""
         self.failure: Failure | None = None
@@ -72,6 +82,24 @@ class PartitionQueue(Generic[S]):
     def waits(self) -> bool:
         """Whether any operation is waiting to be sent."""
         return bool(self.section.futures)
+
+    def join(self, lane: Carrier) -> None:
+        """Records that `lane` has enlisted this queue."""
+        self.state, self.lane = QueueState.ON_LANE, lane
+
+    def leave(self) -> None:
+        """Records that the queue's lane has unlisted it."""
+        self.state, self.lane = QueueState.IDLE, None
+
+    def park(self, timer: TimerHandle, due_s: float = 0.0) -> None:
+        """Leaves this idle queue to `timer`, whose callback must call `unpark`."""
+        self.state, self._timer, self.due_s = QueueState.PARKED, timer, due_s
+
+    def unpark(self) -> None:
+        """Cancels the timer of a parked queue. Does nothing in the other states."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self.state, self._timer = QueueState.IDLE, None
 
     def least_cost_bytes(self) -> int:
         """Returns the minimum cost of the next section."""
@@ -143,6 +171,7 @@ class PartitionQueue(Generic[S]):
 
     def close(self) -> None:
         """Fails all queued operations with ClientClosed."""
+        self.unpark()
         self.section.fail(closed)
 
 

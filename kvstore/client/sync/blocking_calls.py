@@ -146,7 +146,7 @@ class BlockingCalls:
         deadline_s: float,
         receipts: list[Receipt] | None = None,
     ) -> Any:
-        """Implements `KeyDispatcher.write`: writes directly if alone, else through the event loop."""
+        """Implements `KeyDispatcher.write`: directly if alone, else through the event loop."""
         now_s = time.monotonic()
         try:
             if receipts is None and self._is_alone(now_s):

@@ -34,47 +34,23 @@ async def test_a_deadline_that_passes_under_way_leaves_the_others_their_answers(
     assert len(node.calls) == 1
 
 
-async def held(
-    node: fake.FakeNode, kv: AsyncClient, keys: list[bytes], calls: int
-) -> list[asyncio.Task[int]]:
-    """Puts that are under way, in as many calls as these."""
+async def held(node: fake.FakeNode, kv: AsyncClient, keys: list[bytes]) -> list[asyncio.Task[int]]:
+    """Starts puts, and returns them once the node has a call."""
     puts = [asyncio.create_task(kv.put(key, b"", timeout_s=30)) for key in keys]
-    await until(lambda: len(node.calls) >= calls)
+    await until(lambda: len(node.calls) >= 1)
     await settled()
     return puts
 
 
-@pytest.mark.parametrize(("operations", "calls"), [(511, 1), (512, 2), (2000, 2)])
 @pytest.mark.usefixtures("patient")
-async def test_where_very_many_wait_two_calls_take_half_of_the_partitions_each(
-    cluster: FakeCluster, operations: int, calls: int
-) -> None:
+async def test_operations_queued_behind_a_call_share_the_next_one(cluster: FakeCluster) -> None:
     node = cluster.lead_all(1)
     async with AsyncClient(node.address) as kv:
         await kv.cluster_map()
         node.always = fake.hang
-        keys = [b"key %d" % number for number in range(operations)]
-        puts = await held(node, kv, keys, calls)
-        taken = [set(call.partition_ids) for call in node.calls]
-        assert len(taken) == calls
-        assert sum(map(len, taken)) == len(set.union(*taken)) == len(cluster.partitions)
+        puts = await held(node, kv, cluster.keys_of(0, 1))
+        puts += await held(node, kv, cluster.keys_of(1, 300) + cluster.keys_of(2, 300))
+        assert len(node.calls) == 1
         node.release.set()
         await asyncio.gather(*puts)
-    assert len(node.calls) == calls
-
-
-@pytest.mark.parametrize(("more", "calls"), [(191, 1), (192, 2)])
-@pytest.mark.usefixtures("patient")
-async def test_a_second_call_goes_only_for_many_operations_of_other_partitions(
-    cluster: FakeCluster, more: int, calls: int
-) -> None:
-    node = cluster.lead_all(1)
-    async with AsyncClient(node.address) as kv:
-        await kv.cluster_map()
-        node.always = fake.hang
-        first, other = cluster.keys_of(0, 300), cluster.keys_of(1, more)
-        puts = await held(node, kv, first, 1)
-        puts += await held(node, kv, first + other, calls)
-        assert [list(call.partition_ids) for call in node.calls] == [[0], [1]][:calls]
-        node.release.set()
-        await asyncio.gather(*puts)
+    assert [list(call.partition_ids) for call in node.calls] == [[0], [1, 2]]

@@ -315,7 +315,7 @@ async def test_a_failure_after_the_answer_of_another_try_means_nothing(writes: W
 
 async def test_the_oldest_is_sent_once_more_when_it_holds_up_the_others(writes: Writes) -> None:
     lane = Lane()
-    writes.queue.lane = lane
+    writes.queue.join(lane)
     oldest = writes.send(b"0")
     for number in range(1, OPEN_SEQUENCES_MAX):
         writes.answer(writes.send(b"%d" % number))
@@ -341,7 +341,7 @@ async def test_nothing_is_sent_twice_for_a_full_window_alone(writes: Writes) -> 
 
 async def test_the_window_opens_when_the_oldest_is_given_up(writes: Writes) -> None:
     lane = Lane()
-    writes.queue.lane = lane
+    writes.queue.join(lane)
     oldest = writes.send(b"0")
     for number in range(1, OPEN_SEQUENCES_MAX):
         writes.answer(writes.send(b"%d" % number))
