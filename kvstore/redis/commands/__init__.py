@@ -1,0 +1,1 @@
+"""The commands on strings, keys and the database as a whole."""

@@ -1,0 +1,26 @@
+"""The Redis commands that the gateway lacks. Calling one gives an error that names its topic."""
+
+from __future__ import annotations
+
+from typing import Final
+
+TOPICS: Final = {
+    "Redis replication": "FAILOVER, PSYNC, REPLCONF, REPLICAOF, SLAVEOF, SYNC",
+    "Redis Cluster": "ASKING, CLUSTER, READONLY, READWRITE, MIGRATE",
+    "sharded pub/sub": "SPUBLISH, SSUBSCRIBE, SUNSUBSCRIBE, PUBSUB SHARDCHANNELS, "
+    "PUBSUB SHARDNUMSUB",
+    "modules": "MODULE",
+    "functions": "FCALL, FCALL_RO, FUNCTION",
+    "geospatial indexes": "GEOADD, GEODIST, GEOHASH, GEOPOS, GEORADIUS, GEORADIUS_RO, "
+    "GEORADIUSBYMEMBER, GEORADIUSBYMEMBER_RO, GEOSEARCH, GEOSEARCHSTORE",
+    "HyperLogLog": "PFADD, PFCOUNT, PFDEBUG, PFMERGE, PFSELFTEST",
+    "consumer groups": "XACK, XAUTOCLAIM, XCLAIM, XGROUP, XINFO CONSUMERS, XPENDING, XREADGROUP",
+    "RDB and AOF files": "BGREWRITEAOF, BGSAVE, DUMP, LASTSAVE, RESTORE, SAVE",
+    "client-side caching": "CLIENT CACHING, CLIENT GETREDIR, CLIENT TRACKING, CLIENT TRACKINGINFO",
+    "Redis ACLs": "ACL",
+    "swapping databases": "SWAPDB",
+    "controlling the server": "CLIENT PAUSE, CLIENT UNPAUSE, CONFIG REWRITE, SHUTDOWN",
+    "inspecting Redis internals": "DEBUG, LATENCY, LOLWUT, MEMORY, MONITOR, OBJECT, SLOWLOG",
+}
+
+MISSING: Final = {name: topic for topic, names in TOPICS.items() for name in names.split(", ")}

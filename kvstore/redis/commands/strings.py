@@ -1,0 +1,241 @@
+"""The commands on strings and counters."""
+
+from __future__ import annotations
+
+from fractions import Fraction
+from typing import Final, NamedTuple
+
+from kvstore.redis.commands.expiry import TTL_OPTIONS, parse_ttl_ms
+from kvstore.redis.core.buffer import KEEP_TTL, TtlMs
+from kvstore.redis.core.command import ALL_KEYS, Flag, Group
+from kvstore.redis.core.layout import Kind
+from kvstore.redis.core.numbers import (
+    INT_MIN,
+    add_ints,
+    add_long_doubles,
+    parse_int,
+    parse_long_double,
+)
+from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error, wrong_arity
+from kvstore.redis.core.transaction import Transaction
+
+group: Final = Group[Transaction]("string")
+
+_BLIND_WRITE: Final = Flag.WRITE | Flag.NO_PREFETCH
+_EVERY_OTHER_KEY: Final = slice(0, None, 2)
+
+
+class Options(NamedTuple):
+    """The options of SET or GETEX."""
+
+    condition: bytes = b""
+    """NX, XX or nothing."""
+    returns_previous: bool = False
+    expiry: bytes = b""
+    """One of TTL_OPTIONS, KEEPTTL, PERSIST or nothing."""
+    time: bytes = b""
+
+    def ttl_ms(self, command: str, now_ms: int) -> TtlMs:
+        """Returns the TTL to set. It is 0 or less for a time in the past."""
+        if self.expiry in TTL_OPTIONS:
+            return parse_ttl_ms(command, self.expiry, self.time, now_ms, must_be_positive=True)
+        return KEEP_TTL if self.expiry == b"KEEPTTL" else None
+
+
+def parse_options(words: list[bytes], flags: tuple[bytes, ...]) -> Options:
+    """Parses TTL options, and those of NX, XX, GET, KEEPTTL and PERSIST that are in `flags`."""
+    condition, returns_previous, expiry, time = Options()
+    rest = iter(words)
+    for word in rest:
+        option = word.upper()
+        if option not in flags and option not in TTL_OPTIONS:
+            raise syntax_error()
+        if option == b"GET":
+            returns_previous = True
+        elif option in (b"NX", b"XX"):
+            if condition not in (b"", option):
+                raise syntax_error()
+            condition = option
+        else:
+            argument = next(rest, None) if option in TTL_OPTIONS else b""
+            if expiry not in (b"", option) or argument is None:
+                raise syntax_error()
+            expiry, time = option, argument
+    return Options(condition, returns_previous, expiry, time)
+
+
+@group.command("GET", 2, Flag.READONLY)
+async def _get(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return await txn.get(arguments[0], Kind.STRING)
+
+
+@group.command("SET", -3, _BLIND_WRITE)
+async def _set(txn: Transaction, arguments: list[bytes]) -> Reply:
+    key, value, *words = arguments
+    options = parse_options(words, (b"NX", b"XX", b"GET", b"KEEPTTL"))
+    ttl_ms = options.ttl_ms("set", txn.now_ms)
+    previous = await txn.get(key, Kind.STRING) if options.returns_previous else None
+    if options.condition or ttl_ms is KEEP_TTL:
+        exists = await txn.lookup(key) is not None
+        if options.condition == (b"NX" if exists else b"XX"):
+            return previous
+    if isinstance(ttl_ms, int) and ttl_ms <= 0:
+        txn.delete(key)
+    else:
+        txn.put(key, Kind.STRING, value, ttl_ms)
+    return previous if options.returns_previous else OK
+
+
+@group.command("SETNX", 3, Flag.WRITE)
+async def _setnx(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return await _msetnx(txn, arguments)
+
+
+@group.command("SETEX", 4, _BLIND_WRITE)
+async def _setex(txn: Transaction, arguments: list[bytes]) -> Reply:
+    key, time, value = arguments
+    txn.put(key, Kind.STRING, value, Options(expiry=b"EX", time=time).ttl_ms("setex", txn.now_ms))
+    return OK
+
+
+@group.command("PSETEX", 4, _BLIND_WRITE)
+async def _psetex(txn: Transaction, arguments: list[bytes]) -> Reply:
+    key, time, value = arguments
+    txn.put(key, Kind.STRING, value, Options(expiry=b"PX", time=time).ttl_ms("psetex", txn.now_ms))
+    return OK
+
+
+@group.command("GETSET", 3, Flag.WRITE)
+async def _getset(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return await _set(txn, [*arguments, b"GET"])
+
+
+@group.command("GETDEL", 2, Flag.WRITE)
+async def _getdel(txn: Transaction, arguments: list[bytes]) -> Reply:
+    value = await txn.get(arguments[0], Kind.STRING)
+    if value is not None:
+        txn.delete(arguments[0])
+    return value
+
+
+@group.command("GETEX", -2, Flag.WRITE)
+async def _getex(txn: Transaction, arguments: list[bytes]) -> Reply:
+    key, *words = arguments
+    options = parse_options(words, (b"PERSIST",))
+    value = await txn.get(key, Kind.STRING)
+    if value is not None and options.expiry:
+        ttl_ms = options.ttl_ms("getex", txn.now_ms)
+        if isinstance(ttl_ms, int):
+            await txn.set_ttl(key, ttl_ms)
+        elif await txn.ttl_ms(key) is not None:
+            await txn.set_ttl(key, None)
+    return value
+
+
+@group.command("MGET", -2, Flag.READONLY, ALL_KEYS)
+async def _mget(txn: Transaction, keys: list[bytes]) -> Reply:
+    values = [await txn.lookup(key) for key in keys]
+    return [each.payload if each and each.kind is Kind.STRING else None for each in values]
+
+
+@group.command("MSET", -3, _BLIND_WRITE, _EVERY_OTHER_KEY)
+async def _mset(txn: Transaction, arguments: list[bytes]) -> Reply:
+    if len(arguments) % 2:
+        raise wrong_arity("mset")
+    for key, value in zip(arguments[::2], arguments[1::2], strict=True):
+        txn.put(key, Kind.STRING, value, None)
+    return OK
+
+
+@group.command("MSETNX", -3, Flag.WRITE, _EVERY_OTHER_KEY)
+async def _msetnx(txn: Transaction, arguments: list[bytes]) -> Reply:
+    if len(arguments) % 2:
+        raise wrong_arity("msetnx")
+    for key in arguments[::2]:
+        if await txn.lookup(key) is not None:
+            return 0
+    await _mset(txn, arguments)
+    return 1
+
+
+@group.command("STRLEN", 2, Flag.READONLY)
+async def _strlen(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return len(await txn.get(arguments[0], Kind.STRING) or b"")
+
+
+@group.command("APPEND", 3, Flag.WRITE)
+async def _append(txn: Transaction, arguments: list[bytes]) -> Reply:
+    key, suffix = arguments
+    value = (await txn.get(key, Kind.STRING) or b"") + suffix
+    txn.put(key, Kind.STRING, value)
+    return len(value)
+
+
+def index_range(start: int, end: int, length: int) -> range:
+    """Returns the indexes from `start` to `end` inclusive. Negative ones count from the end."""
+    if end < start < 0:
+        return range(0)
+    start, end = (max(0, each + length) if each < 0 else each for each in (start, end))
+    return range(start, min(end + 1, length))
+
+
+@group.command("SUBSTR", 4, Flag.READONLY)
+@group.command("GETRANGE", 4, Flag.READONLY)
+async def _getrange(txn: Transaction, arguments: list[bytes]) -> Reply:
+    start, end = map(parse_int, arguments[1:])
+    value = await txn.get(arguments[0], Kind.STRING) or b""
+    wanted = index_range(start, end, len(value))
+    return value[wanted.start : wanted.stop]
+
+
+@group.command("SETRANGE", 4, Flag.WRITE)
+async def _setrange(txn: Transaction, arguments: list[bytes]) -> Reply:
+    key, offset, piece = arguments[0], parse_int(arguments[1]), arguments[2]
+    if offset < 0:
+        raise RedisError("ERR offset is out of range")
+    value = await txn.get(key, Kind.STRING) or b""
+    if piece:
+        txn.store.check_size(offset + len(piece))
+        value = value[:offset].ljust(offset, b"\0") + piece + value[offset + len(piece) :]
+        txn.put(key, Kind.STRING, value)
+    return len(value)
+
+
+async def _increment(txn: Transaction, key: bytes, increment: int) -> int:
+    value = await txn.get(key, Kind.STRING)
+    number = add_ints(0 if value is None else parse_int(value), increment)
+    txn.put(key, Kind.STRING, b"%d" % number)
+    return number
+
+
+@group.command("INCR", 2, Flag.WRITE)
+async def _incr(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return await _increment(txn, arguments[0], 1)
+
+
+@group.command("DECR", 2, Flag.WRITE)
+async def _decr(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return await _increment(txn, arguments[0], -1)
+
+
+@group.command("INCRBY", 3, Flag.WRITE)
+async def _incrby(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return await _increment(txn, arguments[0], parse_int(arguments[1]))
+
+
+@group.command("DECRBY", 3, Flag.WRITE)
+async def _decrby(txn: Transaction, arguments: list[bytes]) -> Reply:
+    decrement = parse_int(arguments[1])
+    if decrement == INT_MIN:
+        raise RedisError("ERR decrement would overflow")
+    return await _increment(txn, arguments[0], -decrement)
+
+
+@group.command("INCRBYFLOAT", 3, Flag.WRITE)
+async def _incrbyfloat(txn: Transaction, arguments: list[bytes]) -> Reply:
+    key, increment = arguments
+    value = await txn.get(key, Kind.STRING)
+    number = Fraction(0) if value is None else parse_long_double(value)
+    total = add_long_doubles(number, parse_long_double(increment))
+    txn.put(key, Kind.STRING, total)
+    return total

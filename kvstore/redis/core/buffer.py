@@ -1,0 +1,126 @@
+"""The reads and writes of one attempt at a transaction, by stored key.
+
+Many commands may share the transaction. So the buffer keeps only the last write of each key, and
+can undo the writes of a command that fails.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from enum import Enum
+from typing import Final, NamedTuple
+
+from kvstore import AsyncTransaction
+from kvstore.redis.core.store import Store, ttl_s
+
+MESSAGE_TTL_S: Final = 10
+"""Subscribers get messages from the change stream, so the channel's key need not last."""
+
+
+class Keep(Enum):
+    """The type of `KEEP_TTL`."""
+
+    KEEP_TTL = None
+
+
+KEEP_TTL: Final = Keep.KEEP_TTL
+TtlMs = int | Keep | None
+"""A TTL in milliseconds, None for no TTL, or `KEEP_TTL` for the one that the key has."""
+
+
+class Write(NamedTuple):
+    """What a key will hold after the commit."""
+
+    value: bytes | None
+    ttl_ms: TtlMs
+
+
+class Savepoint(NamedTuple):
+    """A state to which the buffer can return."""
+
+    writes: int
+    messages: int
+
+
+class Buffer:
+    """Reads through a native transaction, and holds the writes until `flush`."""
+
+    def __init__(self, store: Store, native: AsyncTransaction) -> None:
+        self.store = store
+        self.native = native
+        self.now_ms = time.time_ns() // 1_000_000
+        self.writes: dict[bytes, Write] = {}
+        self.messages: list[tuple[bytes, bytes]] = []
+        """The stored keys of channels, each with a message to publish."""
+        self._found: dict[bytes, bytes | None] = {}
+        self._stored_ttls_ms: dict[bytes, int | None] = {}
+        self._undo: list[tuple[bytes, Write | None]] = []
+
+    async def fetch(self, keys: Iterable[bytes]) -> None:
+        """Reads in one round trip those of `keys` that are not known yet."""
+        missing = [key for key in keys if key not in self._found and key not in self.writes]
+        if missing:
+            found = await self.native.get_many(missing)
+            self._found.update({key: found.get(key) for key in missing})
+
+    async def read(self, key: bytes) -> bytes | None:
+        """Returns the stored value of `key` after the writes so far."""
+        if (write := self.writes.get(key)) is not None:
+            return write.value
+        if key not in self._found:
+            await self.fetch([key])
+        return self._found[key]
+
+    async def ttl_ms(self, key: bytes) -> int | None:
+        """Returns the remaining TTL of `key`, which exists, or None if it has no TTL."""
+        if (write := self.writes.get(key)) is not None and write.ttl_ms is not KEEP_TTL:
+            return write.ttl_ms
+        if key not in self._stored_ttls_ms:
+            # The commit fails if the key has changed since it was read, so this TTL belongs to it.
+            left_s = await self.store.client.ttl(key)
+            self._stored_ttls_ms[key] = None if left_s is None else max(1, round(left_s * 1000))
+        return self._stored_ttls_ms[key]
+
+    def write(self, key: bytes, value: bytes | None, ttl_ms: TtlMs) -> None:
+        """Stores `value`, or deletes the key if it is None. To keep a TTL, read the key first."""
+        earlier = self.writes.get(key)
+        if ttl_ms is KEEP_TTL:
+            if earlier is not None:
+                ttl_ms = earlier.ttl_ms
+            elif self._found[key] is None:
+                ttl_ms = None
+        self._undo.append((key, earlier))
+        self.writes[key] = Write(value, ttl_ms)
+
+    def savepoint(self) -> Savepoint:
+        """Returns the current state, for `roll_back` and `written_since`."""
+        return Savepoint(len(self._undo), len(self.messages))
+
+    def written_since(self, savepoint: Savepoint) -> list[bytes]:
+        """Returns the keys that were written since `savepoint`, in order."""
+        return [key for key, _ in self._undo[savepoint.writes :]]
+
+    def roll_back(self, savepoint: Savepoint) -> None:
+        """Undoes the writes since `savepoint`."""
+        del self.messages[savepoint.messages :]
+        while len(self._undo) > savepoint.writes:
+            key, earlier = self._undo.pop()
+            if earlier is None:
+                del self.writes[key]
+            else:
+                self.writes[key] = earlier
+
+    async def flush(self) -> None:
+        """Passes the writes to the native transaction, which is then ready to commit."""
+        for key, (value, ttl_ms) in self.writes.items():
+            if value is None:
+                self.native.delete(key)
+            elif ttl_ms is KEEP_TTL:
+                self.native.put(key, value, ttl=ttl_s(await self.ttl_ms(key)))
+            elif value is self._found.get(key):
+                self.native.touch(key, ttl_s(ttl_ms))
+            else:
+                self.native.put(key, value, ttl=ttl_s(ttl_ms))
+        for key, message in self.messages:
+            self.native.put(key, message, ttl=MESSAGE_TTL_S)

@@ -1,0 +1,154 @@
+"""A row of the command table, and the groups in which modules declare their rows."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, Generic, NamedTuple, TypeVar
+
+from kvstore.redis.core.replies import RedisError, Reply, text, wrong_arity
+from kvstore.redis.core.transaction import Transaction
+
+C = TypeVar("C")
+"""What a command's function runs in: a Transaction, or a connection."""
+Function = Callable[[C, list[bytes]], Awaitable[Reply]]
+"""Takes the arguments that follow the command's name, and must not change that list."""
+Keys = slice | Callable[[list[bytes]], Sequence[bytes]]
+"""Finds the keys among the arguments. A function returns no keys if the arguments are invalid."""
+
+NO_KEYS: Final = slice(0, 0)
+FIRST_KEY: Final = slice(0, 1)
+TWO_KEYS: Final = slice(0, 2)
+ALL_KEYS: Final = slice(0, None)
+
+
+class Flag(enum.Flag):
+    """The properties of a command."""
+
+    NONE = 0
+    READONLY = enum.auto()
+    WRITE = enum.auto()
+    BLOCKING = enum.auto()
+    """It may call `Transaction.block`."""
+    NOSCRIPT = enum.auto()
+    """Scripts may not call it."""
+    NO_PREFETCH = enum.auto()
+    """It usually writes its keys without reading them."""
+    ALONE = enum.auto()
+    """It may take long, so it shares no transaction except in MULTI or a script."""
+    CONNECTION = enum.auto()
+    """Its function takes the connection instead of a transaction."""
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """One command, or one subcommand such as "CLIENT SETNAME"."""
+
+    name: str
+    arity: int
+    """The number of words, including the name. If negative, the least number."""
+    flags: Flag
+    keys: Keys
+    function: Function[Any]
+    group: str
+    difference: str
+    """How it differs from Redis 7.0, in sentences for docs/redis-commands.md."""
+
+
+class Call(NamedTuple):
+    """A command with the arguments that follow its name."""
+
+    command: Command
+    arguments: list[bytes]
+
+    @property
+    def keys(self) -> Sequence[bytes]:
+        """The keys that the call declares."""
+        keys = self.command.keys
+        return self.arguments[keys] if isinstance(keys, slice) else keys(self.arguments)
+
+    async def run(self, txn: Transaction) -> Reply:
+        """Runs the command. If it raises RedisError, undoes its writes and returns the error."""
+        savepoint = txn.buffer.savepoint()
+        try:
+            if Flag.NO_PREFETCH not in self.command.flags and len(keys := self.keys) > 1:
+                await txn.prefetch(keys)
+            return await self.command.function(txn, self.arguments)
+        except RedisError as error:
+            txn.buffer.roll_back(savepoint)
+            return error
+
+
+class Group(Generic[C]):
+    """The commands of one topic, such as "string"."""
+
+    def __init__(self, name: str, flags: Flag = Flag.NONE) -> None:
+        """All commands of the group have `flags`, in addition to their own."""
+        self.name = name
+        self.commands: list[Command] = []
+        self._flags = flags
+
+    def command(
+        self,
+        name: str,
+        arity: int,
+        flags: Flag = Flag.NONE,
+        keys: Keys = FIRST_KEY,
+        difference: str = "",
+    ) -> Callable[[Function[C]], Function[C]]:
+        """Returns a decorator that adds a function to the group. See `Command` for the fields."""
+
+        def add(function: Function[C]) -> Function[C]:
+            row = Command(name, arity, flags | self._flags, keys, function, self.name, difference)
+            self.commands.append(row)
+            return function
+
+        return add
+
+
+class Table:
+    """Finds the command that a request names."""
+
+    def __init__(self, groups: Iterable[Group[Any]], missing: dict[str, str]) -> None:
+        """`missing` has the Redis commands that the gateway lacks, each with its topic."""
+        self._commands = {row.name.encode(): row for group in groups for row in group.commands}
+        self._containers = {name.split()[0] for name in self._commands if b" " in name}
+        self._missing = missing
+
+    def __iter__(self) -> Iterator[Command]:
+        return iter(self._commands.values())
+
+    def parse(self, words: list[bytes]) -> Call:
+        """Returns the call that `words` make. Raises RedisError for a wrong name or arity."""
+        name, skipped = words[0].upper(), 1
+        if name in self._containers and len(words) > 1:
+            name, skipped = b"%b %b" % (name, words[1].upper()), 2
+        command = self._commands.get(name)
+        if command is None or b" " in words[0]:
+            raise self._unknown(name, words)
+        if len(words) != command.arity and not 0 < -command.arity <= len(words):
+            raise wrong_arity(command.name)
+        return Call(command, words[skipped:])
+
+    def _unknown(self, name: bytes, words: list[bytes]) -> RedisError:
+        first = words[0].upper()
+        topic = self._missing.get(text(name)) or self._missing.get(text(first))
+        if topic is not None:
+            return RedisError(
+                f"ERR unknown command '{text(name[:128])}': kvstore does not support {topic}"
+            )
+        if first not in self._containers:
+            shown = ""
+            for word in words[1:]:
+                if len(shown) >= 128:
+                    break
+                shown += f"'{text(word[: 128 - len(shown)])}' "
+            return RedisError(
+                f"ERR unknown command '{text(words[0][:128])}', with args beginning with: {shown}"
+            )
+        if len(words) == 1:
+            return wrong_arity(text(first))
+        return RedisError(
+            f"ERR unknown subcommand '{text(words[1][:128])}'. Try {text(first)} HELP."
+        )

@@ -1,0 +1,68 @@
+"""The numeric cursors of SCAN, HSCAN, SSCAN and ZSCAN.
+
+Clients parse a cursor as a number, which cannot hold a key. So a cursor is the hash of its
+position, and the position is stored in the cluster, where every gateway finds it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from contextlib import suppress
+from typing import Final
+
+from kvstore import AsyncClient, PermissionDenied
+from kvstore.redis.core.layout import Layout
+from kvstore.redis.core.replies import RedisError
+
+CURSOR_TTL_S: Final = 3600
+_CURSOR_BITS: Final = 53
+"""JavaScript's numbers hold no more."""
+_REMEMBERED_BYTES_MAX: Final = 1 << 20
+_ENTRY_BYTES: Final = 200
+
+
+def parse_cursor(data: bytes) -> int:
+    """Parses the cursor argument of a command."""
+    if not data.isdigit() or len(data) > 20 or int(data) >> 64:
+        raise RedisError("ERR invalid cursor")
+    return int(data)
+
+
+class Cursors:
+    """Converts between positions and cursors for one user."""
+
+    def __init__(self, client: AsyncClient, layout: Layout) -> None:
+        self._client = client
+        self._layout = layout
+        self._remembered: dict[int, bytes] = {}
+        """Recent positions, oldest first. They alone serve a user who may not write."""
+        self._remembered_bytes = 0
+
+    async def save(self, database: int, position: bytes) -> bytes:
+        """Returns the cursor for `position`, as the digits to reply with."""
+        digest = hashlib.blake2b(position, digest_size=8).digest()
+        number = int.from_bytes(digest) >> (64 - _CURSOR_BITS) or 1
+        with suppress(PermissionDenied):
+            key = self._layout.cursor(database, number)
+            await self._client.put(key, position, ttl=CURSOR_TTL_S)
+        self._remember(number, position)
+        return b"%d" % number
+
+    async def load(self, database: int, number: int) -> bytes | None:
+        """Returns the position of a cursor, or None for cursor 0, which begins an iteration."""
+        if not number:
+            return None
+        position = self._remembered.get(number)
+        if position is None:
+            position = await self._client.get(self._layout.cursor(database, number))
+        if position is None:
+            raise RedisError("ERR invalid cursor: it is unknown, or more than an hour old")
+        return position
+
+    def _remember(self, number: int, position: bytes) -> None:
+        if number not in self._remembered:
+            self._remembered[number] = position
+            self._remembered_bytes += len(position) + _ENTRY_BYTES
+        while self._remembered_bytes > _REMEMBERED_BYTES_MAX:
+            oldest = self._remembered.pop(next(iter(self._remembered)))
+            self._remembered_bytes -= len(oldest) + _ENTRY_BYTES

@@ -1,0 +1,95 @@
+"""Where the gateway's data is in the cluster, and how values show their type.
+
+```
+redis/0/NAME              the key NAME of database 0; a leading byte FF is stored as FF 00
+redis/0/ FF 01 NUMBER     the position of a cursor
+redis/0/ FF FF ...        the pages of large collections, and their register
+redis/{channels}/NAME     the last message to a channel
+redis/scripts/SHA1        the text of a script
+```
+
+A string is stored as it is. Any other value is `MARKER`, a byte for its type, and a payload. So is
+a string that itself begins with `MARKER`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final
+
+PREFIX_DEFAULT: Final = b"redis/"
+DATABASES: Final = 16
+MARKER: Final = b"\xffKV\x00"
+
+_RESERVED: Final = b"\xff"
+_ESCAPED: Final = b"\xff\x00"
+_CURSORS: Final = b"\xff\x01"
+_PAGES: Final = b"\xff\xff"
+
+
+class Kind(Enum):
+    """The type of a value. Its name in lower case is what TYPE replies."""
+
+    STRING = b"s"
+    HASH = b"h"
+    LIST = b"l"
+    SET = b"e"
+    ZSET = b"z"
+    STREAM = b"x"
+
+
+_KINDS: Final = {MARKER + kind.value: kind for kind in Kind}
+_HEADER_BYTES: Final = len(MARKER) + 1
+
+
+def pack(kind: Kind, payload: bytes) -> bytes:
+    """Returns the bytes to store for a string, or for the root of a collection."""
+    if kind is Kind.STRING and not payload.startswith(MARKER):
+        return payload
+    return MARKER + kind.value + payload
+
+
+def unpack(stored: bytes) -> tuple[Kind, bytes]:
+    """Returns the type and the payload of a stored value."""
+    kind = _KINDS.get(stored[:_HEADER_BYTES])
+    return (Kind.STRING, stored) if kind is None else (kind, stored[_HEADER_BYTES:])
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """Maps the names that Redis clients use to the keys of the cluster."""
+
+    prefix: bytes = PREFIX_DEFAULT
+
+    def key(self, database: int, name: bytes) -> bytes:
+        """Returns the stored key for `name`. Stored keys sort as their names do."""
+        if name.startswith(_RESERVED):
+            name = _ESCAPED + name[1:]
+        return b"%b%d/%b" % (self.prefix, database, name)
+
+    def name(self, database: int, key: bytes) -> bytes:
+        """Returns the name that is stored under `key`."""
+        name = key.removeprefix(self.key(database, b""))
+        return _RESERVED + name[2:] if name.startswith(_ESCAPED) else name
+
+    def key_range(self, database: int) -> tuple[bytes, bytes]:
+        """Returns the start and the end of the database's keys, without the gateway's own."""
+        start = self.key(database, b"")
+        return start, start + _CURSORS
+
+    def cursor(self, database: int, number: int) -> bytes:
+        """Returns the key that holds the position of a cursor."""
+        return b"%b%b%d" % (self.key(database, b""), _CURSORS, number)
+
+    def pages(self, database: int) -> bytes:
+        """Returns the prefix of the database's pages."""
+        return self.key(database, b"") + _PAGES
+
+    def channel(self, name: bytes) -> bytes:
+        """Returns the key of a channel. Channels share a partition, so messages have one order."""
+        return self.prefix + b"{channels}/" + name
+
+    def script(self, sha1: bytes) -> bytes:
+        """Returns the key that holds the text of a script."""
+        return self.prefix + b"scripts/" + sha1

@@ -1,0 +1,139 @@
+"""The replies of commands as Python values, and their encoding in RESP2 and RESP3.
+
+| value | RESP2 | RESP3 |
+| --- | --- | --- |
+| `None`, `NULL_ARRAY` | null bulk string, null array | null |
+| `bytes`, `int`, `list` | bulk string, integer, array | the same |
+| `str`, `RedisError` | simple string, error | the same |
+| `float` | bulk string | double |
+| `bool` | integer | boolean |
+| `dict` | flat array | map |
+| `Members` | array | set |
+| `Pairs` | flat array | array of two-element arrays |
+| `Push` | array | push |
+| `Verbatim` | bulk string | verbatim string |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from enum import Enum
+from typing import Any, Final, TypeAlias
+
+
+class RedisError(Exception):
+    """An error reply. The message begins with its code, as in "ERR syntax error".
+
+    A command that raises it has no effect. A command that returns it keeps its writes.
+    """
+
+
+class NullArray(Enum):
+    """The type of `NULL_ARRAY`."""
+
+    NULL_ARRAY = None
+
+
+class Members(list[Any]):
+    """Distinct replies in no particular order."""
+
+
+class Pairs(list[tuple[Any, Any]]):
+    """Pairs of replies, such as members with their scores."""
+
+
+class Push(list[Any]):
+    """A message that is not the reply to a request."""
+
+
+class Verbatim(bytes):
+    """Text that is shown to people as it is."""
+
+
+Reply: TypeAlias = (
+    "bytes | str | int | float | NullArray | RedisError | Sequence[Reply] | Mapping[Any, Reply]"
+    " | None"
+)
+
+OK: Final = "OK"
+NULL_ARRAY: Final = NullArray.NULL_ARRAY
+
+
+def syntax_error() -> RedisError:
+    """Returns the error for unknown or contradictory options."""
+    return RedisError("ERR syntax error")
+
+
+def wrong_type() -> RedisError:
+    """Returns the error for a key that holds another type than the command needs."""
+    return RedisError("WRONGTYPE Operation against a key holding the wrong kind of value")
+
+
+def wrong_arity(name: str) -> RedisError:
+    """Returns the error for too few or too many arguments of the command `name`."""
+    shown = name.lower().replace(" ", "|")
+    return RedisError(f"ERR wrong number of arguments for '{shown}' command")
+
+
+def text(data: bytes) -> str:
+    """Converts a client's bytes for use in a status or an error. Encoding restores the bytes."""
+    return data.decode(errors="surrogateescape")
+
+
+def format_double(number: float) -> bytes:
+    """Formats a score as Redis 7.0 does."""
+    return b"%.17g" % number
+
+
+def encode(reply: Reply, protocol: int) -> bytes:
+    """Returns `reply` in RESP2 or RESP3."""
+    if type(reply) is bytes:
+        return b"$%d\r\n%b\r\n" % (len(reply), reply)
+    if type(reply) is int:
+        return b":%d\r\n" % reply
+    if isinstance(reply, str):
+        return _line(b"+", reply)
+    if isinstance(reply, RedisError):
+        return _line(b"-", str(reply))
+    return _encode_resp3(reply) if protocol == 3 else _encode_resp2(reply)
+
+
+def _line(kind: bytes, line: str) -> bytes:
+    data = line.encode(errors="surrogateescape")
+    return kind + data.replace(b"\r", b" ").replace(b"\n", b" ") + b"\r\n"
+
+
+def _aggregate(kind: bytes, count: int, items: Sequence[Reply], protocol: int) -> bytes:
+    return b"%b%d\r\n%b" % (kind, count, b"".join([encode(each, protocol) for each in items]))
+
+
+def _encode_resp2(reply: Any) -> bytes:
+    if reply is None:
+        return b"$-1\r\n"
+    if reply is NULL_ARRAY:
+        return b"*-1\r\n"
+    if isinstance(reply, bool):
+        return b":%d\r\n" % reply
+    if isinstance(reply, float):
+        return encode(format_double(reply), 2)
+    if isinstance(reply, bytes):
+        return encode(bytes(reply), 2)
+    if isinstance(reply, Mapping | Pairs):
+        pairs = reply.items() if isinstance(reply, Mapping) else reply
+        reply = [each for pair in pairs for each in pair]
+    return _aggregate(b"*", len(reply), reply, 2)
+
+
+def _encode_resp3(reply: Any) -> bytes:
+    if reply is None or reply is NULL_ARRAY:
+        return b"_\r\n"
+    if isinstance(reply, bool):
+        return b"#t\r\n" if reply else b"#f\r\n"
+    if isinstance(reply, float):
+        return b",%b\r\n" % format_double(reply)
+    if isinstance(reply, Verbatim):
+        return b"=%d\r\ntxt:%b\r\n" % (len(reply) + 4, reply)
+    if isinstance(reply, Mapping):
+        return _aggregate(b"%", len(reply), [each for pair in reply.items() for each in pair], 3)
+    kind = b"~" if isinstance(reply, Members) else b">" if isinstance(reply, Push) else b"*"
+    return _aggregate(kind, len(reply), reply, 3)

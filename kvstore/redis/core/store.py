@@ -1,0 +1,60 @@
+"""The cluster, as one user of the gateway reaches it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from kvstore import AsyncClient
+from kvstore.redis.core.cursors import Cursors
+from kvstore.redis.core.layout import Layout
+from kvstore.redis.core.replies import RedisError
+
+KEY_BYTES_MAX: Final = 4096
+TTL_MS_MAX: Final = 36_500 * 86_400_000
+"""Longer TTLs are reduced to these 100 years."""
+
+
+class Store:
+    """A user's client, with what commands need to know about the cluster and the gateway."""
+
+    def __init__(
+        self,
+        client: AsyncClient,
+        layout: Layout,
+        value_bytes_max: int,
+        count_subscribers: Callable[[bytes], int],
+    ) -> None:
+        self.client = client
+        self.layout = layout
+        self.value_bytes_max = value_bytes_max
+        self.count_subscribers = count_subscribers
+        """Returns how many of this gateway's subscriptions match a channel."""
+        self.cursors = Cursors(client, layout)
+
+    def key(self, database: int, name: bytes) -> bytes:
+        """Returns the stored key for `name`. Raises RedisError if it is too long."""
+        return checked_key(self.layout.key(database, name))
+
+    def check_size(self, size: int) -> None:
+        """Raises RedisError if the cluster would refuse a value of `size` bytes."""
+        if size > self.value_bytes_max:
+            raise RedisError(
+                f"ERR string exceeds maximum allowed size ({self.value_bytes_max} bytes, the "
+                "cluster's --value-bytes-max)"
+            )
+
+
+def checked_key(key: bytes) -> bytes:
+    """Returns the stored `key`. Raises RedisError if the cluster would refuse it."""
+    if len(key) > KEY_BYTES_MAX:
+        raise RedisError(
+            f"ERR the name has {len(key)} bytes with the gateway's prefix; the limit is "
+            f"{KEY_BYTES_MAX}"
+        )
+    return key
+
+
+def ttl_s(ttl_ms: int | None) -> float | None:
+    """Converts a TTL for the client."""
+    return None if ttl_ms is None else min(ttl_ms, TTL_MS_MAX) / 1000

@@ -1,0 +1,120 @@
+"""The transaction that a command runs in, whether it is alone, in MULTI or in a script."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from kvstore.redis.core.buffer import KEEP_TTL, Buffer, TtlMs
+from kvstore.redis.core.layout import Kind, pack, unpack
+from kvstore.redis.core.replies import NULL_ARRAY, Reply, wrong_type
+
+
+class Value(NamedTuple):
+    """What a key holds: a string, or the root of a collection."""
+
+    kind: Kind
+    payload: bytes
+
+
+class Blocked(Exception):
+    """A command has nothing to return until one of its keys changes. See `Transaction.block`."""
+
+    def __init__(
+        self, keys: list[bytes], timeout_s: float | None, arguments: list[bytes] | None
+    ) -> None:
+        super().__init__()
+        self.keys = keys
+        """The stored keys."""
+        self.timeout_s = timeout_s
+        self.arguments = arguments
+
+
+class Transaction:
+    """Reads and writes the keys of one database by their Redis names.
+
+    Reads see earlier writes. After a conflict the command runs again in a new transaction, so it
+    must have no other effects. The reads of such an attempt may be inconsistent; any exception that
+    they cause is discarded with the attempt.
+    """
+
+    def __init__(
+        self, buffer: Buffer, database: int, protocol: int, *, may_block: bool = False
+    ) -> None:
+        self.buffer = buffer
+        self.store = buffer.store
+        self.now_ms = buffer.now_ms
+        """The Unix time, which stands still during a transaction."""
+        self.database = database
+        """SELECT changes it."""
+        self.protocol = protocol
+        """2 or 3, for the few replies whose structure depends on it."""
+        self.may_block = may_block
+        """False in MULTI and in scripts."""
+
+    def in_database(self, database: int) -> Transaction:
+        """Returns a view of the same transaction in which commands do not block."""
+        return Transaction(self.buffer, database, self.protocol)
+
+    def stored_key(self, key: bytes) -> bytes:
+        """Returns the key of the cluster under which `key` is stored."""
+        return self.store.key(self.database, key)
+
+    async def prefetch(self, keys: Iterable[bytes]) -> None:
+        """Reads `keys` in one round trip. A command's declared keys are already prefetched."""
+        await self.buffer.fetch(map(self.stored_key, keys))
+
+    async def lookup(self, key: bytes) -> Value | None:
+        """Returns what `key` holds, of whatever type."""
+        stored = await self.buffer.read(self.stored_key(key))
+        return None if stored is None else Value(*unpack(stored))
+
+    async def get(self, key: bytes, kind: Kind) -> bytes | None:
+        """Returns the payload of `key`, or None. Raises WRONGTYPE if it is not of that `kind`."""
+        stored = await self.buffer.read(self.stored_key(key))
+        if stored is None:
+            return None
+        found, payload = unpack(stored)
+        if found is not kind:
+            raise wrong_type()
+        return payload
+
+    async def ttl_ms(self, key: bytes) -> int | None:
+        """Returns the remaining TTL of `key`, which was read and exists, or None if it has none."""
+        return await self.buffer.ttl_ms(self.stored_key(key))
+
+    def put(self, key: bytes, kind: Kind, payload: bytes, ttl_ms: TtlMs = KEEP_TTL) -> None:
+        """Replaces what `key` holds. To keep its TTL, the transaction must have read the key."""
+        stored = pack(kind, payload)
+        self.store.check_size(len(stored))
+        self.buffer.write(self.stored_key(key), stored, ttl_ms)
+
+    def delete(self, key: bytes) -> None:
+        """Deletes `key`, if it exists."""
+        self.buffer.write(self.stored_key(key), None, None)
+
+    async def set_ttl(self, key: bytes, ttl_ms: int | None) -> None:
+        """Sets or removes the TTL of `key`, which exists. A TTL of 0 or less deletes the key."""
+        if ttl_ms is not None and ttl_ms <= 0:
+            self.delete(key)
+        else:
+            stored_key = self.stored_key(key)
+            self.buffer.write(stored_key, await self.buffer.read(stored_key), ttl_ms)
+
+    def block(
+        self,
+        keys: Sequence[bytes],
+        timeout_s: float | None,
+        *,
+        otherwise: Reply = NULL_ARRAY,
+        arguments: list[bytes] | None = None,
+    ) -> Reply:
+        """Makes the command wait for `keys`. Use it as `return txn.block(...)`.
+
+        The command runs again whenever one of the keys changes, with `arguments` if they are given.
+        After `timeout_s` the client gets a null array. Where commands do not block, the call
+        returns `otherwise`.
+        """
+        if not self.may_block:
+            return otherwise
+        raise Blocked([self.stored_key(key) for key in keys], timeout_s, arguments)

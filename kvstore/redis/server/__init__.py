@@ -1,0 +1,1 @@
+"""Connections: parses requests, schedules their transactions, and sends the replies."""

@@ -1,0 +1,13 @@
+"""The table of all commands that run in a transaction."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvstore.redis.commands import expiry, keys, strings
+from kvstore.redis.commands.missing import MISSING
+from kvstore.redis.core.command import Table
+
+GROUPS: Final = (strings.group, keys.group, expiry.group)
+
+TABLE: Final = Table(GROUPS, MISSING)

@@ -1,0 +1,61 @@
+"""Runs commands on a store in memory, without a server."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from kvstore.redis.core.buffer import Buffer
+from kvstore.redis.core.command import Table
+from kvstore.redis.core.layout import Layout
+from kvstore.redis.core.replies import RedisError
+from kvstore.redis.core.store import Store
+from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.table import TABLE
+from tests.redis.memory import VALUE_BYTES_MAX, MemoryClient
+
+
+def words_of(request: tuple[Any, ...]) -> list[bytes]:
+    """The first part is split at spaces; the others are one word each."""
+    rest = [each if isinstance(each, bytes) else str(each).encode() for each in request[1:]]
+    return [*request[0].encode().split(), *rest]
+
+
+class Commands:
+    """`await redis("SET key", value)` returns the reply as the command made it.
+
+    An error is returned as its text after a "-". A command that would wait raises Blocked.
+    """
+
+    def __init__(self, table: Table = TABLE, client: Any = None) -> None:
+        self.table = table
+        self.client = client or MemoryClient()
+        self.store = Store(self.client, Layout(), VALUE_BYTES_MAX, lambda _channel: 0)
+        self.database = 0
+        self.protocol = 2
+
+    async def __call__(self, *request: Any) -> Any:
+        return (await self._run([request], may_block=True))[0]
+
+    async def multi(self, *requests: str) -> list[Any]:
+        """Runs the requests in one transaction."""
+        return await self._run([(each,) for each in requests], may_block=False)
+
+    async def _run(self, requests: list[tuple[Any, ...]], *, may_block: bool) -> list[Any]:
+        try:
+            calls = [self.table.parse(words_of(each)) for each in requests]
+        except RedisError as error:
+            return [f"-{error}"]
+        async with self.client.begin() as native:
+            buffer = Buffer(self.store, native)
+            txn = Transaction(buffer, self.database, self.protocol, may_block=may_block)
+            replies = [await call.run(txn) for call in calls]
+            await buffer.flush()
+        self.database = txn.database
+        return [f"-{each}" if isinstance(each, RedisError) else each for each in replies]
+
+
+@pytest.fixture
+def redis() -> Commands:
+    return Commands()

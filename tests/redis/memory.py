@@ -1,0 +1,203 @@
+"""The part of AsyncClient that the gateway uses, on a dict. Its clock is moved by hand."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from types import SimpleNamespace
+from typing import Any, Self
+
+from kvstore import Change, ChangeKind, ConditionFailed, Record, TransactionConflict
+
+VALUE_BYTES_MAX = 1 << 20
+
+
+class MemoryClient:
+    def __init__(self) -> None:
+        self.records: dict[bytes, Record] = {}
+        self.now_ms = 0
+        self.revision = 0
+        self.commits = 0
+        """The transactions that have written."""
+        self.failures: list[Exception] = []
+        """What the next writes raise, one each."""
+        self.watches: list[MemoryWatch] = []
+
+    def advance(self, seconds: float) -> None:
+        self.now_ms += round(seconds * 1000)
+        for key, record in list(self.records.items()):
+            if 0 < record.expiry_ms <= self.now_ms:
+                self.write(key, None)
+
+    def write(
+        self, key: bytes, value: bytes | None, ttl: float | None = None, keep_ttl: bool = False
+    ) -> None:
+        self.revision += 1
+        old = self.records.pop(key, None)
+        if value is not None:
+            expiry_ms = 0 if ttl is None else self.now_ms + round(ttl * 1000)
+            if keep_ttl and old:
+                expiry_ms = old.expiry_ms
+            self.records[key] = Record(value, 1, self.revision, self.revision, expiry_ms)
+        kind = ChangeKind.DELETE if value is None else ChangeKind.PUT
+        for watch in self.watches:
+            if watch.covers(key):
+                watch.changes.put_nowait(Change(kind, key, value, self.revision, 0))
+
+    async def round_trip(self, *, writes: bool = False) -> None:
+        await asyncio.sleep(0)
+        if writes and self.failures:
+            raise self.failures.pop(0)
+
+    async def aclose(self) -> None:
+        pass
+
+    async def cluster_map(self) -> Any:
+        return SimpleNamespace(settings=SimpleNamespace(value_bytes_max=VALUE_BYTES_MAX))
+
+    async def get(self, key: bytes) -> bytes | None:
+        return (await self.get_many([key])).get(key)
+
+    async def get_many(self, keys: Iterable[bytes]) -> dict[bytes, bytes]:
+        return {key: each.value for key, each in (await self.get_many_records(keys)).items()}
+
+    async def get_many_records(self, keys: Iterable[bytes]) -> dict[bytes, Record]:
+        await self.round_trip()
+        return {key: self.records[key] for key in keys if key in self.records}
+
+    async def ttl(self, key: bytes) -> float | None:
+        await self.round_trip()
+        if key not in self.records:
+            return 0.0
+        expiry_ms = self.records[key].expiry_ms
+        return (expiry_ms - self.now_ms) / 1000 if expiry_ms else None
+
+    async def put(
+        self, key: bytes, value: bytes, *, ttl: float | None = None, if_absent: bool = False
+    ) -> int:
+        await self.round_trip(writes=True)
+        if if_absent and key in self.records:
+            raise ConditionFailed("the key exists")
+        self.write(key, value, ttl)
+        return self.revision
+
+    async def put_many(self, items: dict[bytes, bytes]) -> None:
+        for key, value in items.items():
+            await self.put(key, value)
+
+    async def delete(self, key: bytes) -> bool:
+        return await self.delete_range(start=key, end=key + b"\0") > 0
+
+    def _keys(self, prefix: bytes = b"", start: bytes = b"", end: bytes | None = None) -> list:
+        inside = (key for key in self.records if key >= start and (end is None or key < end))
+        return sorted(key for key in inside if key.startswith(prefix))
+
+    async def scan(
+        self, *, limit: int | None = None, reverse: bool = False, **bounds: Any
+    ) -> AsyncIterator[tuple[bytes, bytes]]:
+        await self.round_trip()
+        keys = self._keys(**bounds)[:: -1 if reverse else 1][:limit]
+        for entry in [(key, self.records[key].value) for key in keys]:
+            yield entry
+
+    async def scan_keys(self, **options: Any) -> AsyncIterator[bytes]:
+        for key in [key async for key, _ in self.scan(**options)]:
+            yield key
+
+    async def count(self, **bounds: Any) -> int:
+        await self.round_trip()
+        return len(self._keys(**bounds))
+
+    async def delete_range(self, **bounds: Any) -> int:
+        await self.round_trip(writes=True)
+        keys = self._keys(**bounds)
+        for key in keys:
+            self.write(key, None)
+        return len(keys)
+
+    def begin(self, **_options: Any) -> MemoryTransaction:
+        return MemoryTransaction(self)
+
+    async def run(self, function: Any, **_options: Any) -> Any:
+        while True:
+            try:
+                async with self.begin() as txn:
+                    return await function(txn)
+            except TransactionConflict:
+                continue
+
+    def watch(self, key: bytes | None = None, *, prefix: bytes = b"", **_: Any) -> MemoryWatch:
+        return MemoryWatch(self, key, prefix)
+
+
+class MemoryTransaction:
+    """Unlike a real transaction, it does not read its own writes."""
+
+    def __init__(self, client: MemoryClient) -> None:
+        self._client = client
+        self._found: dict[bytes, Record | None] = {}
+        self._writes: list[tuple[Any, ...]] = []
+        self._is_over = False
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: object, *_error: object) -> None:
+        if kind is None and not self._is_over:
+            await self.commit()
+
+    async def get(self, key: bytes) -> bytes | None:
+        return (await self.get_many([key])).get(key)
+
+    async def get_many(self, keys: list[bytes]) -> dict[bytes, bytes]:
+        records = await self._client.get_many_records(keys)
+        found = {key: self._found.setdefault(key, records.get(key)) for key in keys}
+        return {key: record.value for key, record in found.items() if record}
+
+    def put(
+        self, key: bytes, value: bytes, *, ttl: float | None = None, keep_ttl: bool = False
+    ) -> None:
+        self._writes.append((key, value, ttl, keep_ttl))
+
+    def delete(self, key: bytes) -> None:
+        self._writes.append((key, None))
+
+    def touch(self, key: bytes, ttl: float | None) -> None:
+        self._writes.append((key, self._found[key].value, ttl))
+
+    async def changed(self) -> bytes | None:
+        records = self._client.records
+        return next((key for key, old in self._found.items() if records.get(key) != old), None)
+
+    async def commit(self, *, in_order: bool = False) -> None:
+        self._is_over = True
+        await self._client.round_trip(writes=bool(self._writes))
+        if (key := await self.changed()) is not None:
+            raise TransactionConflict(f"{key!r} has changed", key)
+        self._client.commits += bool(self._writes)
+        for write in self._writes:
+            self._client.write(*write)
+        await self._client.round_trip()
+
+
+class MemoryWatch:
+    def __init__(self, client: MemoryClient, key: bytes | None, prefix: bytes) -> None:
+        self._client = client
+        self.covers = lambda each: each.startswith(prefix) if key is None else each == key
+        self.changes: asyncio.Queue[Change | Exception] = asyncio.Queue()
+        self.progress: dict[int, int] = {}
+
+    async def __aenter__(self) -> Self:
+        await self._client.round_trip()
+        self._client.watches.append(self)
+        self.progress = {0: self._client.revision}
+        return self
+
+    async def __aexit__(self, *_error: object) -> None:
+        self._client.watches.remove(self)
+
+    async def take(self) -> list[Change]:
+        change = await self.changes.get()
+        if isinstance(change, Exception):
+            raise change
+        return [change]
