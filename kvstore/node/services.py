@@ -51,10 +51,11 @@ class Services:
         self._peers = peers
         self._cleanup = cleanup
         host = view.host
-        user_clients = UserClients(self._client_for(""), self._client_for)
+        anonymous = self._client_for("")
+        user_clients = UserClients(anonymous, self._client_for)
         cleanup.push_async_callback(user_clients.close)
         is_on = settings.auth == "on"
-        own = user_clients.router
+        own = anonymous
         if is_on:  # the node resolves abandoned transactions under its own identity
             own = self._client_by(self._open_channel)
             cleanup.push_async_callback(own.aclose)
@@ -62,7 +63,7 @@ class Services:
         cleanup.push_async_callback(self.open_transactions.close)
         backups = BackupService(view)
         cleanup.callback(backups.close)
-        self.keys: Final = KVService(view, user_clients.router, settings.tick_ms)
+        self.keys: Final = KVService(view, user_clients.for_caller, settings.tick_ms)
         self.auth_interceptor: Final = AuthInterceptor(
             host.meta, seams.clock.monotonic_s, host.follower_reads.has_map_of, is_on=is_on
         )

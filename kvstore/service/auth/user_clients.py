@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from kvstore.client import AsyncClient
 from kvstore.service.auth.caller_context import CALLER_CONTEXT
@@ -33,7 +33,7 @@ class _Client:
 
 
 class UserClients:
-    """A proxy for AsyncClient that delegates to the client of the current call's user."""
+    """Creates a client for each user, and closes idle ones when there are too many."""
 
     def __init__(self, nobody: AsyncClient, make: Callable[[str], AsyncClient]) -> None:
         """`nobody` serves anonymous callers. `make` creates the client of a user."""
@@ -42,15 +42,8 @@ class UserClients:
         self._clients: OrderedDict[str, _Client] = OrderedDict()
         self._closing: set[asyncio.Task[None]] = set()
 
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._current(), name)
-
-    @property
-    def router(self) -> AsyncClient:
-        """This proxy, typed as an AsyncClient."""
-        return cast("AsyncClient", self)
-
-    def _current(self) -> AsyncClient:
+    def for_caller(self) -> AsyncClient:
+        """Returns the client of the current call's user, which stays open until the call ends."""
         caller_context = CALLER_CONTEXT.get()
         if caller_context is None or caller_context.caller.user is None:
             return self._nobody

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
 from kvstore.client import AsyncClient
@@ -38,13 +39,13 @@ T = TypeVar("T")
 
 
 class GatewayCalls:
-    """Serves the unary gateway calls through `client`, which routes them to the leaders."""
+    """Serves the unary gateway calls through the caller's client, which finds the leaders."""
 
-    __slots__ = ("_client", "_room")
+    __slots__ = ("_caller_client", "_room")
 
-    def __init__(self, client: AsyncClient, room: AnswerRoom) -> None:
+    def __init__(self, caller_client: Callable[[], AsyncClient], room: AnswerRoom) -> None:
         """`room` is the response quota, which all calls of the node share."""
-        self._client = client
+        self._caller_client = caller_client
         self._room = room
 
     # --- one key
@@ -54,7 +55,7 @@ class GatewayCalls:
         return await self._room.repeatable(self._get, request, context)
 
     async def _get(self, request: pb.GetRequest, timeout_s: float) -> pb.GetResponse:
-        answer = await self._client.read(
+        answer = await self._caller_client().read(
             request.key,
             consistency=level_of(request),
             min_index=request.min_index if request.consistency == pb.CONSISTENCY_SESSION else None,
@@ -67,7 +68,7 @@ class GatewayCalls:
 
     async def ttl(self, request: pb.TtlRequest, context: Context) -> pb.TtlResponse:
         """Returns the remaining TTL of a key."""
-        left_s = await self._client.ttl(request.key, timeout_s=time_left_s(context))
+        left_s = await self._caller_client().ttl(request.key, timeout_s=time_left_s(context))
         if left_s is None:
             return pb.TtlResponse(found=True)
         return (
@@ -85,7 +86,7 @@ class GatewayCalls:
     async def _write(self, request: Any, timeout_s: float) -> Any:
         operation = operation_of(request)
         receipts: list[Receipt] = []
-        result = await self._client.apply(
+        result = await self._caller_client().apply(
             operation, fence=fence_of(request), receipts=receipts, timeout_s=timeout_s
         )
         response = answer_to(operation, result)
@@ -113,7 +114,7 @@ class GatewayCalls:
         now_s = asyncio.get_running_loop().time
         deadline_s = now_s() + timeout_s
         for first in range(0, len(keys), _KEYS_AT_ONCE):
-            found = await self._client.get_many_records(
+            found = await self._caller_client().get_many_records(
                 keys[first : first + _KEYS_AT_ONCE],
                 consistency=level,
                 receipts=receipts,
@@ -144,7 +145,7 @@ class GatewayCalls:
         otherwise = await _in_turn(operations_of("otherwise", request.otherwise))
         compares = await _in_turn(compares_of(request.compare))
         receipts: list[Receipt] = []
-        result = await self._client.transaction(
+        result = await self._caller_client().transaction(
             compares,
             then,
             otherwise,
@@ -163,7 +164,7 @@ class GatewayCalls:
     async def scan(self, request: pb.ScanRequest, context: Context) -> pb.ScanResponse:
         """Returns a page of keys, in order across all partitions."""
         if request.close:
-            await self._client.unpin(request.cursor, timeout_s=time_left_s(context))
+            await self._caller_client().unpin(request.cursor, timeout_s=time_left_s(context))
             return pb.ScanResponse()
         page = await self._room.once(self._scan, request, context)
         if page.next_cursor and not (request.reverse or request.cursor or request.consistent):
@@ -174,7 +175,8 @@ class GatewayCalls:
         """Reads one page, and the cursor of the next. A consistent scan's cursor pins its views."""
         limit = min(request.limit or _PAGE_KEYS_MAX, _PAGE_KEYS_MAX)
         receipts: list[Receipt] = []
-        ask: Any = self._client.scan_keys if request.keys_only else self._client.scan_records
+        client = self._caller_client()
+        ask: Any = client.scan_keys if request.keys_only else client.scan_records
         found = ask(
             **_range_of(request),
             limit=limit,
@@ -205,7 +207,7 @@ class GatewayCalls:
         receipts: list[Receipt] = []
         try:
             async with asyncio.timeout(left_s):
-                count = await self._client.count(
+                count = await self._caller_client().count(
                     **_range_of(request),
                     receipts=receipts,
                     timeout_s=left_s,

@@ -7,6 +7,7 @@ opens another at that cursor when the caller reads again.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Any, Final
 
 from kvstore.client import AsyncClient
@@ -37,10 +38,10 @@ _KINDS: Final = {
 
 
 class WatchCalls:
-    """Serves `Watch` through `client`, which follows the leaders."""
+    """Serves `Watch` through the caller's client, which follows the leaders."""
 
-    def __init__(self, client: AsyncClient) -> None:
-        self._client = client
+    def __init__(self, caller_client: Callable[[], AsyncClient]) -> None:
+        self._caller_client = caller_client
         self._calls = WatchShares(WATCHES_MAX, "watches are open")
         self._open: dict[AsyncWatch[bytes], None] = {}
         self._is_stopping = False
@@ -66,14 +67,15 @@ class WatchCalls:
         if request.cursor:
             wanted = _keys(request)
             return self._again(request, request.cursor, context, **wanted)
-        begin: Any = self._client.snapshot_and_watch if request.snapshot else self._client.watch
+        client = self._caller_client()
+        begin: Any = client.snapshot_and_watch if request.snapshot else client.watch
         watch: AsyncWatch[bytes] = begin(**_keys(request), **_how(request, context))
         return watch
 
     def _again(
         self, request: pb.WatchRequest, cursor: str, context: Context, **keys: Any
     ) -> AsyncWatch[bytes]:
-        return self._client.watch(cursor=cursor, **keys, **_how(request, context))
+        return self._caller_client().watch(cursor=cursor, **keys, **_how(request, context))
 
     async def _stream(self, watch: AsyncWatch[bytes], context: Context) -> str:
         """Sends the changes of `watch`. Returns its cursor when the caller falls behind."""

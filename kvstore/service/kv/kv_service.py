@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
@@ -34,14 +35,16 @@ from kvstore.service.rpc.handlers import (
 class KVService:
     """Serves `Batch`, and bundles it with the other RPCs of the KV service."""
 
-    def __init__(self, view: NodeView, client: AsyncClient, tick_ms: int) -> None:
-        """`client` forwards gateway calls to the leaders."""
+    def __init__(
+        self, view: NodeView, caller_client: Callable[[], AsyncClient], tick_ms: int
+    ) -> None:
+        """`caller_client` returns the client that forwards the current gateway call."""
         self._view = view
         self._tick_s = tick_ms / 1000
         self._room = AnswerRoom()
         self._events = EventCalls(view, self._room, self._tick_s)
-        self._plain = GatewayCalls(client, self._room)
-        self._watches = WatchCalls(client)
+        self._plain = GatewayCalls(caller_client, self._room)
+        self._watches = WatchCalls(caller_client)
 
     def handler(self) -> Methods:
         """Returns the service's methods for a server."""

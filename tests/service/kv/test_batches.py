@@ -144,7 +144,7 @@ async def test_scans_of_any_replica_are_answered_and_have_no_view(world: World) 
 
 
 async def test_a_level_read_that_waits_ends_with_its_call(world: World) -> None:
-    service = KVService(view_of(world), cast("AsyncClient", None), tick_ms=50)
+    service = KVService(view_of(world), AsyncClient, tick_ms=50)
     body = encode_level_read(1000, [KEY])
     kinds = [pb.SECTION_KIND_READ_SESSION]
     request = pb.BatchRequest(partition_ids=[world.partition_of(KEY)], kinds=kinds, bodies=[body])
@@ -157,7 +157,7 @@ async def test_a_level_read_that_waits_ends_with_its_call(world: World) -> None:
 
 
 async def test_a_call_whose_caller_is_gone_does_not_stay_counted(world: World) -> None:
-    service = KVService(view_of(world), cast("AsyncClient", None), tick_ms=50)
+    service = KVService(view_of(world), AsyncClient, tick_ms=50)
     request = write_to(world.partition_of(KEY))
     call = asyncio.create_task(service.batch(request, cast("Context", Call())))
     await asyncio.sleep(0)
@@ -171,7 +171,7 @@ async def test_a_call_whose_caller_is_gone_does_not_stay_counted(world: World) -
 
 
 async def test_a_connection_that_floods_a_node_takes_no_room_from_another(world: World) -> None:
-    service = KVService(view_of(world), cast("AsyncClient", None), tick_ms=50)
+    service = KVService(view_of(world), AsyncClient, tick_ms=50)
     world.members[ME].host.admission.limits = AdmissionLimits(requests_max=10)  # type: ignore[misc]
     request = write_to(world.partition_of(KEY))
     flood = [
@@ -187,7 +187,7 @@ async def test_a_connection_that_floods_a_node_takes_no_room_from_another(world:
 
 
 async def test_a_call_for_which_there_is_no_room_is_told_when_to_come_back(world: World) -> None:
-    service = KVService(view_of(world), cast("AsyncClient", None), tick_ms=50)
+    service = KVService(view_of(world), AsyncClient, tick_ms=50)
     everything = AdmissionLimits().requests_max
     assert world.members[ME].host.admission.enter("other", everything, 0) is None
     with pytest.raises(CallFailed) as caught:

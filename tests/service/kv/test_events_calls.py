@@ -38,7 +38,7 @@ class Node:
         self.write(OperationKind.HISTORY, b"", encode_order(HistoryOrder(keeps=True)))
         view = view_of(self.world)
         self.view = view
-        self.service = KVService(view, cast("AsyncClient", None), view.tick_ms)
+        self.service = KVService(view, AsyncClient, view.tick_ms)
         self.answer = self.service.handler()["/kvstore.v1.KV/Events"].answer
 
     def write(self, kind: OperationKind, key: bytes, argument: bytes) -> None:

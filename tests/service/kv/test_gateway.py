@@ -64,7 +64,9 @@ class Plain:
 async def plain() -> AsyncIterator[Plain]:
     async with running() as cluster, AsyncClient(cluster.endpoints, random=Random(1)) as router:
         server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
-        server.add_generic_rpc_handlers((generic(service(KV, GatewayCalls(router, AnswerRoom()))),))
+        server.add_generic_rpc_handlers(
+            (generic(service(KV, GatewayCalls(lambda: router, AnswerRoom()))),)
+        )
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()
         try:

@@ -66,7 +66,7 @@ class Plain:
 async def plain() -> AsyncIterator[Plain]:
     async with running() as cluster, AsyncClient(cluster.endpoints, random=Random(1)) as router:
         server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
-        service = KVService(cast("NodeView", None), router, tick_ms=50)
+        service = KVService(cast("NodeView", None), lambda: router, tick_ms=50)
         server.add_generic_rpc_handlers((generic(service.handler()),))
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()
