@@ -37,10 +37,10 @@ RELEASED_PYTHON := $(CURDIR)/$(RELEASED)/venv/bin/python
 MUTANTS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help environment demo test test-processes test-units test-tools chaos chaos-docker chaos-storage simulate mutants bench-etcd bench-overload bench-scaling bench-large bench-costs bench-fairness bench-security bench-watching bench-aging soak wheel test-compiled test-upgrade check format proto docs clean
+.PHONY: help environment demo test test-processes test-units test-tools chaos chaos-docker chaos-storage simulate mutants soak wheel test-compiled test-upgrade check format proto docs clean
 
 help: ## Say what there is to make
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 environment: $(READY_DEV) ## Make the virtual environment .venv
 
@@ -143,35 +143,11 @@ test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Replace the nodes of a released
 	RELEASED_COMMIT=$(RELEASE) KVSTORE_RELEASED_PYTHON=$(RELEASED_PYTHON) $(BIN)/python -m pytest \
 		tests/compat/test_rolling_upgrade.py -m chaos
 
-bench-etcd: $(COMPILED_READY) ## Compare with etcd on this machine (an hour; needs Debian's etcd and Go)
-	$(RUN_COMPILED) benchmarks.etcd.run $(BENCH)
-
-bench-watching: $(COMPILED_READY) ## What 1,000 watchers cost, and how soon they hear of a write (3 minutes)
-	$(RUN_COMPILED) benchmarks.watching $(BENCH)
-
-bench-overload: $(COMPILED_READY) ## Offer ten times what a cluster can do (two minutes)
-	$(RUN_COMPILED) benchmarks.overload $(BENCH)
-
-bench-scaling: $(COMPILED_READY) ## What partitions, keys and large values cost (half an hour)
-	$(RUN_COMPILED) benchmarks.scaling $(BENCH)
-
-bench-large: $(COMPILED_READY) ## What a restart, scans and a new replica take with a million keys (10 minutes)
-	$(RUN_COMPILED) benchmarks.large $(BENCH)
-
-bench-costs: $(COMPILED_READY) ## Rounds, messages, syncs and processor time of a put, by how many callers there are (2 minutes)
-	$(RUN_COMPILED) benchmarks.costs $(BENCH)
-
-bench-security: $(COMPILED_READY) ## What encryption and permissions cost (5 minutes)
-	$(RUN_COMPILED) benchmarks.security $(BENCH)
-
-bench-fairness: $(COMPILED_READY) ## What a modest client notices of greedy ones (2 minutes)
-	$(RUN_COMPILED) benchmarks.fairness $(BENCH)
-
-bench-aging: $(COMPILED_READY) ## What a queue's job and a key with a TTL cost after 200,000 others (3 minutes)
-	$(RUN_COMPILED) benchmarks.aging $(BENCH)
+bench-%: $(COMPILED_READY) ## Measure the compiled build: bench-etcd, bench-costs, ... (python -m benchmarks --help)
+	$(RUN_COMPILED) benchmarks $* $(BENCH)
 
 soak: $(COMPILED_READY) ## Is anything still growing after half an hour of load? (SECONDS=)
-	$(RUN_COMPILED) benchmarks.soak --seconds $(SECONDS) $(BENCH)
+	$(RUN_COMPILED) benchmarks soak --seconds $(SECONDS) $(BENCH)
 
 check: $(READY_DEV) ## Lint, types, import rules, generated code and pages (seconds)
 	$(BIN)/ruff check .

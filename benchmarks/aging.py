@@ -1,25 +1,20 @@
 """Measures whether a queue and keys with a TTL become more expensive as more keys are deleted.
 
-    python -m benchmarks.aging [--passed N,N,…] [--samples N]
-
 One node on this machine, with all keys in one partition. The cost is the node's processor time,
 compactions included. Exits with code 1 if a cost ever exceeds three times the first one.
 """
 
 from __future__ import annotations
 
-import argparse
-import sys
-import tempfile
 import time
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Final
 
-from benchmarks.local import pids
-from benchmarks.machine import facts
-from benchmarks.procfs import cpu_seconds_of
-from benchmarks.report import facts_table, markdown_table, write
+from benchmarks.support.local import pids
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.procfs import cpu_seconds_of
+from benchmarks.support.report import markdown_table, write
 from kvstore import Client, LocalCluster
 
 GROWTH_MAX: Final = 3.0
@@ -81,12 +76,11 @@ def costs_ms(age: Work, sample: Work, passed: Sequence[int], samples: int) -> li
     return costs
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> int:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("aging", __doc__)
     parser.add_argument("--passed", default="0,20000,100000,200000,300000", help="where to measure")
     parser.add_argument("--samples", type=int, default=400, help="keys in each measurement")
-    parser.add_argument("--name", default="aging", help="of the files with the results")
     given = parser.parse_args(arguments)
     passed = sorted(map(int, given.passed.split(",")))
     jobs = costs_ms(pass_jobs, sample_jobs, passed, given.samples)
@@ -95,11 +89,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         (f"{count:,}", f"{job_ms:.2f}", f"{expiry_ms:.2f}")
         for count, job_ms, expiry_ms in zip(passed, jobs, expiries, strict=True)
     ]
-    about = facts(Path(tempfile.gettempdir())) | {"samples": given.samples}
-    text = f"# Costs after many deletes\n\n{facts_table(about)}\n{markdown_table(_COLUMNS, rows)}"
-    write(given.name, {"about": about, "costs": rows}, text)
+    about = facts() | {"samples": given.samples}
+    write(given.name, "Costs after many deletes", about, markdown_table(_COLUMNS, rows))
     return int(any(max(costs) > GROWTH_MAX * costs[0] for costs in (jobs, expiries)))
-
-
-if __name__ == "__main__":
-    sys.exit(main())

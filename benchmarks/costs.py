@@ -1,7 +1,5 @@
 """What a put costs the nodes, by how many callers there are: rounds, messages, syncs, processor.
 
-    python -m benchmarks.costs [--callers 1,64,256,1024] [--runs N] [--seconds S]
-
 Three nodes with their defaults on this machine, leaders spread over them and then gathered on one.
 Rounds, messages and syncs are counted by the nodes themselves, processor time by the system; all
 three nodes together, per put. What a cluster does without any load is in it. Of several runs, each
@@ -10,15 +8,15 @@ figure is the median.
 
 from __future__ import annotations
 
-import argparse
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from benchmarks.clients import kvstore_clients, measure
-from benchmarks.local import pids, plan
-from benchmarks.machine import facts
-from benchmarks.report import facts_table, markdown_table, middle, write
+from benchmarks.support.clients import kvstore_clients, measure
+from benchmarks.support.local import pids, plan
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.report import markdown_table, middle, write
 from kvstore import Client, LocalCluster
 from kvstore.client import ClusterStatus
 from kvstore.proof.bench.workloads import PUT
@@ -50,13 +48,12 @@ class Counts:
         )
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("costs", __doc__)
     parser.add_argument("--callers", default="1,64,256,1024", help="(1,64,256,1024)")
     parser.add_argument("--runs", type=int, default=3, help="of each (3)")
     parser.add_argument("--seconds", type=float, default=5.0, help="of each run (5)")
-    parser.add_argument("--name", default="costs", help="of the files with the results")
     given = parser.parse_args(arguments)
     callers = [int(each) for each in given.callers.split(",")]
     found: dict[str, dict[str, dict[str, float]]] = {}
@@ -79,12 +76,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         for each, figures in of.items()
     ]
     table = markdown_table(_COLUMNS, rows)
-    write(
-        given.name,
-        {"about": about, "found": found},
-        f"# What a put costs\n\n{facts_table(about)}\n{table}",
-    )
-    print(table)
+    write(given.name, "What a put costs", about, table)
 
 
 def run(cluster: LocalCluster, client: Client, callers: int, seconds: float) -> dict[str, float]:
@@ -108,7 +100,3 @@ def run(cluster: LocalCluster, client: Client, callers: int, seconds: float) -> 
 
 def _cell(value: float) -> str:
     return f"{value:,.0f}" if value >= 10 else f"{value:.3f}"
-
-
-if __name__ == "__main__":
-    main()

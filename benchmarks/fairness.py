@@ -1,7 +1,5 @@
 """What a modest client notices of greedy ones, and of a partition that everybody wants.
 
-    python -m benchmarks.fairness [--rounds N] [--seconds S]
-
 Three nodes with their defaults on this machine. A client with four callers puts: alone, beside
 greedy clients (two processes, 1,024 callers each, all keys), and beside a hot key (the same, but
 all of them put the same one). Four equal clients put at the same time: what the least of them gets,
@@ -12,7 +10,6 @@ figure the median.
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import os
 import signal
@@ -21,10 +18,11 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from benchmarks.clients import ClientProcess, kvstore_clients
-from benchmarks.local import plan, put_keys
-from benchmarks.machine import facts
-from benchmarks.report import facts_table, markdown_table, middle, write
+from benchmarks.support.clients import ClientProcess, kvstore_clients
+from benchmarks.support.local import plan, put_keys
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.report import markdown_table, middle, write
 from kvstore import Client, LocalCluster
 from kvstore.proof.bench.load import LoadPlan
 from kvstore.proof.bench.outcome import Outcome
@@ -55,12 +53,11 @@ Runs = dict[str, list[dict[str, float]]]
 """By name, figures of each run."""
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("fairness", __doc__)
     parser.add_argument("--rounds", type=int, default=5, help="of each (5)")
     parser.add_argument("--seconds", type=float, default=5.0, help="of each run (5)")
-    parser.add_argument("--name", default="fairness", help="of the files with the results")
     given = parser.parse_args(arguments)
     with LocalCluster(nodes=3) as cluster:
         about = facts(cluster.data_dir) | {"rounds": given.rounds, "seconds": given.seconds}
@@ -79,9 +76,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         f"\nOf {EQUAL_CLIENTS} equal clients the least gets {middle(shares):.0%} of the most."
         f" With a slow follower there are {ratio:.0%} of the puts.\n"
     )
-    found = {"medians": medians, "least_of_equals": shares, "slow_to_well": ratio, "runs": runs}
-    write(given.name, {"about": about, **found}, f"# Fairness\n\n{facts_table(about)}\n{table}")
-    print(table)
+    write(given.name, "Fairness", about, table)
 
 
 def beside_others(cluster: LocalCluster, rounds: int, seconds: float) -> tuple[Runs, list[float]]:
@@ -180,7 +175,3 @@ def figures(outcomes: Sequence[Outcome]) -> dict[str, float]:
         "p99_ms": round(latencies.quantile_ns(0.99) / 1e6, 2),
         "failures": float(whole.failures.total()),
     }
-
-
-if __name__ == "__main__":
-    main()

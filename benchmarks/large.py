@@ -1,7 +1,5 @@
 """Loads many keys, and measures a restart, scans, and a node that has to copy everything.
 
-    python -m benchmarks.large [--keys N] [--value-bytes N] [--partitions N]
-
 Three nodes on this machine. All are killed after the load and started again. Then each kind of scan
 reads all keys, in a process of its own. At last one node loses its data and takes them from the
 others. Memory is the peak of each process in that step.
@@ -9,7 +7,6 @@ others. Memory is the peak of each process in that step.
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import os
 import shutil
@@ -20,10 +17,11 @@ from functools import partial
 from multiprocessing import get_context
 from typing import Any, Final
 
-from benchmarks.local import pids, put_keys
-from benchmarks.machine import facts
-from benchmarks.procfs import forget_peak, peak_bytes
-from benchmarks.report import facts_table, markdown_table, write
+from benchmarks.support.local import pids, put_keys
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.procfs import forget_peak, peak_bytes
+from benchmarks.support.report import markdown_table, write
 from kvstore import AsyncClient, LocalCluster
 from kvstore.local.waiting import wait_caught_up
 
@@ -37,13 +35,12 @@ _COLUMNS: Final = ("", "seconds", "peak of a node (MiB)", "peak of the client (M
 _CATCH_UP_S_MAX: Final = 600.0
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("large", __doc__)
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--value-bytes", type=int, default=256)
     parser.add_argument("--partitions", type=int, default=16)
-    parser.add_argument("--name", default="large", help="of the files with the results")
     given = parser.parse_args(arguments)
     with LocalCluster(nodes=3, partitions=given.partitions) as cluster:
         about = facts(cluster.data_dir) | {
@@ -54,8 +51,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
             rows.append(row)
             print(*row, flush=True)
     table = markdown_table(_COLUMNS, rows)
-    text = f"# Many keys\n\n{facts_table(about)}\n{table}"
-    write(given.name, {"about": about, "steps": rows}, text)
+    write(given.name, "Many keys", about, table)
 
 
 def run(cluster: LocalCluster, keys: int, value_bytes: int) -> Iterator[tuple[object, ...]]:
@@ -114,7 +110,3 @@ def _scan_here(endpoints: str, name: str) -> tuple[int, int]:
 
 def _mib(amount: int | None) -> str:
     return "" if amount is None else str(amount >> 20)
-
-
-if __name__ == "__main__":
-    main()

@@ -1,7 +1,5 @@
 """Clients keep working while a new node takes over its share: how fast, and how soon answered.
 
-    python -m benchmarks.moving [--keys N] [--value-bytes N] [--callers N] [--setting NAME=VALUE]
-
 Three nodes on this machine hold the keys. The same load runs again and again: first alone, then
 while a fourth node joins, at rest, and while that node is drained. All nodes share the processors
 with the load, so a run is compared with as many nodes at rest.
@@ -9,16 +7,16 @@ with the load, so a run is compared with as many nodes at rest.
 
 from __future__ import annotations
 
-import argparse
 from collections.abc import Iterator, Sequence
 from itertools import count
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from benchmarks.clients import kvstore_clients, measure
-from benchmarks.local import pids, plan, put_keys, settle
-from benchmarks.machine import facts
-from benchmarks.report import facts_table, markdown_table, middle, write
+from benchmarks.support.clients import kvstore_clients, measure
+from benchmarks.support.local import pids, plan, put_keys, settle
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.report import markdown_table, middle, write
 from kvstore import Client, LocalCluster
 from kvstore.proof.bench.workloads import KeyChoice, Kind, Workload
 
@@ -39,15 +37,14 @@ class Row(NamedTuple):
     failures: int
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("moving", __doc__)
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--value-bytes", type=int, default=256)
     parser.add_argument("--callers", type=int, default=64)
     parser.add_argument("--seconds", type=float, default=8.0, help="of each run (8)")
     parser.add_argument("--setting", action="append", default=[], help="of the nodes: NAME=VALUE")
-    parser.add_argument("--name", default="moving", help="of the files with the results")
     given = parser.parse_args(arguments)
     settings = dict(each.split("=", maxsplit=1) for each in given.setting)
     with LocalCluster(nodes=3, settings=settings) as cluster:
@@ -60,9 +57,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
             print(*row, flush=True)
     said = "".join(f"{compared(rows, state)}\n" for state in (JOINS, DRAINED))
     table = markdown_table(_COLUMNS, rows)
-    text = f"# A node joins and leaves under load\n\n{facts_table(about)}\n{table}\n{said}"
-    write(given.name, {"about": about, "runs": rows}, text)
-    print(said)
+    write(given.name, "A node joins and leaves under load", about, f"{table}\n{said}")
 
 
 def compared(rows: Sequence[Row], state: str) -> str:
@@ -107,7 +102,3 @@ def run(
         yield from (load(FOUR) for _ in range(_AT_REST))
         client.reshape("drain", newcomer)
         yield from load_until_settled(DRAINED)
-
-
-if __name__ == "__main__":
-    main()

@@ -1,7 +1,5 @@
 """Offers a cluster ten times what it can do, and says what it does then, and how it comes back.
 
-    python -m benchmarks.overload [--seconds S] [--times N]
-
 Three nodes with their defaults on this machine. First its peak is found: several client processes
 whose callers ask again as soon as they are answered, with few callers and with many; the best
 counts. Then an open loop of as many processes is due to put `--times` as much, whatever is
@@ -20,11 +18,12 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from benchmarks.clients import Measured, kvstore_clients, measure
-from benchmarks.local import elections, pids, plan
-from benchmarks.machine import facts
-from benchmarks.procfs import resident_bytes
-from benchmarks.report import facts_table, markdown_table, write
+from benchmarks.support.clients import Measured, kvstore_clients, measure
+from benchmarks.support.local import elections, pids, plan
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.procfs import resident_bytes
+from benchmarks.support.report import markdown_table, write
 from kvstore import Client, KVStoreError, LocalCluster
 from kvstore.proof.bench.outcome import Histogram
 from kvstore.proof.bench.workloads import PUT, key_of
@@ -37,15 +36,14 @@ _PEAK_SHARES: Final = (64, 16, 4)
 """Of the callers of the overload, which part finds the peak."""
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("overload", __doc__)
     parser.add_argument("--seconds", type=float, default=30.0, help="of overload (30)")
     parser.add_argument("--times", type=float, default=10.0, help="the peak (10)")
     parser.add_argument("--processes", type=int, default=4, help="client processes (4)")
     parser.add_argument("--callers", type=int, default=16_384, help="in each process (16384)")
     parser.add_argument("--peak-seconds", type=float, default=10.0, help="of each peak (10)")
-    parser.add_argument("--name", default="overload", help="of the files with the results")
     given = parser.parse_args(arguments)
     with LocalCluster(nodes=3) as cluster, Client(cluster.endpoints, timeout_s=60) as client:
         about = facts(cluster.data_dir) | {
@@ -55,12 +53,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         }
         found = run(cluster, client, given)
     table = markdown_table(("", ""), [(name, _cell(value)) for name, value in found.items()])
-    write(
-        given.name,
-        {"about": about, "found": found},
-        f"# Overload\n\n{facts_table(about)}\n{table}",
-    )
-    print(table)
+    write(given.name, "Overload", about, table)
 
 
 def run(cluster: LocalCluster, client: Client, given: argparse.Namespace) -> dict[str, object]:
@@ -204,7 +197,3 @@ def _cell(value: object) -> str:
     if isinstance(value, dict):
         return ", ".join(f"{name} {count}" for name, count in value.items()) or "none"
     return str(value)
-
-
-if __name__ == "__main__":
-    main()

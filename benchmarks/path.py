@@ -1,7 +1,5 @@
 """The path of one put and of one get by time, of a program that makes one after the other.
 
-    python -m benchmarks.path [--seconds S] [--share SHARE]
-
 Three nodes on this machine, 256-byte values. Some operations are traced (docs/traces.md); each time
 is the median of those, counted from the moment when the program called. To trace an operation takes
 time, too, so the last line has the median of all the others.
@@ -12,7 +10,6 @@ loops, and a write of 4 KiB with an fdatasync. A put waits for two echoes and on
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import multiprocessing
 import os
@@ -34,7 +31,9 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.sdk.trace.sampling import TraceIdRatioBased
 
-from benchmarks.report import markdown_table, middle
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.report import markdown_table, middle, write
 from kvstore import AsyncClient, ClientTraces, LocalCluster
 
 VALUE: Final = bytes(256)
@@ -72,13 +71,13 @@ class _Handler(BaseHTTPRequestHandler):
         pass
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("path", __doc__)
     parser.add_argument("--seconds", type=float, default=10.0, help="of puts, and of gets (10)")
     parser.add_argument("--share", type=float, default=0.05, help="of operations traced (0.05)")
     given = parser.parse_args(arguments)
-    print(markdown_table(("of this machine", "µs"), _limits()))
+    tables = [markdown_table(("of this machine", "µs"), _limits())]
     collector = Collector()
     threading.Thread(target=collector.serve_forever, daemon=True).start()
     os.environ["OTEL_EXPORTER_OTLP_ENDPOINT"] = f"http://127.0.0.1:{collector.server_port}"
@@ -88,8 +87,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
             time.sleep(EXPORT_S)
             rows = list(_steps(operation, list(collector.traces.values())))
             rows.append((f"{operation}, not traced", "0", f"{1e6 * median(took_s):,.0f}"))
-            print(markdown_table(("step", "from, µs", "to, µs"), rows))
+            tables.append(markdown_table(("step", "from, µs", "to, µs"), rows))
     collector.shutdown()
+    write(given.name, "The path of a put and a get", facts() | vars(given), "\n".join(tables))
 
 
 def _limits() -> list[tuple[str, str]]:
@@ -188,7 +188,3 @@ def _node(span: Span) -> str:
     """The name of the node that a span is of."""
     named = [each.value.string_value for each in span.attributes if each.key == "kvstore.node"]
     return "".join(named)
-
-
-if __name__ == "__main__":
-    main()

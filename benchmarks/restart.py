@@ -1,7 +1,5 @@
 """How long nodes take to serve again after a crash, with many small entries in their logs.
 
-    python -m benchmarks.restart [--entries N] [--runs N]
-
 Three nodes on this machine. Each log entry holds one put of 256 bytes, which is the costliest case
 per byte. The benchmark kills all nodes, starts them, and reads from every partition. It compares an
 empty cluster, a crash right after the last put, and a crash after a pause.
@@ -9,14 +7,15 @@ empty cluster, a crash right after the last put, and a crash after a pause.
 
 from __future__ import annotations
 
-import argparse
 import time
 from collections.abc import Sequence
 from typing import Final
 
-from benchmarks.local import pids, settle
-from benchmarks.procfs import cpu_seconds_of
-from benchmarks.report import markdown_table, middle
+from benchmarks.support.local import pids, settle
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.procfs import cpu_seconds_of
+from benchmarks.support.report import markdown_table, middle, write
 from kvstore import Client, LocalCluster
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash
@@ -28,9 +27,9 @@ VALUE: Final = bytes(256)
 PAUSE_S: Final = 3.0
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("restart", __doc__)
     parser.add_argument("--entries", type=int, default=50_000, help="before the crash (50000)")
     parser.add_argument("--runs", type=int, default=3, help="of each (3)")
     given = parser.parse_args(arguments)
@@ -47,7 +46,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
         (name, *(f"{middle(column):.2f}" for column in zip(*runs, strict=True)))
         for name, runs in found.items()
     ]
-    print(markdown_table(("crash", "serves after, s", "processor time of a node, s"), rows))
+    table = markdown_table(("crash", "serves after, s", "processor time of a node, s"), rows)
+    write(given.name, "Restart after a crash", facts() | vars(given), table)
 
 
 def _crash_after(entries: int, pause_s: float) -> tuple[float, float]:
@@ -69,7 +69,3 @@ def _crash_after(entries: int, pause_s: float) -> tuple[float, float]:
         nodes = pids(cluster)
         settle(nodes)
         return took_s, cpu_seconds_of(nodes) / NODES
-
-
-if __name__ == "__main__":
-    main()

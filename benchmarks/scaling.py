@@ -1,7 +1,5 @@
 """What partitions, keys and the size of values cost: two clusters that differ in one of them.
 
-    python -m benchmarks.scaling [--pairs N] [--seconds S] [--only NAME,NAME]
-
 Three nodes each, on this machine, under load one after the other, again and again; who begins
 changes from pair to pair. Before the first run what loading the keys left to be compacted is done;
 what the runs leave is part of them. The ratio is of the second to the first, as its median over the
@@ -15,10 +13,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from benchmarks.clients import kvstore_clients, measure
-from benchmarks.local import pids, plan, put_keys, settle
-from benchmarks.machine import facts
-from benchmarks.report import Pairs, facts_table, markdown_table, write
+from benchmarks.support.clients import kvstore_clients, measure
+from benchmarks.support.local import pids, plan, put_keys, settle
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.report import Pairs, markdown_table, write
 from kvstore import LocalCluster
 from kvstore.proof.bench.load import LoadPlan
 from kvstore.proof.bench.workloads import GET, PUT, Workload
@@ -65,15 +64,14 @@ def comparisons(many_keys: int) -> dict[str, Comparison]:
     return {each.name: each for each in made}
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("scaling", __doc__)
     parser.add_argument("--pairs", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=10.0, help="of each run (10)")
     parser.add_argument("--warm-up", type=float, default=2.0, help="seconds before that (2)")
     parser.add_argument("--only", default="", help="partitions, partitions-peak, keys, values")
     parser.add_argument("--many-keys", type=int, default=1_000_000)
-    parser.add_argument("--name", default="scaling", help="of the files with the results")
     given = parser.parse_args(arguments)
     known = comparisons(given.many_keys)
     names = [name for name in given.only.split(",") if name] or list(known)
@@ -97,10 +95,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         for field, summary in each["summary"].items()
     ]
     table = markdown_table(("", "", "first", "second", "second to first", "range"), rows)
-    write(
-        given.name, {"about": about, "found": found}, f"# Scaling\n\n{facts_table(about)}\n{table}"
-    )
-    print(table)
+    write(given.name, "Scaling", about, table)
 
 
 def compare(
@@ -145,11 +140,7 @@ def compare(
                 each["first"], each["second"] = each["second"], each["first"]
             callers = f"{comparison.callers:,} callers"
             what = f"{workload.name}, {callers}: {sides[0].name}, {sides[1].name}"
-            found[f"{comparison.name} {workload.name}"] = {
-                "what": what,
-                "runs": runs,
-                "summary": summary,
-            }
+            found[f"{comparison.name} {workload.name}"] = {"what": what, "summary": summary}
     return found
 
 
@@ -160,7 +151,3 @@ def run_one(load: LoadPlan, cluster: LocalCluster) -> dict[str, Any]:
     rate = found["operations_per_second"]
     assert isinstance(rate, int)
     return found | {"bytes_per_second": rate * load.value_bytes}
-
-
-if __name__ == "__main__":
-    main()

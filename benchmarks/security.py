@@ -1,7 +1,5 @@
 """What encryption costs, and what permissions cost beside it.
 
-    python -m benchmarks.security [--rounds N] [--seconds S] [--callers N] [--only plain,tls,…]
-
 Three clusters of three nodes run at the same time on this machine: `plain`, `tls` (all connections
 are encrypted), and `permissions` (the same with --auth on). They get the same load in turn, each
 round in another order. Ratios are to the first of them in the same round; figures are medians.
@@ -11,15 +9,15 @@ round in another order. Ratios are to the first of them in the same round; figur
 
 from __future__ import annotations
 
-import argparse
 from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import Final
 
-from benchmarks.clients import kvstore_clients, measure
-from benchmarks.local import pids, plan
-from benchmarks.machine import facts
-from benchmarks.report import facts_table, markdown_table, middle, write
+from benchmarks.support.clients import kvstore_clients, measure
+from benchmarks.support.local import pids, plan
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.report import markdown_table, middle, write
 from kvstore import LocalCluster
 from kvstore.proof.bench.workloads import GET, PUT
 
@@ -35,9 +33,9 @@ _USUAL: Final = "plain,tls,permissions"
 _COLUMNS: Final = ("", "cluster", "per second", "ratio", "CPU of nodes and client (µs)", "ratio")
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("security", __doc__)
     parser.add_argument("--rounds", type=int, default=7, help="(7)")
     parser.add_argument("--seconds", type=float, default=4.0, help="of each run (4)")
     parser.add_argument("--callers", type=int, default=256, help="(256)")
@@ -71,9 +69,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     if given.only != _USUAL:
         print(table)
         return
-    page = f"# What security costs\n\n{facts_table(about)}\n{table}"
-    write("security", {"about": about, "runs": runs}, page)
-    print(table)
+    write(given.name, "What security costs", about, table)
 
 
 def run(cluster: LocalCluster, workload: str, callers: int, seconds: float) -> tuple[float, float]:
@@ -84,7 +80,3 @@ def run(cluster: LocalCluster, workload: str, callers: int, seconds: float) -> t
     outcome = measured.outcome
     spent_s = measured.server_cpu_s + measured.client_cpu_s
     return outcome.operations_per_s, spent_s / max(1, outcome.operations) * 1e6
-
-
-if __name__ == "__main__":
-    main()

@@ -1,7 +1,5 @@
 """Runs a mixed load for half an hour, and fails where memory, files, disk or latency are not flat.
 
-    python -m benchmarks.soak [--seconds S] [--sample-seconds S]
-
 Three nodes with their defaults on this machine, one client process. Once a minute their memory,
 files and disks are looked at. Flat is what, in the last third of the samples, has a median that is
 not beyond the median of the second third by more than LIMITS say; the first third is for logs,
@@ -10,17 +8,17 @@ tables and caches to reach their sizes.
 
 from __future__ import annotations
 
-import argparse
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from statistics import median
 from typing import Final
 
-from benchmarks.clients import kvstore_clients, measure
-from benchmarks.local import pids, plan, put_keys
-from benchmarks.machine import facts
-from benchmarks.procfs import open_files, resident_bytes, usage
-from benchmarks.report import facts_table, markdown_table, write
+from benchmarks.support.clients import kvstore_clients, measure
+from benchmarks.support.local import pids, plan, put_keys
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.procfs import open_files, resident_bytes, usage
+from benchmarks.support.report import markdown_table, write
 from kvstore import LocalCluster
 from kvstore.proof.bench.load import LoadPlan
 from kvstore.proof.bench.workloads import KeyChoice, Kind, Workload
@@ -70,15 +68,14 @@ def trends(samples: Sequence[Mapping[str, float]]) -> list[Trend]:
     return found
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
+def main(arguments: Sequence[str]) -> None:
     """The command line; exit code 1 where something is not flat."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+    parser = parser_for("soak", __doc__)
     parser.add_argument("--seconds", type=float, default=1800.0, help="in all (1800)")
     parser.add_argument("--sample-seconds", type=float, default=60.0, help="per sample (60)")
     parser.add_argument("--callers", type=int, default=64)
     parser.add_argument("--keys", type=int, default=10_000)
     parser.add_argument("--value-bytes", type=int, default=256)
-    parser.add_argument("--name", default="soak", help="of the files with the results (soak)")
     given = parser.parse_args(arguments)
     count = int(given.seconds / given.sample_seconds)
     if count < SAMPLES_MIN:
@@ -109,9 +106,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     table = markdown_table(("", "second third", "last third", "may be", ""), rows)
     columns = list(samples[0])
     each = [(n + 1, *(f"{s[c]:g}" for c in columns)) for n, s in enumerate(samples)]
-    text = f"# Soak\n\n{facts_table(about)}\n{table}\n{markdown_table(('sample', *columns), each)}"
-    write(given.name, {"about": about, "samples": samples}, text)
-    print(table)
+    table += "\n" + markdown_table(("sample", *columns), each)
+    write(given.name, "Soak", about, table)
     if not all(trend.is_flat for trend in found):
         raise SystemExit(1)
 
@@ -136,7 +132,3 @@ def sample(cluster: LocalCluster, load: LoadPlan) -> dict[str, float]:
 
 def _word(trend: Trend) -> str:
     return "flat" if trend.is_flat else "NOT FLAT"
-
-
-if __name__ == "__main__":
-    main()

@@ -1,7 +1,5 @@
 """What transactions over several partitions cost, and how fair they are.
 
-    python -m benchmarks.transactions [--rounds N] [--seconds S]
-
 Three nodes with their defaults on this machine, and one client in one process. By turns, several
 rounds: a put by one caller, two puts in one transaction, and a transfer between two accounts of
 10,000, which reads both. Puts and transactions are also measured with a pause after each: without
@@ -14,15 +12,15 @@ each figure the median.
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 from typing import Any, Final
 
-from benchmarks.machine import facts
-from benchmarks.report import facts_table, markdown_table, middle, write
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.report import markdown_table, middle, write
 from kvstore import AsyncClient, LocalCluster
 
 ACCOUNTS: Final = 10_000
@@ -38,12 +36,11 @@ Runs = dict[str, list[dict[str, float]]]
 """By name, figures of each run."""
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("transactions", __doc__)
     parser.add_argument("--rounds", type=int, default=3, help="of each (3)")
     parser.add_argument("--seconds", type=float, default=5.0, help="of each run (5)")
-    parser.add_argument("--name", default="transactions", help="of the files with the results")
     given = parser.parse_args(arguments)
     with LocalCluster(nodes=3) as cluster:
         about = facts(cluster.data_dir) | {"rounds": given.rounds, "seconds": given.seconds}
@@ -55,12 +52,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     rows = [(name, *(f"{of[field]:g}" for field in FIELDS)) for name, of in found.items()]
     columns = ("", "per second", "p50 (ms)", "p99 (ms)", "tries", "the least of the mean")
     table = markdown_table(columns, rows)
-    write(
-        given.name,
-        {"about": about, "found": found},
-        f"# Transactions over several partitions\n\n{facts_table(about)}\n{table}",
-    )
-    print(table)
+    write(given.name, "Transactions over several partitions", about, table)
 
 
 async def _measure(endpoints: str, rounds: int, seconds: float) -> Runs:
@@ -165,7 +157,3 @@ async def _load(
 
 def _account(number: int) -> bytes:
     return b"account/%d" % number
-
-
-if __name__ == "__main__":
-    main()

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from benchmarks.clients import ClientProcess, kvstore_clients
+from benchmarks.support.clients import ClientProcess, kvstore_clients
 from kvstore.proof.bench.load import LoadPlan
 from kvstore.proof.bench.workloads import GET, PUT, Workload, batches
 

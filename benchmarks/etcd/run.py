@@ -1,11 +1,8 @@
 """Compares kvstore with etcd on this machine: the same work, alternately, on three nodes each.
 
-    python -m benchmarks.etcd.run [--pairs N] [--seconds S] [--only put-256,get-1,…]
-
 For each case both clusters are started with empty data. Both are up all the time, and only one is
 under load at a time; what the other spends meanwhile, standing by, is measured and told. A pair is
-one run of each; who begins changes from pair to pair. Results: benchmarks/results/NAME.json, and a
-table in NAME.md.
+one run of each; who begins changes from pair to pair.
 """
 
 from __future__ import annotations
@@ -16,14 +13,15 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.clients import ClientProcess, Measured, measure
 from benchmarks.etcd.build import build, etcd_version, missing_packages
 from benchmarks.etcd.cases import CASES, CONNECTIONS, Case, Size, etcd_line, of_etcd, of_kvstore
 from benchmarks.etcd.cluster import EtcdCluster
-from benchmarks.floor import floor_us
-from benchmarks.local import pids, put_keys
-from benchmarks.machine import facts
-from benchmarks.report import Pairs, facts_table, markdown_table, write
+from benchmarks.etcd.floor import floor_us
+from benchmarks.support.clients import ClientProcess, Measured, measure
+from benchmarks.support.local import pids, put_keys
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.report import Pairs, markdown_table, write
 from kvstore import Client, LocalCluster
 
 FIELDS: Final = (
@@ -32,8 +30,8 @@ FIELDS: Final = (
 )
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
     given = parser().parse_args(arguments)
     cases = chosen(given.only)
     missing = missing_packages()
@@ -60,19 +58,18 @@ def main(arguments: Sequence[str] | None = None) -> None:
         }
         floor = floor_us(Path(scratch), size.keys, size.value_bytes)
         about |= {f"bare {what}": f"{took_us:.1f} µs" for what, took_us in floor.items()}
-    write(given.name, {"about": about, "cases": found}, page(about, cases, found))
+    write(given.name, "kvstore and etcd", about, page(cases, found))
 
 
 def parser() -> argparse.ArgumentParser:
     """Of the options."""
-    made = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+    made = parser_for("etcd", __doc__)
     made.add_argument("--pairs", type=int, default=5, help="runs of each, alternately (5)")
     made.add_argument("--seconds", type=float, default=10.0, help="of each run (10)")
     made.add_argument("--warm-up", type=float, default=2.0, help="seconds before that (2)")
     made.add_argument("--only", default="", help=", ".join(case.name for case in CASES))
     made.add_argument("--keys", type=int, default=10_000)
     made.add_argument("--value-bytes", type=int, default=256)
-    made.add_argument("--name", default="etcd", help="of the files with the results (etcd)")
     made.add_argument("--dir", type=Path, help="where the data go, for the time of it")
     return made
 
@@ -113,7 +110,7 @@ def compare(case: Case, size: Size, program: Path, folder: Path, pairs: int) -> 
                 runs[name].append(measured.summary())
                 say(case, pair, name, measured)
     both = Pairs(runs["kvstore"], runs["etcd"])
-    return {"what": case.what, "runs": runs, "summary": both.summary(FIELDS)}
+    return {"what": case.what, "summary": both.summary(FIELDS)}
 
 
 def prepare(case: Case, size: Size, cluster: LocalCluster) -> None:
@@ -137,9 +134,7 @@ def say(case: Case, pair: int, name: str, measured: Measured) -> None:
     )
 
 
-def page(
-    about: dict[str, object], cases: Sequence[Case], found: dict[str, dict[str, object]]
-) -> str:
+def page(cases: Sequence[Case], found: dict[str, dict[str, object]]) -> str:
     """The tables."""
     rates, times, work = [], [], []
     for case in cases:
@@ -165,9 +160,7 @@ def page(
         )
     return "\n".join(
         (
-            "# kvstore and etcd\n",
             "Medians of the pairs; the ratio, kvstore to etcd, is the median of theirs.\n",
-            facts_table(about),
             "## Operations per second\n",
             markdown_table(("", "kvstore", "etcd", "ratio", "range of ratios", "failures"), rates),
             "## Latency in ms\n",
@@ -182,7 +175,3 @@ def page(
 
 def _both(summary: Any, field: str) -> tuple[str, str]:
     return f"{summary[field]['first']:g}", f"{summary[field]['second']:g}"
-
-
-if __name__ == "__main__":
-    main()

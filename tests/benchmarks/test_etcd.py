@@ -9,9 +9,9 @@ import pytest
 
 from benchmarks.etcd import build, run
 from benchmarks.etcd.cases import CASES, Size, etcd_line
+from benchmarks.etcd.floor import floor_us
 from benchmarks.etcd.run import FIELDS, chosen, main, page
-from benchmarks.floor import floor_us
-from benchmarks.report import Pairs
+from benchmarks.support.report import Pairs
 
 SIZE = Size(10.0, 2.0, 10_000, 256)
 
@@ -59,6 +59,5 @@ def test_the_page_has_medians_of_both_and_of_the_ratios() -> None:
         return dict.fromkeys(FIELDS, 1.0) | {"operations_per_second": rate, "failures": 0}
 
     pairs = Pairs([of(300), of(100), of(200)], [of(100), of(100), of(50)])
-    text = page({"cpu": "some"}, CASES[:1], {"put-256": {"summary": pairs.summary(FIELDS)}})
+    text = page(CASES[:1], {"put-256": {"summary": pairs.summary(FIELDS)}})
     assert "| put, 256 callers | 200 | 100 | 3.00 | 1.00 to 4.00 | 0, 0 |" in text
-    assert "| cpu | some |" in text

@@ -12,14 +12,14 @@ from typing import Any, cast
 
 import pytest
 
-from benchmarks import procfs
-from benchmarks.clients import ClientFailed, ClientProcess, measure
-from benchmarks.local import elections, settle, terms
-from benchmarks.machine import facts
 from benchmarks.overload import IN_A_ROW, RECOVERY_S_MAX, delivered, recover
-from benchmarks.report import Pairs, markdown_table
 from benchmarks.scaling import comparisons
 from benchmarks.soak import LIMITS, SAMPLES_MIN, trends
+from benchmarks.support import procfs
+from benchmarks.support.clients import ClientFailed, ClientProcess, measure
+from benchmarks.support.local import elections, settle, terms
+from benchmarks.support.machine import facts
+from benchmarks.support.report import Pairs, markdown_table
 from kvstore.client import Client, ClusterStatus, GroupStatus
 from kvstore.cluster.ids import GroupId
 

@@ -1,7 +1,5 @@
 """How often one thread reads a key from the near cache of its client.
 
-    python -m benchmarks.near_cache
-
 Three nodes on this machine, one key of 256 bytes, plain loops of 300,000 reads. The best of five
 runs each, by the thread's processor time and by the clock.
 """
@@ -10,9 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.report import markdown_table, write
 from kvstore import AsyncClient, Client, LocalCluster, Stale
 from kvstore.client.consistency import Level
 
@@ -23,17 +24,21 @@ KEY: Final = b"near"
 CACHE_BYTES: Final = 64 << 20
 
 
-def main() -> None:
-    """Prints a table."""
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    given = parser_for("near-cache", __doc__).parse_args(arguments)
+    rows = []
     with LocalCluster(nodes=3) as cluster:
-        print("| reads | per second of processor time | per second |")
-        print("| --- | --- | --- |")
         for name, level in LEVELS.items():
-            print(f"| AsyncClient, {name} | {asyncio.run(_async_reads(cluster.endpoints, level))}")
-            print(f"| Client, {name} | {_sync_reads(cluster.endpoints, level)}")
+            rows.append(
+                (f"AsyncClient, {name}", *asyncio.run(_async_reads(cluster.endpoints, level)))
+            )
+            rows.append((f"Client, {name}", *_sync_reads(cluster.endpoints, level)))
+    table = markdown_table(("reads", "per second of CPU time", "per second"), rows)
+    write(given.name, "Reads from the near cache", facts(), table)
 
 
-async def _async_reads(endpoints: str, level: Level) -> str:
+async def _async_reads(endpoints: str, level: Level) -> list[str]:
     async with AsyncClient(endpoints, near_cache_bytes=CACHE_BYTES) as kv:
         await kv.put(KEY, bytes(256))
         while (status := kv.near_cache_status()) is not None and not status.hits:
@@ -48,7 +53,7 @@ async def _async_reads(endpoints: str, level: Level) -> str:
         return _best(runs)
 
 
-def _sync_reads(endpoints: str, level: Level) -> str:
+def _sync_reads(endpoints: str, level: Level) -> list[str]:
     with Client(endpoints, near_cache_bytes=CACHE_BYTES) as kv:
         while (status := kv.near_cache_status()) is not None and not status.hits:
             kv.get(KEY, consistency=level)
@@ -68,9 +73,5 @@ def _times() -> Callable[[], tuple[float, float]]:
     return lambda: (time.thread_time() - cpu_s, time.perf_counter() - wall_s)
 
 
-def _best(runs: list[tuple[float, float]]) -> str:
-    return "".join(f"{READS / min(column):,.0f} | " for column in zip(*runs, strict=True)).rstrip()
-
-
-if __name__ == "__main__":
-    main()
+def _best(runs: list[tuple[float, float]]) -> list[str]:
+    return [f"{READS / min(column):,.0f}" for column in zip(*runs, strict=True)]

@@ -1,7 +1,5 @@
 """Measures what traces cost: processor time of a put, by how many requests are sampled.
 
-    python -m benchmarks.traces [--rounds N] [--seconds S] [--callers N]
-
 Two clusters of three nodes run at the same time on this machine, one of them with --traces on. They
 get the same puts in turn, each round in another order. Each put is a request of its own, as in a
 program that decides for each whether to sample it; that decision is a part of what is measured. The
@@ -10,7 +8,6 @@ collector takes all spans and forgets them; its processor time does not count.
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import os
 import threading
@@ -22,9 +19,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from multiprocessing import get_context
 from typing import Any, Final
 
-from benchmarks.local import pids
-from benchmarks.procfs import cpu_seconds_of
-from benchmarks.report import markdown_table, middle
+from benchmarks.support.local import pids
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.procfs import cpu_seconds_of
+from benchmarks.support.report import markdown_table, middle, write
 from kvstore import AsyncClient, ClientTraces, LocalCluster
 
 _WARM_UP_S: Final = 1.0
@@ -74,9 +73,9 @@ def _load(endpoints: str, share: float | None, callers: int, seconds: float) -> 
     return asyncio.run(_puts(endpoints, share, callers, seconds))
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("traces", __doc__)
     parser.add_argument("--rounds", type=int, default=7, help="(7)")
     parser.add_argument("--seconds", type=float, default=3.0, help="of each run (3)")
     parser.add_argument("--callers", type=int, default=128, help="(128)")
@@ -110,8 +109,5 @@ def main(arguments: Sequence[str] | None = None) -> None:
             for each in (for_nodes, for_client)
         ]
         rows.append((kind, *cells))
-    print(markdown_table(("sampled", "three nodes, µs a put", "client, µs a put"), rows))
-
-
-if __name__ == "__main__":
-    main()
+    table = markdown_table(("sampled", "three nodes, µs a put", "client, µs a put"), rows)
+    write(given.name, "What traces cost", facts() | vars(given), table)

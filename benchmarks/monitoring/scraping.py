@@ -1,7 +1,5 @@
 """Measures a scrape of a node, and for how long all else waits, by the number of partitions.
 
-    python -m benchmarks.scraping [--partitions 16,256,1024] [--scrapes N]
-
 One node that runs in this process and leads all partitions. Each has been written to and read from.
 Times are processor time. While a report is written, another task takes its turns on the event loop,
 and notes the longest time between two of them. Each figure is the median over the scrapes.
@@ -9,7 +7,6 @@ and notes the longest time between two of them. Each figure is the median over t
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import tempfile
 import time
@@ -19,7 +16,9 @@ from statistics import median
 
 import structlog
 
-from benchmarks.report import markdown_table
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.report import markdown_table, write
 from kvstore import AsyncClient
 from kvstore.local.plan import free_ports
 from kvstore.metrics.report import report
@@ -32,9 +31,9 @@ from kvstore.system.real import SystemClock
 _KEYS_PER_PARTITION = 20
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("scraping", __doc__)
     parser.add_argument("--partitions", default="16,256,1024", help="(16,256,1024)")
     parser.add_argument("--scrapes", type=int, default=50, help="of each (50)")
     given = parser.parse_args(arguments)
@@ -43,7 +42,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     for partitions in map(int, given.partitions.split(",")):
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             rows.append((partitions, *runner.run(_scrape(partitions, given.scrapes))))
-    print(markdown_table(("partitions", "lines", "a scrape (ms)", "longest wait (ms)"), rows))
+    table = markdown_table(("partitions", "lines", "a scrape (ms)", "longest wait (ms)"), rows)
+    write(given.name, "What a scrape costs", facts() | vars(given), table)
 
 
 def _say_nothing(*_logged: object) -> str:
@@ -90,7 +90,3 @@ async def _start(partitions: int, folder: Path) -> Node:
         await kv.put_many(dict.fromkeys(keys, "value"))
         await kv.get_many(keys)
     return node
-
-
-if __name__ == "__main__":
-    main()

@@ -1,7 +1,5 @@
 """Measures what it costs to look at a cluster under load.
 
-    python -m benchmarks.watched [--rounds N] [--seconds S] [--callers N]
-
 One cluster of three nodes gets the same puts by turns, alone and with `kvstore top` beside it. That
 asks all nodes for their status, all their metrics and their hot keys every two seconds. Figures are
 medians, and ratios are those of each round.
@@ -9,22 +7,22 @@ medians, and ratios are those of each round.
 
 from __future__ import annotations
 
-import argparse
 import os
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 
-from benchmarks.machine import facts
-from benchmarks.report import facts_table, markdown_table, middle, write
 from benchmarks.security import run
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.report import markdown_table, middle, write
 from kvstore import LocalCluster
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("top", __doc__)
     parser.add_argument("--rounds", type=int, default=9, help="(9)")
     parser.add_argument("--seconds", type=float, default=4.0, help="of each run (4)")
     parser.add_argument("--callers", type=int, default=256, help="(256)")
@@ -48,9 +46,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     ]
     rows.append(("ratio", *(f"{ratio:.3f}" for ratio in ratios)))
     table = markdown_table(("", "puts per second", "CPU of nodes and client (µs)"), rows)
-    page = f"# What it costs to look at a cluster\n\n{facts_table(about)}\n{table}"
-    write("watched", {"about": about, "alone": alone, "watched": watched}, page)
-    print(table)
+    write(given.name, "What `kvstore top` costs", about, table)
 
 
 @contextmanager
@@ -66,7 +62,3 @@ def top(cluster: LocalCluster) -> Iterator[None]:
     finally:
         looks.terminate()
         looks.wait()
-
-
-if __name__ == "__main__":
-    main()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
-from benchmarks.procfs import cpu_seconds_of
+from benchmarks.support.procfs import cpu_seconds_of
 from kvstore import Client, LocalCluster
 from kvstore.client import ClusterStatus
 from kvstore.proof.bench.load import LoadPlan

@@ -1,14 +1,11 @@
 """`Client` beside `AsyncClient`: gets and puts by one caller, and by many threads or tasks.
 
-    python -m benchmarks.threads [--callers 1,32] [--pairs N] [--seconds S]
-
 Three nodes on this machine, 256-byte values, 1,000 keys for each caller. Both clients run in turn,
 so that the machine's speed does not matter. The last two columns are medians of pairs.
 """
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import time
 from collections.abc import Iterator, Sequence
@@ -16,7 +13,9 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import cycle
 from typing import Final
 
-from benchmarks.report import markdown_table, middle
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.report import markdown_table, middle, write
 from kvstore import AsyncClient, Client, LocalCluster
 
 VALUE: Final = bytes(256)
@@ -25,9 +24,9 @@ Latencies = list[float]
 """In seconds, of all callers of one run."""
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("threads", __doc__)
     parser.add_argument("--callers", default="1,32", help="(1,32)")
     parser.add_argument("--pairs", type=int, default=7, help="of each (7)")
     parser.add_argument("--seconds", type=float, default=3.0, help="of each run (3)")
@@ -44,7 +43,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
                         runs[by_threads].append(sorted(found))
                 rows.append((operation, callers, *_cells(runs[False], runs[True], given.seconds)))
     columns = ("", "callers", "AsyncClient", "Client", "ratio of rates", "ratio of p50")
-    print(markdown_table(columns, rows))
+    table = markdown_table(columns, rows)
+    write(given.name, "Threads and tasks", facts() | vars(given), table)
 
 
 def _cells(tasks: list[Latencies], threads: list[Latencies], seconds: float) -> Sequence[str]:
@@ -102,7 +102,3 @@ def _by_threads(endpoints: str, operation: str, callers: int, seconds: float) ->
         for each in [threads.submit(call, client, _keys(n), until_s) for n in range(callers)]:
             each.result()
     return found
-
-
-if __name__ == "__main__":
-    main()

@@ -11,7 +11,7 @@ from pathlib import Path
 from random import Random
 from typing import Final, cast
 
-from benchmarks.report import middle
+from benchmarks.support.report import middle
 from kvstore.proof.bench.workloads import key_of
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.system.machine import new_event_loop

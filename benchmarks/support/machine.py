@@ -6,6 +6,7 @@ import os
 import platform
 import subprocess
 import sysconfig
+import tempfile
 import time
 from importlib.metadata import version
 from pathlib import Path
@@ -13,8 +14,9 @@ from pathlib import Path
 from kvstore.system.machine import installed_form
 
 
-def facts(folder: Path) -> dict[str, object]:
-    """The machine, the versions, and the file system that `folder` is on."""
+def facts(folder: Path | None = None) -> dict[str, object]:
+    """The machine, the versions, and the file system of `folder` or of temporary files."""
+    folder = folder or Path(tempfile.gettempdir())
     return {
         "when": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
         "cpu": cpu(),
@@ -46,7 +48,8 @@ def cpu() -> str:
 
 
 def file_system(folder: Path) -> str:
-    """The kind of file system that `folder` is on."""
+    """The kind of file system of `folder` or of temporary files."""
+    folder = folder or Path(tempfile.gettempdir())
     best, kind = "", "unknown"
     place = str(folder.resolve())
     for line in Path("/proc/self/mounts").read_text(encoding="utf-8").splitlines():
@@ -60,7 +63,7 @@ def file_system(folder: Path) -> str:
 def revision() -> str:
     """The commit that is measured, with "-dirty" where there are changes other than results; or the
     version where there is no repository."""
-    here = Path(__file__).parent
+    here = Path(__file__).parents[1]
     try:
         commit = _git(here, "describe", "--always")
         changes = _git(here, "status", "--porcelain", "--", ":/", ":(exclude)results")

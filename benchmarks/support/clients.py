@@ -14,7 +14,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
-from benchmarks.procfs import cpu_seconds_of
+from benchmarks.support.procfs import cpu_seconds_of
 from kvstore.proof.bench.load import LoadPlan
 from kvstore.proof.bench.outcome import Outcome
 from kvstore.proof.bench.processes import together

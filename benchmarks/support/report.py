@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
-RESULTS: Final = Path(__file__).with_name("results")
+RESULTS: Final = Path(__file__).parents[1] / "results"
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,15 +51,9 @@ def markdown_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> 
     return "\n".join(lines) + "\n"
 
 
-def facts_table(facts: Mapping[str, object]) -> str:
-    """Of the machine and the settings."""
-    return markdown_table(("", ""), list(facts.items()))
-
-
-def write(name: str, found: Mapping[str, object], markdown: str, folder: Path = RESULTS) -> None:
-    """Writes `found` as JSON and `markdown` beside it, and says where."""
-    folder.mkdir(parents=True, exist_ok=True)
-    data, page = folder / f"{name}.json", folder / f"{name}.md"
-    data.write_text(json.dumps(found, indent=1) + "\n", encoding="utf-8")
-    page.write_text(markdown, encoding="utf-8")
-    print(f"{data}\n{page}")
+def write(name: str, title: str, about: Mapping[str, object], tables: str) -> None:
+    """Prints `tables`, and saves them in results/NAME.md, after the facts `about` the run."""
+    page = RESULTS / f"{name}.md"
+    facts = markdown_table(("", ""), list(about.items()))
+    page.write_text(f"# {title}\n\n{facts}\n{tables}", encoding="utf-8")
+    print(f"{tables}\nSaved in {page}")

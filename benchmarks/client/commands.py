@@ -1,7 +1,5 @@
 """How long `kvstore get`, `put` and `delete` take as whole processes, beside `python -c pass`.
 
-    python -m benchmarks.commands [--rounds N]
-
 Three nodes on this machine: without TLS, with a user's certificate, and with a token. Each round
 runs the bare interpreter before every command. The table has the medians of these ratios, by the
 wall clock.
@@ -9,7 +7,6 @@ wall clock.
 
 from __future__ import annotations
 
-import argparse
 import os
 import subprocess
 import sys
@@ -18,7 +15,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from benchmarks.report import markdown_table, middle
+from benchmarks.support.machine import facts
+from benchmarks.support.options import parser_for
+from benchmarks.support.report import markdown_table, middle, write
 from kvstore import LocalCluster
 
 COMMANDS: Final = (
@@ -46,11 +45,12 @@ context.wrap_socket(socket.create_connection((host, int(port))))
 """
 
 
-def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+def main(arguments: Sequence[str]) -> None:
+    """Runs the benchmark with these command-line arguments."""
+    parser = parser_for("commands", __doc__)
     parser.add_argument("--rounds", type=int, default=21, help="(21)")
-    rounds = parser.parse_args(arguments).rounds
+    given = parser.parse_args(arguments)
+    rounds = given.rounds
     with LocalCluster(nodes=3) as cluster:
         plain = _measure(COMMANDS, {"KVSTORE_ENDPOINTS": cluster.endpoints}, rounds)
     with LocalCluster(nodes=3, secure=True) as cluster:
@@ -60,7 +60,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     columns = (plain, certified, by_token)
     rows = [(name, *(each.get(name, "") for each in columns)) for name in certified]
     heads = ("times `python -c pass`", "without TLS", "with a certificate", "with a token")
-    print(markdown_table(heads, rows))
+    table = markdown_table(heads, rows)
+    write(given.name, "Commands as whole processes", facts() | vars(given), table)
 
 
 def _with_certificate(cluster: LocalCluster) -> dict[str, str]:
@@ -111,7 +112,3 @@ def _took_s(line: Sequence[str], environment: Mapping[str, str]) -> float:
     began_s = time.perf_counter()
     subprocess.run(line, input=b"value", stdout=subprocess.DEVNULL, env=environment, check=True)
     return time.perf_counter() - began_s
-
-
-if __name__ == "__main__":
-    main()

@@ -1,0 +1,53 @@
+"""Runs a benchmark on this machine, and writes its result to benchmarks/results/NAME.md."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Sequence
+from importlib import import_module
+from typing import Final
+
+BENCHMARKS: Final = {
+    "aging": ("aging", "whether queues and TTLs get slower after many deletes"),
+    "commands": ("client.commands", "`kvstore get`, `put` and `delete` as whole processes"),
+    "costs": ("costs", "rounds, messages, syncs and CPU time per put"),
+    "etcd": ("etcd.run", "kvstore and etcd on the same machine"),
+    "fairness": ("fairness", "the effect of greedy clients on others"),
+    "large": ("large", "a restart, scans and a lost node with a million keys"),
+    "moving": ("moving", "the effect on clients while a node joins and is drained"),
+    "near-cache": ("client.near_cache", "reads from a client's near cache"),
+    "overload": ("overload", "ten times more load than the cluster can handle"),
+    "path": ("path", "the path of one put and one get, step by step"),
+    "restart": ("restart", "a restart after a crash, with many small entries in the log"),
+    "scaling": ("scaling", "the cost of many partitions, many keys and large values"),
+    "scraping": ("monitoring.scraping", "the duration of a scrape of metrics"),
+    "security": ("security", "the cost of encryption and permissions; the gain of lease reads"),
+    "soak": ("soak", "growth of memory, files or latency over half an hour"),
+    "threads": ("client.threads", "threads on a Client compared with tasks on an AsyncClient"),
+    "top": ("monitoring.top", "the cost of `kvstore top` for a cluster under load"),
+    "traces": ("monitoring.traces", "the cost of traces, by the share of sampled requests"),
+    "transactions": ("transactions", "the cost of transactions over several partitions"),
+}
+"""For each name, the module whose `main(arguments)` runs the benchmark, and what it measures."""
+
+
+def main(arguments: Sequence[str] | None = None) -> int | None:
+    """Runs the benchmark that the first argument names, and returns its exit code."""
+    listed = "\n".join(f"  {name:14}{summary}" for name, (_, summary) in BENCHMARKS.items())
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks",
+        description=f"{__doc__}\n\nbenchmarks:\n{listed}",
+        epilog="example:\n  python -m benchmarks costs --callers 1,256",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("name", choices=BENCHMARKS, metavar="NAME", help="the benchmark to run")
+    parser.add_argument("options", nargs=argparse.REMAINDER, help="see NAME --help")
+    given = parser.parse_args(arguments)
+    module, _ = BENCHMARKS[given.name]
+    code: int | None = import_module(f"benchmarks.{module}").main(given.options)
+    return code
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,1 @@
+"""Benchmarks of what metrics, traces and `kvstore top` cost."""

@@ -1,0 +1,1 @@
+"""What the benchmarks share: client processes, local clusters, measurements and reports."""
