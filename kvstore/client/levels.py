@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.key_calls import KeyDispatcher
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.limits import check_versioned_rules
 
 
-async def require_versioned_rules(dispatcher: Dispatcher, deadline_s: float, feature: str) -> None:
+async def require_versioned_rules(
+    dispatcher: KeyDispatcher, deadline_s: float, feature: str
+) -> None:
     """Raises Unavailable, which names `feature`, unless all nodes run release 0.3.0 or later."""
     if dispatcher.routing.map.level < VERSIONED_RULES:
         await dispatcher.refresh(deadline_s)  # the upgrade may have finished since the last map

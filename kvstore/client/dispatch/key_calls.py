@@ -20,6 +20,9 @@ class KeyDispatcher(Protocol):
 
     routing: Routing
 
+    async def refresh(self, deadline_s: float) -> None:
+        """Fetches the newest cluster map."""
+
     def partition_of(self, key: bytes) -> PartitionId:
         """Returns the partition of `key`."""
 

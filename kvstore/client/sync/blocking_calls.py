@@ -104,6 +104,10 @@ class BlockingCalls:
 
     # --- KeyDispatcher
 
+    async def refresh(self, deadline_s: float) -> None:
+        """Implements `KeyDispatcher.refresh`: has the event loop fetch the map, and blocks."""
+        self._background.run(self._dispatcher.refresh(deadline_s))
+
     def partition_of(self, key: bytes) -> PartitionId:
         """Implements `KeyDispatcher.partition_of`: returns the partition of `key`."""
         return self._dispatcher.partition_of(key)
