@@ -82,6 +82,7 @@ ONE_KEY: list[Callable[[Client], object]] = [
     lambda kv: kv.increment("a"),
     lambda kv: kv.touch("a", 100),
     lambda kv: kv.apply(Put("b", "2")),
+    lambda kv: kv.apply(Put("b", "3", keep_ttl=True)),  # refused: the cluster is not upgraded
     lambda kv: kv.delete("a", if_value="y"),
     lambda kv: kv.delete("a"),
     lambda kv: kv.get("a"),
@@ -106,7 +107,7 @@ def test_calls_alone_say_what_others_say(
         return told
 
     alone = said()
-    assert wire.calls >= len(ONE_KEY) - 5, "all but other levels, what breaks a rule, and the large"
+    assert wire.calls >= len(ONE_KEY) - 6, "all but other levels, what breaks a rule, and the large"
     calls = wire.calls
     monkeypatch.setattr(blocking_calls.BlockingCalls, "_is_alone", lambda *_: False)
     assert without_numbers(said()) == without_numbers(alone)

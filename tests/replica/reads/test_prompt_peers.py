@@ -7,7 +7,10 @@ import pytest
 from kvstore.cluster.ids import MemberId, ReplicaId
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.configuration import Configuration
+from kvstore.codec.peer.host_messages import LeadershipRequest, LeadershipResponse
 from kvstore.replica.reads.prompt_peers import PromptPeers
+from kvstore.replica.requests import Status
+from tests.replica.world import Wire, World
 
 ME, ALL_EVERY = ReplicaId(2), 64
 
@@ -93,3 +96,31 @@ def test_only_votes_count_and_in_a_change_of_voters_all_are_asked(
 ) -> None:
     asking.ask()
     assert asking.ask() == expected
+
+
+def reads_and_requests(lose_responses: bool) -> tuple[list[tuple[Status, bytes] | None], int]:
+    """Overwrites and reads a key repeatedly. Returns the reads' results, and the requests sent."""
+    world = World(partitions=2)
+    world.until(world.serves)
+    wire, reads = Wire(world), []
+    for number in range(8):
+        world.put(b"key", b"%d" % number)
+        world.run()
+        if lose_responses and number == 7:
+            wire.lose = lambda message: isinstance(message, LeadershipResponse)
+        read = world.get(b"key")
+        world.run()
+        reads.append(read.answer and (read.answer.status, read.answer.result))
+    return reads, len(wire.heard_of(LeadershipRequest))
+
+
+@pytest.mark.parametrize("lose_responses", [False, True])
+def test_reads_end_as_if_all_peers_were_asked(
+    monkeypatch: pytest.MonkeyPatch, lose_responses: bool
+) -> None:
+    reads, requests = reads_and_requests(lose_responses)
+    monkeypatch.setattr(PromptPeers, "of", lambda _self, _configuration, peers: peers)
+    reads_of_all, requests_to_all = reads_and_requests(lose_responses)
+    assert reads == reads_of_all
+    assert (reads[-1] is None) == lose_responses
+    assert requests < requests_to_all
