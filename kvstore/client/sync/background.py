@@ -130,7 +130,6 @@ class Background:
                 loop, self._selector = _new_loop()
             except OSError as problem:
                 raise Unavailable(f"{problem.strerror}; nothing was done") from problem
-            loop.set_exception_handler(_quiet)
             self._stop = asyncio.Event()
             handover = Handover(loop)
             self._thread = threading.Thread(
@@ -184,9 +183,3 @@ def _new_loop() -> tuple[asyncio.AbstractEventLoop, selectors.BaseSelector]:
     except OSError:
         selector.close()
         raise
-
-
-def _quiet(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    # Loops of one process share gRPC's wake-up socket, and one may find it emptied by another.
-    if not isinstance(context.get("exception"), BlockingIOError):
-        loop.default_exception_handler(context)

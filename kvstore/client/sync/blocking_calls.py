@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 CALLS_BEFORE: Final = 8
 """The first calls use the event loop, so that short programs open no extra connections."""
 CROWDED_S: Final = 0.1
-"""For this long after two threads have called at once, calls are batched and none goes alone."""
+"""For this long after two threads have called at once, all calls use the event loop."""
 
 
 class AskLoop(Exception):
