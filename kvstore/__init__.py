@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from kvstore.client.lock.lock import Lock
     from kvstore.client.metrics import ClientMetrics
     from kvstore.client.scan.scan import AsyncScan
+    from kvstore.client.snapshot.snapshot import AsyncSnapshot
+    from kvstore.client.sync.snapshot import SyncSnapshot
     from kvstore.client.sync.sync_client import Client, SyncLock
     from kvstore.client.sync.threads import SyncScan, SyncWatch, Transaction
     from kvstore.client.traces import ClientTraces
@@ -54,6 +56,7 @@ if TYPE_CHECKING:
         ResourceExhausted,
         ScanExpired,
         SessionExpired,
+        SnapshotExpired,
         TransactionConflict,
         Unauthenticated,
         Unavailable,
@@ -78,6 +81,7 @@ __all__ = [
     "Append",
     "AsyncClient",
     "AsyncScan",
+    "AsyncSnapshot",
     "AsyncTransaction",
     "AsyncWatch",
     "BatchFailed",
@@ -132,9 +136,11 @@ __all__ = [
     "ScrubVerdict",
     "Seen",
     "SessionExpired",
+    "SnapshotExpired",
     "Stale",
     "SyncLock",
     "SyncScan",
+    "SyncSnapshot",
     "SyncWatch",
     "Tls",
     "Touch",
@@ -158,6 +164,8 @@ _HOMES: Final = {
     "kvstore.client.scan.scan": "AsyncScan",
     "kvstore.client.admin.scrub": "Finding GroupScrub ReplicaScrub ScrubVerdict",
     "kvstore.client.admin.status": "ClusterStatus GroupStatus Location NodeStatus",
+    "kvstore.client.snapshot.snapshot": "AsyncSnapshot",
+    "kvstore.client.sync.snapshot": "SyncSnapshot",
     "kvstore.client.sync.sync_client": "Client SyncLock",
     "kvstore.client.sync.threads": "SyncScan SyncWatch Transaction",
     "kvstore.client.traces": "ClientTraces",

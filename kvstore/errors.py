@@ -215,6 +215,13 @@ class ScanExpired(KVStoreError):
     """
 
 
+class SnapshotExpired(ScanExpired):
+    """A snapshot can no longer be read: it was closed, a node restarted, or a partition moved.
+
+    Everything read from it so far is valid. Take a new snapshot, which shows a later moment.
+    """
+
+
 class HistoryGone(KVStoreError):
     """The cluster no longer has the changes that a watch needs to continue.
 

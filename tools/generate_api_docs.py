@@ -43,6 +43,11 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     ),
     ("Scans", "What `scan` and its like give.", ("AsyncScan", "SyncScan")),
     (
+        "Snapshots",
+        "`snapshot` returns one of these ([more](snapshots.md)).",
+        ("AsyncSnapshot", "SyncSnapshot"),
+    ),
+    (
         "Changes",
         "What `watch` and `snapshot_and_watch` give.",
         ("AsyncWatch", "SyncWatch", "Change", "ChangeKind"),
@@ -65,7 +70,7 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
         (
             *("KVStoreError", "Outcome", "InvalidArgument", "Unavailable", "DeadlineExceeded"),
             *("OutcomeUnknown", "SessionExpired", "ScanExpired", "HistoryGone", "ClusterReplaced"),
-            *("Unauthenticated", "PermissionDenied", "TransactionConflict"),
+            *("Unauthenticated", "PermissionDenied", "TransactionConflict", "SnapshotExpired"),
             *("ResourceExhausted", "ConditionFailed", "Fenced", "NotANumber"),
             *("CounterOverflow", "BatchFailed", "LockTimeout", "LockLost", "ClientClosed"),
         ),

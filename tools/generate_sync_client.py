@@ -25,6 +25,7 @@ _NOT_GENERATED: Final = frozenset({"aclose", "backup", "run", "acquire", "releas
 """Methods that threads do not have, or that threads.py has in another form."""
 _FOR_THREADS: Final = {
     "AsyncScan": ("SyncScan", "SyncScan({}, self._background.iterate, self)"),
+    "AsyncSnapshot": ("SyncSnapshot", "SyncSnapshot({}, self._background, self)"),
     "AsyncTransaction": ("Transaction", "Transaction({}, self._background, self)"),
     "AsyncWatch": ("SyncWatch", "SyncWatch({}, self._background, self)"),
     "Lock": ("SyncLock", "SyncLock({}, self._background, self)"),
@@ -55,6 +56,7 @@ def render() -> str:
     text = "\n".join(
         [
             HEAD,
+            "from kvstore.client.sync.snapshot import SyncSnapshot",
             "from kvstore.client.sync.threads import SyncScan, SyncWatch, ThreadedClient",
             "from kvstore.client.sync.threads import ThreadedLock, Transaction",
             *_imports(trees),

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from kvstore.client.admin.status import ClusterStatus, Location
     from kvstore.client.cache.near_cache import NearCache, NearCacheStatus
     from kvstore.client.metrics import ClientMetrics
+    from kvstore.client.snapshot.snapshot import AsyncSnapshot
     from kvstore.client.traces import ClientTraces
     from kvstore.client.watch.wait_for import Until
     from kvstore.client.watch.watch import AsyncWatch
@@ -417,6 +418,20 @@ class AsyncReader(ClientView[V]):
         """
         wanted = asked_range(self._prefix, prefix, start, end)
         return await count_keys(self._core, wanted, progress, checked_receipts(receipts), timeout_s)
+
+    def snapshot(self, *, timeout_s: float | None = None) -> AsyncSnapshot[V]:
+        """Returns a read-only view of all keys at one moment, for use in `async with`.
+
+        Entering `async with kv.snapshot() as then` takes the snapshot, within `timeout_s`. It has
+        every write that was acknowledged before, and each transaction wholly or not at all. Read it
+        with `get`, `get_many`, `scan` and `count`.
+
+        Taking a snapshot pauses the cluster's writes for a few round trips, and needs a leader in
+        every partition (docs/snapshots.md). Reading from it delays nobody.
+        """
+        from kvstore.client.snapshot.snapshot import AsyncSnapshot  # noqa: PLC0415 - when called
+
+        return AsyncSnapshot(self._core, self._prefix, self._value_of, timeout_s)
 
     # --- changes
 

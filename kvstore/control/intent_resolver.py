@@ -31,7 +31,7 @@ from kvstore.codec.steps import (
     encode_forget,
     encode_resolve,
 )
-from kvstore.errors import KVStoreError
+from kvstore.errors import KVStoreError, Unavailable
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import SectionResult, Status
@@ -146,10 +146,41 @@ class IntentResolver:
             return SectionResult(Status.UNAVAILABLE, detail=detail), Index(0)
         if txn_status is None:
             return None, Index(0)
-        done_at = self._resolve(replica, intent, txn_status)
         if txn_status.kind is TxnStatusKind.COMMITTED:
+            done_at = self._resolve(replica, intent, txn_status)
             return (None if done_at else _NOT_NOW), done_at
+        if not replica.snapshot_pauses:  # an expired key vanishes when its intent is discarded
+            self._resolve(replica, intent, txn_status)
         return None, Index(0)
+
+    async def resolve_committed(self, replicas: Sequence[Replica], timeout_s: float) -> list[Index]:
+        """Proposes to resolve every intent in `replicas` whose transaction has committed.
+
+        That includes intents that only read, since they keep keys from expiring. Returns for each
+        replica the index of its last resolving entry, or 0. Raises Unavailable.
+        """
+        held = [
+            (replica, intent)
+            for replica in replicas
+            if replica.state is not None
+            for _name, intent in replica.state.intents.items()
+        ]
+        checks = [
+            txn_statuses_of(self._client, intent.step.primary, [intent.step.id], timeout_s)
+            for _replica, intent in held
+        ]
+        outcomes = await asyncio.gather(*checks, return_exceptions=True)
+        resolved_at = {replica.group: Index(0) for replica in replicas}
+        for (replica, intent), outcome in zip(held, outcomes, strict=True):
+            if isinstance(outcome, BaseException):
+                raise Unavailable(f"the status of a transaction is not available: {outcome}")
+            txn_status = outcome[0]
+            if txn_status is None or txn_status.kind is not TxnStatusKind.COMMITTED:
+                continue
+            resolved_at[replica.group] = self._resolve(replica, intent, txn_status)
+            if not resolved_at[replica.group]:
+                raise Unavailable("a transaction has committed, and cannot be applied here now")
+        return list(resolved_at.values())
 
     def _resolve(self, replica: Replica, intent: Intent, txn_status: TxnStatus) -> Index:
         """Proposes to resolve `intent`; returns the entry's index, or 0 if that was refused."""

@@ -183,6 +183,12 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
             "Views that consistent scans read from.",
             lambda sources: len(sources.view.host.scan_views),
         ),
+        Family(
+            "kvstore_open_snapshots",
+            MetricKind.GAUGE,
+            "Snapshots of the cluster, including those of backups, that have views on this node.",
+            lambda sources: len(sources.view.host.cluster_snapshots),
+        ),
     ),
     "Cluster": (
         Family(

@@ -28,6 +28,7 @@ from kvstore.service.admin.reshaping import ReshapeService
 from kvstore.service.auth.interceptor import AuthInterceptor
 from kvstore.service.auth.user_clients import UserClients
 from kvstore.service.kv.kv_service import KVService
+from kvstore.service.kv.snapshots import SnapshotCalls
 from kvstore.service.rpc.handlers import Methods
 
 
@@ -68,7 +69,7 @@ class Services:
             host.meta, seams.clock.monotonic_s, host.follower_reads.has_map_of, is_on=is_on
         )
         methods = [
-            self.keys.handler(),
+            self.keys.handler(SnapshotCalls(view, self.open_transactions, seams.random)),
             self._open_admin(),
             backups.handler(),
             peers.service(host.meet, host.receive).handler(),

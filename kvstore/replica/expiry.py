@@ -213,7 +213,8 @@ class KeyExpirer:
         due = _due(request.keys, records, over_ms, held)
         if not due:
             return records
-        if replica.is_leader and self._may_propose and self._admission.may_commit(replica):
+        may_propose = self._may_propose and not replica.snapshot_pauses
+        if replica.is_leader and may_propose and self._admission.may_commit(replica):
             with contextlib.suppress(ProposalRefused):
                 replica.wait_for(self._end(replica, due, over_ms), request)
                 return None
@@ -237,7 +238,7 @@ class KeyExpirer:
             reign = self._reign(replica)
             clock_ms = reign.clock_ms
             is_ending = reign.last_of_tick > replica.core.applied
-            if is_ending or replica.is_paused:
+            if is_ending or replica.is_paused or replica.snapshot_pauses:
                 continue
             if not may_propose or not self._admission.may_commit(replica):
                 continue

@@ -53,8 +53,9 @@ from kvstore.replica.context import (
     has_payload,
 )
 from kvstore.replica.old_results import OldResults
+from kvstore.replica.reads.cluster_snapshots import ClusterSnapshots
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import LevelRead, ReadRequest, WriteRequest
+from kvstore.replica.requests import LevelRead, ReadRequest, SnapshotRead, WriteRequest
 from kvstore.replica.rounds import Rounds
 from kvstore.replica.scrub.scrubber import ScrubPolicy
 from kvstore.replica.space import Space, SpaceWatch
@@ -134,6 +135,7 @@ class Host:
         """The histogram of round durations."""
         self.scrubber: Final = rounds.scrubber
         self.scan_views: Final = rounds.scan_views
+        self.cluster_snapshots: Final = ClusterSnapshots(shared)
         self.intent_reads: Final = rounds.intent_reads
         """Handles reads of keys that a multi-partition transaction holds."""
         self.follower_reads: Final = rounds.follower_reads
@@ -189,6 +191,7 @@ class Host:
             *(self._histories, self.feeds, self.scan_views, self.sender, self.receiver),
         ):
             part.drop(group)
+        self.cluster_snapshots.drop(group)
         self.scrubber.drop_replica(group)
         self.pipeline.forget(group)
 
@@ -278,6 +281,13 @@ class Host:
         if self.is_stopped:
             request.settle(STOPPED)
 
+    def read_snapshot(self, group: GroupId, request: SnapshotRead) -> None:
+        """Serves a read from a snapshot of the cluster, at once."""
+        with self.guard:
+            request.settle(self.cluster_snapshots.answer(group, request))
+        if not request.is_settled:
+            request.settle(STOPPED)
+
     def refuse_writes(self) -> None:
         """Refuses all writes that are not yet proposed, for lack of disk space."""
         self._intake.refuse_writes()
@@ -307,6 +317,7 @@ class Host:
             self.follower_reads.tick()
             self.feeds.tick()
             self.scan_views.tick()
+            self.cluster_snapshots.tick()
 
     # Leadership and members
 
@@ -407,3 +418,4 @@ class Host:
         self.follower_reads.close()
         self.feeds.close()
         self.scan_views.close()
+        self.cluster_snapshots.close()

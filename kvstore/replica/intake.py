@@ -96,7 +96,7 @@ class Intake:
         """
         may_all_commit = self._admission.may_all_commit()
         for group, replica in list(self._writers.items()):
-            if replica.is_paused:
+            if replica.is_paused or replica.snapshot_pauses:
                 continue
             if may_all_commit or self._admission.may_commit(replica):
                 replica.propose_waiting(self._prepared)

@@ -55,6 +55,9 @@ class Replica:
         """Whether a snapshot is being installed."""
         self.is_paused = False
         """Whether writes and expiries are paused for a scan (reads/write_pauses.py)."""
+        self.snapshot_pauses = 0
+        """How many snapshots of the cluster keep this leader from changing what readers see
+        (reads/cluster_snapshots.py)."""
         self.waiting_writes: deque[WriteRequest] = deque()
         self.waiting_reads: list[ReadRequest] = []
         self.level_reads: list[tuple[int, LevelRead]] = []

@@ -154,7 +154,7 @@ class ReadRequest(Request):
         self.is_atomic = self.scan is not None
         """Whether all keys must be read at one point in time, rather than each at its own."""
         self.user = ""
-        """The user who is charged for a view that the scan opens."""
+        """The user who is charged for a view that the scan opens, or whose snapshot is read."""
         self.view: PartitionView | None = None
         """The view in which a scan continues if it needs several rounds to find a key."""
         self.wants_ttls = False
@@ -186,6 +186,18 @@ class TransactionsRead(ReadRequest):
         super().__init__(reply, slot, [])
         self.names = names
         self.partitions = partitions
+
+
+class SnapshotRead(ReadRequest):
+    """A read of keys or a range, from this node's view in a snapshot of the cluster."""
+
+    __slots__ = ("snapshot_id",)
+
+    def __init__(
+        self, reply: Reply, slot: int, query: list[bytes] | Scan, snapshot_id: int
+    ) -> None:
+        super().__init__(reply, slot, query)
+        self.snapshot_id: Final = snapshot_id
 
 
 class SessionRead(ReadRequest):

@@ -40,6 +40,11 @@ class KeyRangeSet:
         self.are_all: Final = self._starts[:1] == [b""] and self._ends[0] is None
         """Whether the set covers every key."""
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether the set has no key."""
+        return not self._starts
+
     def has(self, key: bytes) -> bool:
         """Returns whether `key` is in the set."""
         if self.are_all:

@@ -255,6 +255,7 @@ CASES: Final[list[Case]] = [
     *((n, (), {"consistent": True, "consistency": "session"}, "leave one of the") for n in SCANS),
     *((n, (), {"cursor": BAD_CURSORS[3][0], "prefix": K}, "give it alone") for n in SCANS),
     *(("unpin", (bad,), {}, words) for bad, words in BAD_CURSORS[:3]),
+    *_named(["snapshot"], "timeout_s", BAD_TIMEOUTS),
     ("unpin", (BAD_CURSORS[3][0],), {}, "the cursor is of no consistent scan that was pinned"),
     ("scan", (), {"cursor": _place("fake-cluster", {0: 1})}, "it is of a watch; only `watch`"),
     # Changes.

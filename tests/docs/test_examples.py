@@ -1,5 +1,5 @@
-"""What docs/examples.md and docs/transactions.md show is run: every Python block, on a model and on
-a real cluster. The model knows no transactions over several partitions."""
+"""Runs every Python block of docs/examples.md on a model and on a real cluster. Those of the pages
+on transactions and snapshots run only on the cluster, because the model has neither."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from tests.client.background import in_background
 
 PAGE = Path(__file__).parents[2] / "docs" / "examples.md"
 TRANSACTIONS = PAGE.with_name("transactions.md")
+SNAPSHOTS = PAGE.with_name("snapshots.md")
 _BLOCK = re.compile(r"^```python\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 _TIMEOUT_S = 60.0
 
@@ -80,7 +81,7 @@ def test_it_does_what_it_says_on_the_model(block: str) -> None:
 
 
 @pytest.mark.process
-@pytest.mark.parametrize("block", EXAMPLES + _examples(TRANSACTIONS))
+@pytest.mark.parametrize("block", EXAMPLES + _examples(TRANSACTIONS) + _examples(SNAPSHOTS))
 def test_it_does_what_it_says_on_a_real_cluster(cluster: LocalCluster, block: str) -> None:
     _run(block, cluster.endpoints)
 

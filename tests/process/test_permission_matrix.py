@@ -70,6 +70,7 @@ KEYS: Final[dict[str, tuple[dict[str, Any], frozenset[str]]]] = {
     "Count": ({"prefix": b"app/"}, READS),
     "Watch": ({"prefix": b"app/"}, READS),
     "Events": ({"ranges": [{"start": b"app/", "end": b"app0"}]}, READS),
+    "Snapshot": ({"step": "SNAPSHOT_STEP_CHECK", "partition_ids": [0]}, READS | {"other"}),
 }
 """The calls about keys: a request, and who is answered."""
 BY_NEED: Final[dict[Need, frozenset[str]]] = {

@@ -238,7 +238,7 @@ def test_each_field_is_taken_at_its_limit_and_refused_past_it(nodes: Nodes, path
             assert not taken.details.startswith((refused.details, f"{field.name} has too many"))
 
 
-@pytest.mark.parametrize("name", sorted(set(KV.methods_by_name) - {"Batch", "Events"}))
+@pytest.mark.parametrize("name", sorted(set(KV.methods_by_name) - {"Batch", "Events", "Snapshot"}))
 def test_keys_values_and_ranges_are_taken_at_their_limits_and_refused_past_them(
     nodes: Nodes, name: str
 ) -> None:

@@ -1,8 +1,9 @@
-"""Streams a point-in-time snapshot of one partition, for a backup.
+"""Streams the data for a backup: of one partition, or of all partitions at one moment.
 
-A stream comes from one node. If it breaks, the partition restarts from the beginning on the current
-leader, because halves of two snapshots would not be consistent. Each stream has its own connection,
-so that bulk data and operations do not delay each other.
+A partition's stream comes from one node. If it breaks, the partition restarts from its beginning,
+because halves of two views would not be consistent. If a snapshot of the whole cluster is lost, all
+partitions restart. Each stream has its own connection, so that bulk data and operations do not
+delay each other.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ from typing import Final
 
 from kvstore.client.dispatch.core import Core
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.snapshot.taking import take_snapshot
+from kvstore.client.snapshot.views import Views
 from kvstore.client.transport.channel import ANSWER_S, CONNECT_TIMEOUT_S, IDLE_S, STATUS
 from kvstore.client.transport.fallback import ASK_TIMEOUT_S, DIALS_MAX, TRIES_PER_NODE, is_misrouted
 from kvstore.client.transport.retry import Failure, Verdict, backoff_s, judge
@@ -23,7 +26,7 @@ from kvstore.cluster.ids import Index, PartitionId, Term
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.codec.backup import SectionEnd, SectionStart, SectionTally
 from kvstore.codec.byteslist import CodecError, checksum
-from kvstore.errors import InvalidArgument, Unavailable
+from kvstore.errors import InvalidArgument, ScanExpired, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.connecting import FAILURES, connect
@@ -34,7 +37,9 @@ from kvstore.security.tls import Credentials
 
 BACKUP: Final = Method(admin_pb2.BackupRequest, admin_pb2.BackupChunk)
 RESTARTS_MAX: Final = 5
-"""The maximum number of times that a partition's stream is restarted."""
+"""The maximum number of times that a partition's stream, or a whole backup, is restarted."""
+PATIENCE_S: Final = 30.0
+"""How long a backup waits for its turn to pause writes, in addition to its timeout."""
 SILENCE_S_MIN: Final = 10.0
 """The minimum timeout for a chunk, which a busy node may need whatever the client's timeout is."""
 
@@ -50,28 +55,67 @@ BackupEvent = SectionStart | bytes | BrokenOff | SectionEnd
 """A start, the rows of each chunk (codec/backup.py), and an end. All are already verified."""
 
 
+@dataclass(frozen=True, slots=True)
+class StartOver:
+    """The snapshot is lost: discard all partitions. Partition 0 of a later moment follows."""
+
+    reason: str
+
+
+async def snapshot_events(
+    core: Core, timeout_s: float | None = None
+) -> AsyncGenerator[BackupEvent | StartOver, None]:
+    """Yields the data of all partitions in order, as they were at one moment after the call.
+
+    `timeout_s` applies to taking the snapshot, and then as in `partition_events`. Raises
+    Unavailable, also below feature level 2, and ResourceExhausted.
+    """
+    for attempt in count(1):
+        views = await take_snapshot(core, timeout_s, PATIENCE_S)
+        try:
+            for partition in views.nodes:
+                async with aclosing(partition_events(core, partition, timeout_s, views)) as events:
+                    async for event in events:
+                        yield event
+            return
+        except (ScanExpired, Unavailable) as problem:
+            reason = str(problem)
+        finally:
+            await views.close()
+        if attempt > RESTARTS_MAX:
+            raise Unavailable(f"the backup lost its snapshot {attempt} times, at last: {reason}")
+        yield StartOver(reason)
+
+
 async def partition_events(
-    core: Core, partition: PartitionId, timeout_s: float | None
+    core: Core, partition: PartitionId, timeout_s: float | None, views: Views | None = None
 ) -> AsyncGenerator[BackupEvent, None]:
     """Yields the partition's data, including every write that was acknowledged before the call.
 
     `timeout_s` applies to each start of the stream, and to each chunk, which gets at least
     SILENCE_S_MIN. Raises Unavailable, ResourceExhausted and InvalidArgument.
+
+    With `views`, yields the partition as that snapshot shows it, and may raise ScanExpired.
     """
     timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, _ = await core.begin(timeout_s)
     if not 0 <= partition < dispatcher.partitions:
         raise InvalidArgument(f"partition is {partition}; there are {dispatcher.partitions}")
+    request = admin_pb2.BackupRequest(
+        cluster_id=dispatcher.routing.header[0],
+        partition_id=partition,
+        snapshot_id=0 if views is None else views.snapshot_id,
+    )
     loop = dispatcher.loop
     deadline_s = loop.time() + timeout_s
     failures = restarts = 0
     failure: Failure | None = None
     while True:
-        node = dispatcher.routing.target(partition)
+        node = dispatcher.routing.target(partition) if views is None else views.nodes[partition]
         way = await dispatcher.connections.to(node.address).way(CONNECT_TIMEOUT_S)
         begun = False
         try:
-            chunks = _events_of(core, dispatcher, partition, node, way, deadline_s, timeout_s)
+            chunks = _events_of(core, dispatcher, request, node, way, deadline_s, timeout_s)
             async with aclosing(chunks) as events:
                 async for event in events:
                     begun = True
@@ -104,6 +148,8 @@ async def partition_events(
 
 def _judge(problem: Exception, where: str) -> Failure:
     if isinstance(problem, CallFailed):
+        if problem.code is Code.NOT_FOUND:
+            return Failure(f"{where}: {problem.details}", Verdict.EXPIRED)
         return judge(problem, where)
     if isinstance(problem, TimeoutError):
         return Failure(f"{where}: no answer in time")
@@ -113,7 +159,7 @@ def _judge(problem: Exception, where: str) -> Failure:
 async def _events_of(
     core: Core,
     dispatcher: Dispatcher,
-    partition: PartitionId,
+    request: admin_pb2.BackupRequest,
     node: NodeInfo,
     way: str,
     deadline_s: float,
@@ -123,8 +169,7 @@ async def _events_of(
 
     Raises CallFailed, TimeoutError and CodecError.
     """
-    cluster_id, _epoch = dispatcher.routing.header
-    request = admin_pb2.BackupRequest(cluster_id=cluster_id, partition_id=partition)
+    partition = PartitionId(request.partition_id)
     tally = SectionTally(partition, dispatcher.partitions)
     headers = (*core.login.headers, (NODE_KEY, node.node_id))
     tries = TRIES_PER_NODE * len(dispatcher.routing.nodes)

@@ -7,9 +7,9 @@ concurrently may or may not be deleted. So a delete with an unknown outcome is s
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import aclosing
-from typing import Final
+from typing import Any, Final, TypeVar
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.core import Core
@@ -17,10 +17,13 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import ScanSection
 from kvstore.client.scan.ranges import Range
 from kvstore.client.scan.scan import begin_scan, next_of, only_key
+from kvstore.client.scan.scan_part import Asking, PageSource
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.command import OperationKind
-from kvstore.codec.scan import Page, Scan, encode_scan
+from kvstore.codec.scan import Scan
 from kvstore.errors import OutcomeUnknown
+
+T = TypeVar("T")
 
 COUNTED_KEYS_MAX: Final = 4096
 """Keys per page. A node counts a page in one step, which blocks it for a few milliseconds."""
@@ -50,6 +53,14 @@ async def count_keys(
     """Returns the number of keys in `wanted`. `timeout_s` applies to each page."""
     effective_timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, _ = await core.begin(effective_timeout_s)
+    pages = Asking(effective_timeout_s, ScanSection, 0, receipts)
+    return await count_pages(dispatcher, wanted, pages, progress)
+
+
+async def count_pages(
+    dispatcher: Dispatcher, wanted: Range, pages: PageSource, progress: CountProgress
+) -> int:
+    """Returns the number of keys that `pages` has in `wanted`."""
     if wanted.is_empty:
         return 0
     left = iter(wanted.partitions(dispatcher.partitions))
@@ -61,25 +72,24 @@ async def count_keys(
             start: bytes | None = wanted.start
             while start is not None:
                 query = Scan(start, wanted.end, COUNTED_KEYS_MAX, COUNTED_BYTES_MAX, count=True)
-                body, deadline_s = (
-                    encode_scan(query),
-                    dispatcher.loop.time() + effective_timeout_s,
-                )
-                partition = PartitionId(number)
-                page: Page = await dispatcher.ask(
-                    ScanSection, partition, body, deadline_s, receipts=receipts
-                )
+                deadline_s = dispatcher.loop.time() + pages.timeout_s
+                page = await pages.page(dispatcher, PartitionId(number), query, deadline_s)
                 total += page.count
                 progress(total)
                 start = page.keys[-1] + b"\0" if page.more and page.keys else None
 
+    await all_or_first_error(work() for _ in range(COUNTED_AT_ONCE))
+    return total
+
+
+async def all_or_first_error(jobs: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+    """Runs `jobs` concurrently and returns their results. The first error cancels the others."""
     try:
         async with asyncio.TaskGroup() as group:
-            for _ in range(COUNTED_AT_ONCE):
-                group.create_task(work())
+            tasks = [group.create_task(job) for job in jobs]
     except BaseExceptionGroup as problems:
         raise problems.exceptions[0] from None
-    return total
+    return [task.result() for task in tasks]
 
 
 async def delete_keys(

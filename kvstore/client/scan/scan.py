@@ -25,7 +25,7 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import kind_of_scans
 from kvstore.client.dispatch.sections import PAGE_BYTES_MAX
 from kvstore.client.scan.ranges import Range
-from kvstore.client.scan.scan_part import LAST_WORD_S, Asking, Part, say
+from kvstore.client.scan.scan_part import LAST_WORD_S, Asking, PageSource, Part, say
 from kvstore.codec.scan import Page, Scan, ViewAction
 from kvstore.codec.tokens import Cursor, encode_cursor
 from kvstore.errors import InvalidArgument, ResourceExhausted, ScanExpired
@@ -59,7 +59,7 @@ class _Last:
 class Merge:
     """Merges the entries of all partitions into one ordered stream, and tracks its position."""
 
-    def __init__(self, wanted: Range, since: Cursor, asking: Asking) -> None:
+    def __init__(self, wanted: Range, since: Cursor, asking: PageSource) -> None:
         """`since` is the starting position. For a consistent scan, it includes the snapshot id."""
         self._wanted = wanted
         self._asking = asking
@@ -227,7 +227,7 @@ class AsyncScan(Generic[T]):
         start: Callable[[], Awaitable[Dispatcher]],
         wanted: Range,
         since: Cursor,
-        asking: Asking,
+        asking: PageSource,
         convert: Callable[[bytes, bytes], T],
         *,
         views: Random | None,

@@ -6,7 +6,7 @@ from asyncio import Future
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from itertools import repeat
-from typing import Final
+from typing import Final, Protocol
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
@@ -26,9 +26,22 @@ Row = tuple[bytes, bytes]
 """A key and its stored record. The record is empty in a keys-only scan."""
 
 
+class PageSource(Protocol):
+    """Where a scan or a count gets its pages."""
+
+    @property
+    def timeout_s(self) -> float:
+        """The timeout for each page."""
+
+    def page(
+        self, dispatcher: Dispatcher, partition: PartitionId, query: Scan, deadline_s: float
+    ) -> Future[Page]:
+        """Requests one page of `partition`."""
+
+
 @dataclass(frozen=True, slots=True)
 class Asking:
-    """The options with which a scan requests its pages."""
+    """The `PageSource` of a client's own scans and counts, with their options."""
 
     timeout_s: float
     """The timeout for each page."""
@@ -37,6 +50,13 @@ class Asking:
     """The consistency bound that goes with `kind`."""
     receipts: list[Receipt] | None
     """Collects one receipt per page."""
+
+    def page(
+        self, dispatcher: Dispatcher, partition: PartitionId, query: Scan, deadline_s: float
+    ) -> Future[Page]:
+        """Implements `PageSource.page`: queues the request in the dispatcher."""
+        body = encode_scan(query)
+        return dispatcher.ask(self.kind, partition, body, deadline_s, self.bound, self.receipts)
 
 
 class Part:
@@ -49,7 +69,7 @@ class Part:
         self,
         dispatcher: Dispatcher,
         partition: int,
-        asking: Asking,
+        asking: PageSource,
         rest: Range,
         query: Scan,
         revision: int | None,
@@ -119,14 +139,8 @@ class Part:
             action = ViewAction.OPEN if self.revision is None else ViewAction.READ
         start, end, asking = self._rest.start, self._rest.end, self._asking
         query = replace(self._query, start=start, end=end, view_action=action)
-        return self._dispatcher.ask(
-            asking.kind,
-            self._partition,
-            encode_scan(query),
-            self._since_s + asking.timeout_s,
-            asking.bound,
-            asking.receipts,
-        )
+        deadline_s = self._since_s + asking.timeout_s
+        return asking.page(self._dispatcher, self._partition, query, deadline_s)
 
     def keep_view(self, idle_s: float) -> None:
         """Sends a keep-alive if the snapshot has been idle for `idle_s`."""

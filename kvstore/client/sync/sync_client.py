@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Literal, Self, TypeVar, overload
 from kvstore.client.consistency import Answer, Consistency, Level, Receipt
 from kvstore.client.lock.lock import LOCK_TTL_S
 from kvstore.client.scan.range_ops import CountProgress, DeleteProgress
+from kvstore.client.sync.snapshot import SyncSnapshot
 from kvstore.client.sync.threads import (
     SyncScan,
     SyncWatch,
@@ -334,6 +335,18 @@ class Client(ThreadedClient[V]):
                 progress=progress,
             )
         )
+
+    def snapshot(self, *, timeout_s: float | None = None) -> SyncSnapshot[V]:
+        """Returns a read-only view of all keys at one moment, for use in `with`.
+
+        Entering `with kv.snapshot() as then` takes the snapshot, within `timeout_s`. It has
+        every write that was acknowledged before, and each transaction wholly or not at all. Read it
+        with `get`, `get_many`, `scan` and `count`.
+
+        Taking a snapshot pauses the cluster's writes for a few round trips, and needs a leader in
+        every partition (docs/snapshots.md). Reading from it delays nobody.
+        """
+        return SyncSnapshot(self._client.snapshot(timeout_s=timeout_s), self._background, self)
 
     def watch(
         self,

@@ -169,6 +169,7 @@ class Histories:
             or cluster_map is None
             or cluster_map.level < levels.ELASTIC
             or reign.order > replica.core.applied
+            or replica.snapshot_pauses  # an order advances the clock, which hides expired keys
             or not shared.admission.may_commit(replica)
         ):
             return

@@ -4,6 +4,8 @@ The node confirms its leadership (ReadIndex), as for any read. It then opens a v
 and sends its contents at the reader's pace. Losing leadership meanwhile does no harm: the view does
 not change, and contains every write acknowledged before the call.
 
+If the request names a snapshot of the cluster, the chunks come from that snapshot's view instead.
+
 A chunk is read only after the previous one was handed to gRPC, so a backup needs a few chunks of
 memory, however large the partition and however slow the reader.
 """
@@ -11,8 +13,9 @@ memory, however large the partition and however slow the reader.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
+from functools import partial
 from typing import Final
 
 import xxhash
@@ -22,10 +25,10 @@ from kvstore.codec.backup import CHUNK_BYTES, encode_rows
 from kvstore.codec.byteslist import checksum
 from kvstore.codec.record import with_time_left
 from kvstore.codec.scan import Page, Scan
-from kvstore.errors import InvalidArgument, ResourceExhausted, Unavailable
+from kvstore.errors import InvalidArgument, ResourceExhausted, SnapshotExpired, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import Code
-from kvstore.service.auth.caller_context import CALLER_CONTEXT
+from kvstore.service.auth.caller_context import CALLER_CONTEXT, current_user
 from kvstore.service.leadership import confirm_leadership
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import ADMIN, Context, Methods, Refusal, service
@@ -41,6 +44,7 @@ SILENCE_S_MAX: Final = 30.0
 """If the caller accepts no chunk for this long, the node closes the view."""
 _ANYTHING: Final = Scan(b"", None, limit=1, bytes_max=1, count=True)
 """A read that waits for every intent of the partition, and is answered in one round."""
+_CHUNK_KEYS_MAX: Final = 4096
 
 
 class BackupService:
@@ -82,14 +86,18 @@ class BackupService:
                 f"partition is {request.partition_id}; there are {view.partitions}"
             )
         group = group_of(PartitionId(request.partition_id))
+        snapshot_id = request.snapshot_id
+        chunks = self._snapshot_chunks(group, snapshot_id) if snapshot_id else self._chunks(group)
         try:
-            async with aclosing(self._chunks(group)) as chunks:
+            async with aclosing(chunks):
                 async for chunk in chunks:
                     async with asyncio.timeout(self._silence_s_max):
                         await context.write(chunk)
         except TimeoutError:
             sentence = f"nobody took a chunk for {self._silence_s_max:g} s"
             raise Refusal(Code.ABORTED, sentence) from None
+        except SnapshotExpired as problem:
+            raise Refusal(Code.NOT_FOUND, str(problem)) from None
 
     async def _chunks(self, group: GroupId) -> AsyncGenerator[pb.BackupChunk, None]:
         """Yields the chunks of a partition. Raises Unavailable or ResourceExhausted."""
@@ -99,13 +107,25 @@ class BackupService:
             await confirm_leadership(
                 self._view, group, BEGIN_S_MAX, _ANYTHING, lambda: opened.append(self._open(group))
             )
-            async for chunk in self._read(opened[0]):
+            async for chunk in self._read(lambda: opened[0]):
                 yield chunk
         finally:
             self._readers.remove(user)
             for view in opened:
                 self._views.pop(view, None)
                 view.close()
+
+    async def _snapshot_chunks(
+        self, group: GroupId, snapshot_id: int
+    ) -> AsyncGenerator[pb.BackupChunk, None]:
+        """Yields the chunks of a partition in a snapshot. May also raise SnapshotExpired."""
+        user = self._admit()
+        source = partial(self._view.host.cluster_snapshots.view, current_user(), snapshot_id, group)
+        try:
+            async for chunk in self._read(source):
+                yield chunk
+        finally:
+            self._readers.remove(user)
 
     def _admit(self) -> str | None:
         """Takes a backup slot for the caller and returns its user. Raises ResourceExhausted."""
@@ -135,32 +155,38 @@ class BackupService:
         self._views[view] = None
         return view
 
-    async def _read(self, view: PartitionView) -> AsyncGenerator[pb.BackupChunk, None]:
+    async def _read(
+        self, source: Callable[[], PartitionView]
+    ) -> AsyncGenerator[pb.BackupChunk, None]:
+        """Yields the chunks of the view that `source` returns as long as the view is open."""
+        view = source()
         position = pb.BackupPosition(
             applied_index=view.applied_index, term=view.term, revision=view.revision
         )
         chunk = pb.BackupChunk(position=position)
         digest = xxhash.xxh3_64()
         records = 0
-        more = True
+        start, more = b"", True
         while more:
-            page = self._next_page(view)
+            page = self._page(source(), start)
             records_left = [with_time_left(each, view.clock_ms) for each in page.records]
             rows = encode_rows(page.keys, records_left)
             digest.update(rows)
             records += len(page.keys)
             chunk.rows, chunk.checksum = rows, checksum(rows)
             more = page.more
-            if not more:
+            if more:
+                start = page.keys[-1] + b"\0"
+            else:
                 chunk.totals.records, chunk.totals.rows_hash = records, digest.intdigest()
             yield chunk
             chunk = pb.BackupChunk(sequence=chunk.sequence + 1)
 
-    def _next_page(self, view: PartitionView) -> Page:
+    def _page(self, view: PartitionView, start: bytes) -> Page:
         if not self._closed:
             # Corruption found here stops the node, as it does everywhere else.
             with self._view.host.guard:
-                return view.next_page(CHUNK_BYTES)
+                return view.scan(Scan(start, None, _CHUNK_KEYS_MAX, CHUNK_BYTES))
         raise Unavailable("the node stops")
 
 

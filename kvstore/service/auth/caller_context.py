@@ -58,6 +58,12 @@ def is_member(node: str, cluster_map: ClusterMap | None) -> bool:
     return cluster_map is not None and cluster_map.node(NodeId(node)) is not None
 
 
+def current_user() -> str:
+    """Returns the name of the current caller's user; empty for an anonymous caller."""
+    caller_context = CALLER_CONTEXT.get()
+    return "" if caller_context is None else caller_context.caller.user or ""
+
+
 def current_limits() -> Rights | None:
     """Returns the current caller's rights to keys, or None if they are unrestricted."""
     caller_context = CALLER_CONTEXT.get()

@@ -40,6 +40,7 @@ NEEDS: Final[Mapping[str, Need]] = {
             "/kvstore.v1.KV/Count",
             "/kvstore.v1.KV/Watch",
             "/kvstore.v1.KV/Events",
+            "/kvstore.v1.KV/Snapshot",
             "/kvstore.v1.Admin/Status",
             "/kvstore.v1.Admin/GetMap",
             "/kvstore.v1.Admin/Metrics",

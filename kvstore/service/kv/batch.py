@@ -22,6 +22,7 @@ from kvstore.replica.requests import (
     Request,
     SectionResult,
     SessionRead,
+    SnapshotRead,
     StaleRead,
     Status,
     TransactionsRead,
@@ -30,7 +31,7 @@ from kvstore.replica.requests import (
 from kvstore.replica.traces import Traced, Traces
 from kvstore.security.access import Rights
 from kvstore.service.auth import audit
-from kvstore.service.auth.caller_context import CALLER_CONTEXT, NEWS_S
+from kvstore.service.auth.caller_context import NEWS_S, current_user
 from kvstore.service.auth.key_checks import Denied, require_reads, require_writes
 from kvstore.service.kv.validate import check_command, keys_in, names_in, query_of
 from kvstore.service.node_view import NodeView
@@ -46,6 +47,7 @@ _SCANS: Final = frozenset((pb.SECTION_KIND_SCAN_SESSION, pb.SECTION_KIND_SCAN_ST
 _SESSIONS: Final = frozenset((pb.SECTION_KIND_READ_SESSION, pb.SECTION_KIND_SCAN_SESSION))
 _LEVELS: Final = frozenset((*_SCANS, pb.SECTION_KIND_READ_SESSION, pb.SECTION_KIND_READ_STALE))
 """The kinds of section that any replica may serve."""
+_OF_SNAPSHOTS: Final = frozenset((pb.SECTION_KIND_SNAPSHOT_READ, pb.SECTION_KIND_SNAPSHOT_SCAN))
 
 _SMALL_BYTES: Final = 16 << 10
 """The bytes of results per call that count against no quota. The number of calls bounds them."""
@@ -163,6 +165,9 @@ def checked_read(
     elif kind in _LEVELS:
         read = _level_read(reply, slot, kind, body, limits)
         keys = read.keys
+    elif kind in _OF_SNAPSHOTS:
+        read = _snapshot_read(reply, slot, kind, body, limits)
+        keys = read.keys
     else:
         read = ReadRequest(reply, slot, query_of(kind, body, limits))
         read.wants_ttls = kind == pb.SECTION_KIND_LIFETIMES
@@ -170,8 +175,7 @@ def checked_read(
     if read.scan is not None:
         check_scan_bound("start", read.scan.start)
         check_scan_bound("end", read.scan.end or b"")
-        caller_context = CALLER_CONTEXT.get()
-        read.user = "" if caller_context is None else caller_context.caller.user or ""
+        read.user = current_user()
     if rights is not None:
         require_reads(read.scan or keys, rights)
     return read
@@ -183,6 +187,8 @@ def enter_read(
     """Hands a checked read to the host."""
     if isinstance(read, (SessionRead, StaleRead)):
         host.read_anywhere(group_of(partition), read, expires_in_ticks)
+    elif isinstance(read, SnapshotRead):
+        host.read_snapshot(group_of(partition), read)
     else:
         host.read(group_of(partition), read, expires_in_ticks)
 
@@ -236,6 +242,19 @@ def _level_read(reply: Reply, slot: int, kind: int, body: bytes, limits: Limits)
     if kind in _SESSIONS:
         return SessionRead(reply, slot, query, Index(bound))
     return StaleRead(reply, slot, query, bound / 1000)
+
+
+def _snapshot_read(reply: Reply, slot: int, kind: int, body: bytes, limits: Limits) -> SnapshotRead:
+    """Decodes a read from a snapshot. Raises CodecError or InvalidArgument."""
+    snapshot_id, encoded = split_bound(body)
+    is_scan = kind == pb.SECTION_KIND_SNAPSHOT_SCAN
+    query = decode_scan(encoded) if is_scan else keys_in(encoded, limits)
+    read = SnapshotRead(reply, slot, query, snapshot_id)
+    # Permission checks exempt the actions that only keep or close a view.
+    if read.scan is not None and read.scan.view_action is not ViewAction.NONE:
+        raise InvalidArgument("a scan of a snapshot has no view of its own")
+    read.user = current_user()
+    return read
 
 
 def response_of(reply: BatchReply) -> pb.BatchResponse:

@@ -46,9 +46,9 @@ class KVService:
         self._plain = GatewayCalls(caller_client, self._room)
         self._watches = WatchCalls(caller_client)
 
-    def handler(self) -> Methods:
-        """Returns the service's methods for a server."""
-        methods = service(KV, self, self._events, self._plain, self._watches)
+    def handler(self, *others: object) -> Methods:
+        """Returns the service's methods for a server, including those that `others` handle."""
+        methods = service(KV, self, self._events, self._plain, self._watches, *others)
         return {
             path: replace(handler, request_bytes_max=self._request_bytes_max)
             for path, handler in methods.items()

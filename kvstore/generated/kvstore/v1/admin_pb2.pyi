@@ -454,12 +454,14 @@ class GetMapResponse(_message.Message):
     def __init__(self, map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ...) -> None: ...
 
 class BackupRequest(_message.Message):
-    __slots__ = ("cluster_id", "partition_id")
+    __slots__ = ("cluster_id", "partition_id", "snapshot_id")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     PARTITION_ID_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_ID_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     partition_id: int
-    def __init__(self, cluster_id: _Optional[str] = ..., partition_id: _Optional[int] = ...) -> None: ...
+    snapshot_id: int
+    def __init__(self, cluster_id: _Optional[str] = ..., partition_id: _Optional[int] = ..., snapshot_id: _Optional[int] = ...) -> None: ...
 
 class BackupChunk(_message.Message):
     __slots__ = ("sequence", "rows", "checksum", "position", "totals")

@@ -21,6 +21,8 @@ class SectionKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     SECTION_KIND_LIFETIMES: _ClassVar[SectionKind]
     SECTION_KIND_FATES: _ClassVar[SectionKind]
     SECTION_KIND_HOLDERS: _ClassVar[SectionKind]
+    SECTION_KIND_SNAPSHOT_READ: _ClassVar[SectionKind]
+    SECTION_KIND_SNAPSHOT_SCAN: _ClassVar[SectionKind]
 
 class SectionStatus(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -42,6 +44,16 @@ class Consistency(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CONSISTENCY_LINEARIZABLE: _ClassVar[Consistency]
     CONSISTENCY_SESSION: _ClassVar[Consistency]
     CONSISTENCY_STALE: _ClassVar[Consistency]
+
+class SnapshotStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    SNAPSHOT_STEP_UNSPECIFIED: _ClassVar[SnapshotStep]
+    SNAPSHOT_STEP_CHECK: _ClassVar[SnapshotStep]
+    SNAPSHOT_STEP_PAUSE: _ClassVar[SnapshotStep]
+    SNAPSHOT_STEP_OPEN: _ClassVar[SnapshotStep]
+    SNAPSHOT_STEP_RESUME: _ClassVar[SnapshotStep]
+    SNAPSHOT_STEP_KEEP: _ClassVar[SnapshotStep]
+    SNAPSHOT_STEP_CLOSE: _ClassVar[SnapshotStep]
 SECTION_KIND_UNSPECIFIED: SectionKind
 SECTION_KIND_WRITE: SectionKind
 SECTION_KIND_READ: SectionKind
@@ -53,6 +65,8 @@ SECTION_KIND_SCAN_STALE: SectionKind
 SECTION_KIND_LIFETIMES: SectionKind
 SECTION_KIND_FATES: SectionKind
 SECTION_KIND_HOLDERS: SectionKind
+SECTION_KIND_SNAPSHOT_READ: SectionKind
+SECTION_KIND_SNAPSHOT_SCAN: SectionKind
 SECTION_STATUS_UNSPECIFIED: SectionStatus
 SECTION_STATUS_OK: SectionStatus
 SECTION_STATUS_NOT_LEADER: SectionStatus
@@ -68,6 +82,13 @@ CONSISTENCY_UNSPECIFIED: Consistency
 CONSISTENCY_LINEARIZABLE: Consistency
 CONSISTENCY_SESSION: Consistency
 CONSISTENCY_STALE: Consistency
+SNAPSHOT_STEP_UNSPECIFIED: SnapshotStep
+SNAPSHOT_STEP_CHECK: SnapshotStep
+SNAPSHOT_STEP_PAUSE: SnapshotStep
+SNAPSHOT_STEP_OPEN: SnapshotStep
+SNAPSHOT_STEP_RESUME: SnapshotStep
+SNAPSHOT_STEP_KEEP: SnapshotStep
+SNAPSHOT_STEP_CLOSE: SnapshotStep
 
 class BatchRequest(_message.Message):
     __slots__ = ("cluster_id", "map_epoch", "partition_ids", "kinds", "bodies", "traced")
@@ -631,3 +652,35 @@ class PartitionEvents(_message.Message):
     leader: int
     applied_index: int
     def __init__(self, status: _Optional[_Union[PartitionEvents.Status, str]] = ..., events: _Optional[_Iterable[bytes]] = ..., through_revision: _Optional[int] = ..., through_index: _Optional[int] = ..., since_revision: _Optional[int] = ..., leader: _Optional[int] = ..., applied_index: _Optional[int] = ...) -> None: ...
+
+class SnapshotRequest(_message.Message):
+    __slots__ = ("cluster_id", "step", "snapshot_id", "partition_ids", "ticket")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_ID_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_IDS_FIELD_NUMBER: _ClassVar[int]
+    TICKET_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: str
+    step: SnapshotStep
+    snapshot_id: int
+    partition_ids: _containers.RepeatedScalarFieldContainer[int]
+    ticket: int
+    def __init__(self, cluster_id: _Optional[str] = ..., step: _Optional[_Union[SnapshotStep, str]] = ..., snapshot_id: _Optional[int] = ..., partition_ids: _Optional[_Iterable[int]] = ..., ticket: _Optional[int] = ...) -> None: ...
+
+class SnapshotResponse(_message.Message):
+    __slots__ = ("leaders", "problem", "wait_ms", "ticket", "indexes", "revisions", "clocks_ms")
+    LEADERS_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    TICKET_FIELD_NUMBER: _ClassVar[int]
+    INDEXES_FIELD_NUMBER: _ClassVar[int]
+    REVISIONS_FIELD_NUMBER: _ClassVar[int]
+    CLOCKS_MS_FIELD_NUMBER: _ClassVar[int]
+    leaders: _containers.RepeatedScalarFieldContainer[int]
+    problem: str
+    wait_ms: int
+    ticket: int
+    indexes: _containers.RepeatedScalarFieldContainer[int]
+    revisions: _containers.RepeatedScalarFieldContainer[int]
+    clocks_ms: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, leaders: _Optional[_Iterable[int]] = ..., problem: _Optional[str] = ..., wait_ms: _Optional[int] = ..., ticket: _Optional[int] = ..., indexes: _Optional[_Iterable[int]] = ..., revisions: _Optional[_Iterable[int]] = ..., clocks_ms: _Optional[_Iterable[int]] = ...) -> None: ...

@@ -104,6 +104,11 @@ class KVStub(object):
                 request_serializer=kvstore_dot_v1_dot_kv__pb2.EventsRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_kv__pb2.EventsResponse.FromString,
                 _registered_method=True)
+        self.Snapshot = channel.unary_unary(
+                '/kvstore.v1.KV/Snapshot',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.SnapshotRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.SnapshotResponse.FromString,
+                _registered_method=True)
 
 
 class KVServicer(object):
@@ -210,6 +215,14 @@ class KVServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Snapshot(self, request, context):
+        """The client library's call for one step of a snapshot of the whole cluster (docs/snapshots.md).
+        Must be sent to the node that leads the partitions. Needs feature level 2.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_KVServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -282,6 +295,11 @@ def add_KVServicer_to_server(servicer, server):
                     servicer.Events,
                     request_deserializer=kvstore_dot_v1_dot_kv__pb2.EventsRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_kv__pb2.EventsResponse.SerializeToString,
+            ),
+            'Snapshot': grpc.unary_unary_rpc_method_handler(
+                    servicer.Snapshot,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.SnapshotRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.SnapshotResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -662,6 +680,33 @@ class KV(object):
             '/kvstore.v1.KV/Events',
             kvstore_dot_v1_dot_kv__pb2.EventsRequest.SerializeToString,
             kvstore_dot_v1_dot_kv__pb2.EventsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Snapshot(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.KV/Snapshot',
+            kvstore_dot_v1_dot_kv__pb2.SnapshotRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.SnapshotResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -1,0 +1,223 @@
+"""`AsyncSnapshot`: gets, scans and counts of the whole cluster as it was at one moment."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any, Generic, Self, TypeVar
+
+from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.scan.range_ops import all_or_first_error, count_pages
+from kvstore.client.scan.ranges import Range, asked_range, asked_scan
+from kvstore.client.scan.scan import AsyncScan, only_key
+from kvstore.client.snapshot.taking import take_snapshot
+from kvstore.client.snapshot.views import Views
+from kvstore.client.values import ByKey, Codec, V, record_of
+from kvstore.cluster.ids import PartitionId
+from kvstore.codec.record import Record
+from kvstore.codec.scan import Page, Scan
+from kvstore.codec.tokens import Cursor
+from kvstore.errors import InvalidArgument
+from kvstore.operations.arguments import as_bytes
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class _Pages:
+    """Implements `PageSource` with the views of a snapshot."""
+
+    views: Views
+    timeout_s: float
+
+    def page(
+        self, dispatcher: Dispatcher, partition: PartitionId, query: Scan, deadline_s: float
+    ) -> asyncio.Future[Page]:
+        return dispatcher.loop.create_task(self.views.page(partition, query, deadline_s))
+
+
+class AsyncSnapshot(Generic[V]):
+    """All keys as they were at one moment. `AsyncClient.snapshot` returns it.
+
+    Entering `async with` takes the snapshot, and leaving closes it. A read raises SnapshotExpired
+    if a node has lost its part of the snapshot, and Unavailable if that node does not answer. Reads
+    never fall back to newer data. `timeout_s` applies to each get, and to each page of a range.
+    """
+
+    def __init__(
+        self,
+        core: Core,
+        prefix: bytes,
+        value_of: Callable[[bytes | str, bytes], V],
+        timeout_s: float | None,
+        views: Views | None = None,
+    ) -> None:
+        self._core = core
+        self._prefix = prefix
+        self._value_of = value_of
+        self._timeout_s = core.checked_timeout_s(timeout_s)
+        self._taken = views
+        self._is_entered = views is not None
+
+    async def __aenter__(self) -> Self:
+        if self._is_entered:
+            raise InvalidArgument("a snapshot is entered once; call snapshot() for another")
+        self._is_entered = True
+        self._taken = await take_snapshot(self._core, self._timeout_s)
+        return self
+
+    async def __aexit__(self, *_error: object) -> None:
+        if self._taken is not None:
+            await self._taken.close()
+
+    @property
+    def _views(self) -> Views:
+        if self._taken is None:
+            raise InvalidArgument("the snapshot is not taken yet: read inside its `with` block")
+        return self._taken
+
+    @property
+    def revisions(self) -> dict[int, int]:
+        """The revision of each partition at the snapshot's moment."""
+        return dict(sorted(self._views.revisions.items()))
+
+    def prefixed(self, prefix: bytes | str) -> AsyncSnapshot[V]:
+        """Returns a reader of the same moment that prepends `prefix` to every key."""
+        longer = self._prefix + as_bytes("prefix", prefix)
+        return AsyncSnapshot(self._core, longer, self._value_of, None, self._views)
+
+    def with_codec(self, codec: Codec[T]) -> AsyncSnapshot[T]:
+        """Returns a reader of the same moment that decodes values with `codec`."""
+        if not isinstance(codec, Codec):
+            raise InvalidArgument(f"codec must be a Codec, not {type(codec).__name__}")
+        return AsyncSnapshot(self._core, self._prefix, codec.value_of, None, self._views)
+
+    # --- keys
+
+    async def get(self, key: bytes | str, *, timeout_s: float | None = None) -> V | None:
+        """Returns the value that `key` had, or None if the key did not exist."""
+        return (await self.get_many([key], timeout_s=timeout_s)).get(as_bytes("key", key))
+
+    async def get_record(
+        self, key: bytes | str, *, timeout_s: float | None = None
+    ) -> Record | None:
+        """Returns the value of `key` with its version, revisions and expiry, or None."""
+        found = await self._records([key], timeout_s)
+        return record_of(key, found[as_bytes("key", key)]) if found else None
+
+    async def get_many(
+        self, keys: Iterable[bytes | str], *, timeout_s: float | None = None
+    ) -> ByKey[V]:
+        """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
+        found = await self._records(keys, timeout_s)
+        return ByKey({key: self._value_of(key, record) for key, record in found.items()})
+
+    async def ttl(self, key: bytes | str, *, timeout_s: float | None = None) -> float | None:
+        """Returns the TTL in seconds that `key` had left, or None if the key did not expire.
+
+        Returns 0.0 if the key did not exist.
+        """
+        record = await self.get_record(key, timeout_s=timeout_s)
+        if record is None or not record.expiry_ms:
+            return 0.0 if record is None else None
+        partition = self._views.dispatcher.partition_of(self._prefix + as_bytes("key", key))
+        return max(1, record.expiry_ms - self._views.clocks_ms[partition]) / 1000
+
+    async def _records(self, keys: Any, timeout_s: float | None) -> dict[bytes, bytes]:
+        """Returns the stored records of the `keys` that existed, by key without the prefix."""
+        if isinstance(keys, bytes | str) or not isinstance(keys, Iterable):
+            raise InvalidArgument(
+                f"keys must be several, in a list or the like, not {type(keys).__name__}"
+            )
+        views, cut = self._views, len(self._prefix)
+        found = dict.fromkeys([self._prefix + as_bytes("key", key) for key in keys])
+        dispatcher, deadline_s = await self._core.begin(timeout_s)
+        by_partition: dict[PartitionId, list[bytes]] = {}
+        for key in found:
+            dispatcher.routing.limits.check_key(key)
+            by_partition.setdefault(dispatcher.partition_of(key), []).append(key)
+
+        async def read(partition: PartitionId, some: list[bytes]) -> None:
+            found.update(zip(some, await views.records(partition, some, deadline_s), strict=True))
+
+        await all_or_first_error(read(*each) for each in by_partition.items())
+        return {key[cut:]: record for key, record in found.items() if record is not None}
+
+    # --- ranges
+
+    def scan(
+        self,
+        *,
+        prefix: bytes | str | None = None,
+        start: bytes | str | None = None,
+        end: bytes | str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        cursor: str | None = None,
+        timeout_s: float | None = None,
+    ) -> AsyncScan[tuple[bytes, V]]:
+        """Iterates in byte order over keys and values. The arguments are those of a client's."""
+        asked = asked_scan(self._prefix, prefix, start, end, limit, reverse, cursor)
+        return self._scan(asked, lambda key, record: (key, self._value_of(key, record)), timeout_s)
+
+    def scan_keys(
+        self,
+        *,
+        prefix: bytes | str | None = None,
+        start: bytes | str | None = None,
+        end: bytes | str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        cursor: str | None = None,
+        timeout_s: float | None = None,
+    ) -> AsyncScan[bytes]:
+        """Iterates over keys without fetching their values; otherwise like `scan`."""
+        asked = asked_scan(self._prefix, prefix, start, end, limit, reverse, cursor, keys_only=True)
+        return self._scan(asked, only_key, timeout_s)
+
+    def scan_records(
+        self,
+        *,
+        prefix: bytes | str | None = None,
+        start: bytes | str | None = None,
+        end: bytes | str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        cursor: str | None = None,
+        timeout_s: float | None = None,
+    ) -> AsyncScan[tuple[bytes, Record]]:
+        """Iterates over keys and records (value, version and revisions); otherwise like `scan`."""
+        asked = asked_scan(self._prefix, prefix, start, end, limit, reverse, cursor)
+        return self._scan(asked, lambda key, record: (key, record_of(key, record)), timeout_s)
+
+    def _scan(
+        self,
+        asked: tuple[Range, Cursor],
+        convert: Callable[[bytes, bytes], T],
+        timeout_s: float | None,
+    ) -> AsyncScan[T]:
+        wanted, since = asked
+        if since.view:
+            raise InvalidArgument("the cursor is pinned to another scan's moment; use its `cursor`")
+        pages = _Pages(self._views, self._core.checked_timeout_s(timeout_s))
+
+        async def start() -> Dispatcher:
+            return (await self._core.begin(timeout_s))[0]
+
+        return AsyncScan(start, wanted, since, pages, convert, views=None, prefix=self._prefix)
+
+    async def count(
+        self,
+        *,
+        prefix: bytes | str | None = None,
+        start: bytes | str | None = None,
+        end: bytes | str | None = None,
+        timeout_s: float | None = None,
+    ) -> int:
+        """Returns the number of keys with start ≤ key < end that begin with `prefix`."""
+        wanted = asked_range(self._prefix, prefix, start, end)
+        pages = _Pages(self._views, self._core.checked_timeout_s(timeout_s))
+        dispatcher, _ = await self._core.begin(timeout_s)
+        return await count_pages(dispatcher, wanted, pages, lambda _counted: None)

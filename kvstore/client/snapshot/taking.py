@@ -1,0 +1,146 @@
+"""Takes a snapshot of the whole cluster: check, pause, open, resume (docs/snapshots.md).
+
+Each step begins only after all nodes have completed the previous one. If any node fails, the client
+closes everything and tries again under a new id.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Final
+
+from kvstore.client.dispatch.core import Core
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.scan.range_ops import all_or_first_error
+from kvstore.client.snapshot.views import Views
+from kvstore.client.transport.retry import Failure, Verdict, backoff_s, judge
+from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.cluster.partition.map import NodeInfo
+from kvstore.errors import Unavailable
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.net.status import CallFailed
+
+STEP_S_MAX: Final = 2.0
+"""The timeout of one step. Nodes end their pauses sooner, whatever the client does."""
+
+
+class _AttemptFailed(Exception):
+    def __init__(self, failure: Failure) -> None:
+        super().__init__(failure.detail)
+        self.failure = failure
+
+
+async def take_snapshot(core: Core, timeout_s: float | None, patience_s: float = 0.0) -> Views:
+    """Returns the open views of one moment, which the caller must close.
+
+    Nodes make a snapshot wait after an earlier one. Up to `patience_s` of that does not count
+    against `timeout_s`. Raises Unavailable, ResourceExhausted and PermissionDenied.
+    """
+    dispatcher, deadline_s = await core.begin(timeout_s)
+    await _require_level(dispatcher, deadline_s)
+    loop, failures = dispatcher.loop, 0
+    while True:
+        views = Views(dispatcher, core.random)
+        try:
+            wait_s = await _check(views, deadline_s)
+            excused_s = min(wait_s, patience_s)
+            deadline_s, patience_s = deadline_s + excused_s, patience_s - excused_s
+            await _wait_for_turn(wait_s, deadline_s)
+            await _pause_and_open(views, deadline_s)
+        except _AttemptFailed as problem:
+            failure, failures = problem.failure, failures + 1
+        else:
+            views.keep_alive()
+            return views
+        dispatcher._check_open()
+        delay_s = backoff_s(failures, core.random)
+        if failure.is_final or loop.time() + delay_s >= deadline_s:
+            raise failure.error()
+        dispatcher.refresher.request()
+        await asyncio.sleep(delay_s)
+
+
+async def _require_level(dispatcher: Dispatcher, deadline_s: float) -> None:
+    if dispatcher.routing.map.level < VERSIONED_RULES:
+        await dispatcher.refresh(deadline_s)
+    if dispatcher.routing.map.level < VERSIONED_RULES:
+        raise Unavailable("snapshots need release 0.3.0 on every node: finish the upgrade")
+
+
+async def _check(views: Views, deadline_s: float) -> float:
+    """Connects to all leaders, and returns how long they want the pause to wait.
+
+    Hears every node out, because each may know of leaders that have changed.
+    """
+    checks = [_check_node(views, node, deadline_s) for node in views.partitions]
+    waits_s: list[float] = []
+    for outcome in await asyncio.gather(*checks, return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
+        waits_s.append(outcome)
+    return max(waits_s)
+
+
+async def _check_node(views: Views, node: NodeInfo, deadline_s: float) -> float:
+    dispatcher, partitions = views.dispatcher, views.partitions[node]
+    try:
+        response = await _send(views, node, pb.SNAPSHOT_STEP_CHECK, deadline_s)
+    except _AttemptFailed as problem:
+        if problem.failure.verdict in (Verdict.AGAIN, Verdict.UNKNOWN):
+            for partition in partitions:
+                dispatcher.routing.blame(partition, node.replica)
+        raise
+    leaders = dict(zip(partitions, map(ReplicaId, response.leaders), strict=True))
+    for partition, leader in leaders.items():
+        if leader != node.replica:
+            dispatcher.routing.blame(partition, node.replica)
+    dispatcher.learn(leaders)
+    if response.problem:
+        raise _AttemptFailed(Failure(f"{node.node_id} ({node.address}): {response.problem}"))
+    return response.wait_ms / 1000
+
+
+async def _wait_for_turn(wait_s: float, deadline_s: float) -> None:
+    if wait_s and asyncio.get_running_loop().time() + wait_s >= deadline_s:
+        detail = f"snapshots have used up their share of time, and the next is due in {wait_s:g} s"
+        raise _AttemptFailed(Failure(detail, Verdict.OVERLOADED))
+    await asyncio.sleep(wait_s)
+
+
+async def _pause_and_open(views: Views, deadline_s: float) -> None:
+    try:
+        paused = await _on_all_nodes(views, pb.SNAPSHOT_STEP_PAUSE, deadline_s, {})
+        tickets = {node: response.ticket for node, response in paused.items()}
+        opened = await _on_all_nodes(views, pb.SNAPSHOT_STEP_OPEN, deadline_s, tickets)
+        await _on_all_nodes(views, pb.SNAPSHOT_STEP_RESUME, deadline_s, tickets)
+    except (Exception, asyncio.CancelledError):
+        await views.close()
+        raise
+    for node, response in opened.items():
+        partitions = views.partitions[node]
+        views.revisions.update(zip(partitions, response.revisions, strict=True))
+        views.clocks_ms.update(zip(partitions, response.clocks_ms, strict=True))
+        # Later session reads must see nothing older than the snapshot.
+        for partition, index in zip(partitions, response.indexes, strict=True):
+            views.dispatcher.routing.note_index(partition, index)
+
+
+async def _on_all_nodes(
+    views: Views, step: pb.SnapshotStep, deadline_s: float, tickets: Mapping[NodeInfo, int]
+) -> dict[NodeInfo, pb.SnapshotResponse]:
+    """Performs `step` on all nodes. Stops at the first failure, since writes are waiting."""
+    nodes = views.partitions
+    sent = (_send(views, node, step, deadline_s, tickets.get(node, 0)) for node in nodes)
+    return dict(zip(nodes, await all_or_first_error(sent), strict=True))
+
+
+async def _send(
+    views: Views, node: NodeInfo, step: pb.SnapshotStep, deadline_s: float, ticket: int = 0
+) -> pb.SnapshotResponse:
+    timeout_s = min(STEP_S_MAX, max(0.001, deadline_s - views.dispatcher.loop.time()))
+    try:
+        return await views.send(node, step, timeout_s, ticket)
+    except CallFailed as problem:
+        raise _AttemptFailed(judge(problem, f"{node.node_id} ({node.address})")) from None

@@ -1,0 +1,170 @@
+"""The views of one snapshot, each on the node that led its partition when it was taken.
+
+A view stays on its node when leadership changes. So requests go straight to that node, and not
+through the dispatcher's queues, which follow the leaders.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Sequence
+from random import Random
+from typing import Final
+
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.lane import batch_request
+from kvstore.client.transport.channel import BATCH
+from kvstore.client.transport.retry import Failure, Verdict, backoff_s, judge
+from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.partition.map import NodeInfo
+from kvstore.codec.byteslist import decode_optional_list
+from kvstore.codec.read_level import encode_level_read, with_bound
+from kvstore.codec.scan import Page, Scan, decode_page, encode_scan
+from kvstore.errors import DeadlineExceeded, SnapshotExpired
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.net.methods import Method
+from kvstore.net.status import CallFailed
+
+SNAPSHOT: Final = Method(pb.SnapshotRequest, pb.SnapshotResponse)
+KEEP_EVERY_S: Final = 5.0
+CLOSE_S: Final = 1.0
+"""The timeout for closing. A node that misses the request lets the snapshot expire."""
+CALLS_MAX: Final = 16
+"""The most reads that one snapshot has in flight."""
+KEYS_AT_ONCE: Final = 512
+
+_VERDICTS: Final[dict[int, Verdict]] = {
+    pb.SECTION_STATUS_INVALID: Verdict.INVALID,
+    pb.SECTION_STATUS_DENIED: Verdict.DENIED,
+    pb.SECTION_STATUS_EXPIRED: Verdict.EXPIRED,
+    pb.SECTION_STATUS_OVERLOADED: Verdict.OVERLOADED,
+    pb.SECTION_STATUS_NO_ROOM: Verdict.OVERLOADED,
+}
+
+
+class Views:
+    """Calls the nodes of one attempt at a snapshot, and reads from it once it has succeeded."""
+
+    def __init__(self, dispatcher: Dispatcher, random: Random) -> None:
+        """Draws a new snapshot id, and assigns each partition to its presumed leader."""
+        self.dispatcher: Final = dispatcher
+        self.snapshot_id: Final = random.getrandbits(63) + 1
+        self.partitions: Final[dict[NodeInfo, list[PartitionId]]] = {}
+        """The partitions whose views are on each node."""
+        self.nodes: Final[dict[PartitionId, NodeInfo]] = {}
+        for partition in map(PartitionId, range(dispatcher.partitions)):
+            node = self.nodes[partition] = dispatcher.routing.target(partition)
+            self.partitions.setdefault(node, []).append(partition)
+        self.revisions: Final[dict[int, int]] = {}
+        self.clocks_ms: Final[dict[int, int]] = {}
+        """The clock of each partition at the snapshot's moment, by which TTLs are measured."""
+        self._random = random
+        self._slots = asyncio.Semaphore(CALLS_MAX)
+        self._keeper: asyncio.Task[None] | None = None
+        self._is_closed = False
+
+    # --- steps
+
+    async def send(
+        self, node: NodeInfo, step: pb.SnapshotStep, timeout_s: float, ticket: int = 0
+    ) -> pb.SnapshotResponse:
+        """Has `node` perform `step`. Raises CallFailed and ClientClosed."""
+        self.dispatcher._check_open()
+        request = pb.SnapshotRequest(
+            cluster_id=self.dispatcher.routing.header[0],
+            step=step,
+            snapshot_id=self.snapshot_id,
+            partition_ids=self.partitions[node],
+            ticket=ticket,
+        )
+        connection = self.dispatcher.connections.to(node.address)
+        return await connection.call(SNAPSHOT, request, timeout_s)
+
+    async def _tell_all(self, step: pb.SnapshotStep, timeout_s: float) -> None:
+        """Sends `step` to all nodes and ignores failures, which the next read reports."""
+        sent = [self.send(node, step, timeout_s) for node in self.partitions]
+        await asyncio.gather(*sent, return_exceptions=True)
+
+    def keep_alive(self) -> None:
+        """Keeps the views open until `close`, or until the client is closed."""
+        self._keeper = self.dispatcher.loop.create_task(self._keep())
+
+    async def _keep(self) -> None:
+        while not self.dispatcher.closed:
+            await asyncio.sleep(KEEP_EVERY_S)
+            await self._tell_all(pb.SNAPSHOT_STEP_KEEP, KEEP_EVERY_S)
+
+    async def close(self) -> None:
+        """Asks the nodes to end their pauses and close their views. Idempotent."""
+        if self._is_closed:
+            return
+        self._is_closed = True
+        if self._keeper is not None:
+            self._keeper.cancel()
+        await self._tell_all(pb.SNAPSHOT_STEP_CLOSE, CLOSE_S)
+
+    # --- reads
+
+    async def page(self, partition: PartitionId, scan: Scan, deadline_s: float) -> Page:
+        """Returns one page of a partition."""
+        body = with_bound(self.snapshot_id, encode_scan(scan))
+        result = await self._read(partition, pb.SECTION_KIND_SNAPSHOT_SCAN, body, deadline_s)
+        return decode_page(result)
+
+    async def records(
+        self, partition: PartitionId, keys: Sequence[bytes], deadline_s: float
+    ) -> list[bytes | None]:
+        """Returns the stored record of each of `keys`, which belong to `partition`, or None."""
+        records: list[bytes | None] = []
+        while some := keys[len(records) : len(records) + KEYS_AT_ONCE]:
+            body = encode_level_read(self.snapshot_id, some)
+            result = await self._read(partition, pb.SECTION_KIND_SNAPSHOT_READ, body, deadline_s)
+            records += decode_optional_list(result)[0]
+        return records
+
+    async def _read(
+        self, partition: PartitionId, kind: int, body: bytes, deadline_s: float
+    ) -> bytes:
+        """Returns the result of one section, and retries until `deadline_s`."""
+        request = batch_request(self.dispatcher.routing, kind, [partition], [body])
+        failure: Failure | None = None
+        failures = 0
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout_at(deadline_s):
+                while failure is None or not failure.is_final:
+                    if failure is not None:
+                        await asyncio.sleep(failure.again_in_s + backoff_s(failures, self._random))
+                    async with self._slots:
+                        outcome = await self._try(partition, request, deadline_s)
+                    if isinstance(outcome, bytes):
+                        return outcome
+                    failure, failures = outcome, failures + 1
+        if failure is None:
+            raise DeadlineExceeded(f"{self._where(partition)}: no answer before the deadline")
+        if failure.verdict is Verdict.EXPIRED:
+            raise SnapshotExpired(f"{failure.detail}; take a new snapshot")
+        raise failure.error()
+
+    async def _try(
+        self, partition: PartitionId, request: pb.BatchRequest, deadline_s: float
+    ) -> bytes | Failure:
+        dispatcher, where = self.dispatcher, self._where(partition)
+        dispatcher._check_open()
+        if self._is_closed:
+            return Failure("the snapshot is closed", Verdict.EXPIRED)
+        connection = dispatcher.connections.to(self.nodes[partition].address)
+        timeout_s = max(0.001, deadline_s - dispatcher.loop.time())
+        try:
+            response = await connection.call(BATCH, request, timeout_s)
+        except CallFailed as problem:
+            return judge(problem, where)
+        if response.statuses[0] == pb.SECTION_STATUS_OK:
+            return response.results[0]
+        verdict = _VERDICTS.get(response.statuses[0], Verdict.AGAIN)
+        return Failure(f"{where}: {response.details[0]}", verdict)
+
+    def _where(self, partition: PartitionId) -> str:
+        node = self.nodes[partition]
+        name = f"{node.node_id} ({node.address})"
+        return f"{name}, the only node with this snapshot of partition {partition}"

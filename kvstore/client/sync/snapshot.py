@@ -1,0 +1,168 @@
+"""`SyncSnapshot`: the blocking form of AsyncSnapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Generic, Self, TypeVar
+
+from kvstore.client.sync.background import Background
+from kvstore.client.sync.threads import SyncScan
+from kvstore.client.values import ByKey, Codec, V
+from kvstore.codec.record import Record
+from kvstore.errors import ClientClosed
+
+if TYPE_CHECKING:
+    from kvstore.client.snapshot.snapshot import AsyncSnapshot
+
+T = TypeVar("T")
+
+
+class SyncSnapshot(Generic[V]):
+    """All keys as they were at one moment. `Client.snapshot` returns it.
+
+    ```python
+    with kv.snapshot() as then:
+        total = sum(int(value) for _, value in then.scan(prefix="account/"))
+    ```
+
+    Has the methods and exceptions of AsyncSnapshot. Any number of threads may read from it.
+    """
+
+    def __init__(self, source: AsyncSnapshot[V], background: Background, owner: object) -> None:
+        self._owner = owner
+        """Keeps the Client alive, which closes when it is garbage collected."""
+        self._snapshot = source
+        self._background = background
+        self._process = background.process
+
+    @property
+    def _source(self) -> AsyncSnapshot[V]:
+        if self._background.process is not self._process:
+            raise RuntimeError(
+                "this snapshot is the parent's, from which the process was forked; take another"
+            )
+        return self._snapshot
+
+    def __enter__(self) -> Self:
+        try:
+            self._background.run(self._source.__aenter__())
+        except KeyboardInterrupt:
+            self.__exit__()  # the snapshot may have been taken just before
+            raise
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        if self._background.process is self._process:
+            with suppress(ClientClosed):
+                self._background.run(self._snapshot.__aexit__())
+
+    @property
+    def revisions(self) -> dict[int, int]:
+        """The revision of each partition at the snapshot's moment."""
+        return self._source.revisions
+
+    def prefixed(self, prefix: bytes | str) -> SyncSnapshot[V]:
+        """Returns a reader of the same moment that prepends `prefix` to every key."""
+        return SyncSnapshot(self._source.prefixed(prefix), self._background, self._owner)
+
+    def with_codec(self, codec: Codec[T]) -> SyncSnapshot[T]:
+        """Returns a reader of the same moment that decodes values with `codec`."""
+        return SyncSnapshot(self._source.with_codec(codec), self._background, self._owner)
+
+    def get(self, key: bytes | str, *, timeout_s: float | None = None) -> V | None:
+        """Returns the value that `key` had, or None if the key did not exist."""
+        return self._background.run(self._source.get(key, timeout_s=timeout_s))
+
+    def get_record(self, key: bytes | str, *, timeout_s: float | None = None) -> Record | None:
+        """Returns the value of `key` with its version, revisions and expiry, or None."""
+        return self._background.run(self._source.get_record(key, timeout_s=timeout_s))
+
+    def get_many(self, keys: Iterable[bytes | str], *, timeout_s: float | None = None) -> ByKey[V]:
+        """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
+        return self._background.run(self._source.get_many(keys, timeout_s=timeout_s))
+
+    def ttl(self, key: bytes | str, *, timeout_s: float | None = None) -> float | None:
+        """Returns the TTL in seconds that `key` had left: None without one, 0.0 without the key."""
+        return self._background.run(self._source.ttl(key, timeout_s=timeout_s))
+
+    def scan(
+        self,
+        *,
+        prefix: bytes | str | None = None,
+        start: bytes | str | None = None,
+        end: bytes | str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        cursor: str | None = None,
+        timeout_s: float | None = None,
+    ) -> SyncScan[tuple[bytes, V]]:
+        """Iterates in byte order over keys and values. The arguments are those of a client's."""
+        scan = self._source.scan(
+            prefix=prefix,
+            start=start,
+            end=end,
+            limit=limit,
+            reverse=reverse,
+            cursor=cursor,
+            timeout_s=timeout_s,
+        )
+        return SyncScan(scan, self._background.iterate, self._owner)
+
+    def scan_keys(
+        self,
+        *,
+        prefix: bytes | str | None = None,
+        start: bytes | str | None = None,
+        end: bytes | str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        cursor: str | None = None,
+        timeout_s: float | None = None,
+    ) -> SyncScan[bytes]:
+        """Iterates over keys without fetching their values; otherwise like `scan`."""
+        scan = self._source.scan_keys(
+            prefix=prefix,
+            start=start,
+            end=end,
+            limit=limit,
+            reverse=reverse,
+            cursor=cursor,
+            timeout_s=timeout_s,
+        )
+        return SyncScan(scan, self._background.iterate, self._owner)
+
+    def scan_records(
+        self,
+        *,
+        prefix: bytes | str | None = None,
+        start: bytes | str | None = None,
+        end: bytes | str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        cursor: str | None = None,
+        timeout_s: float | None = None,
+    ) -> SyncScan[tuple[bytes, Record]]:
+        """Iterates over keys and records (value, version and revisions); otherwise like `scan`."""
+        scan = self._source.scan_records(
+            prefix=prefix,
+            start=start,
+            end=end,
+            limit=limit,
+            reverse=reverse,
+            cursor=cursor,
+            timeout_s=timeout_s,
+        )
+        return SyncScan(scan, self._background.iterate, self._owner)
+
+    def count(
+        self,
+        *,
+        prefix: bytes | str | None = None,
+        start: bytes | str | None = None,
+        end: bytes | str | None = None,
+        timeout_s: float | None = None,
+    ) -> int:
+        """Returns the number of keys with start ≤ key < end that begin with `prefix`."""
+        counting = self._source.count(prefix=prefix, start=start, end=end, timeout_s=timeout_s)
+        return self._background.run(counting)

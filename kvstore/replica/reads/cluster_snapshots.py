@@ -1,0 +1,249 @@
+"""A node's part in snapshots of the whole cluster: pauses of writes, and the views that they yield.
+
+A client pauses all leaders, has each open a view of its partitions, and resumes them
+(docs/snapshots.md). While a partition is paused, its leader proposes nothing that changes what
+readers see, except to resolve transactions that have committed.
+
+The views stay on this node even if it stops leading. They pin disk space and memory, so their
+number, their idle time and their age are limited.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from kvstore.cluster.ids import GroupId, Index, Term
+from kvstore.codec.scan import Scan, encode_page
+from kvstore.errors import ResourceExhausted, SnapshotExpired, Unavailable
+from kvstore.replica.context import Shared
+from kvstore.replica.reads.pause_budget import PauseBudget
+from kvstore.replica.reads.read_server import encoded, first_records
+from kvstore.replica.replica import Replica
+from kvstore.replica.requests import ReadRequest, SectionResult, SnapshotRead, Status
+from kvstore.replica.space import Space
+from kvstore.storage.state.partition_view import PartitionView
+
+PAUSE_S_MAX: Final = 0.5
+"""A pause ends by itself after this long, so that a dead client or node costs little."""
+USER_REST_FACTOR: Final = 7
+"""One user's snapshots pause writes for at most an eighth of the time."""
+REST_FACTOR: Final = 5
+"""The snapshots of all users pause writes for at most a sixth of the time."""
+EARLY_S_MAX: Final = 1.0
+"""A pause may begin with this much rest left, which is then taken later. Without this tolerance,
+concurrent clients would each be admitted by some nodes and refused by others."""
+SNAPSHOTS_MAX: Final = 16
+"""A node's limit on open snapshots per user. Anonymous callers count as one user."""
+SNAPSHOTS_OF_ALL_MAX: Final = 64
+IDLE_S_MAX: Final = 30.0
+AGE_S_MAX: Final = 6 * 3600.0
+KEYS_MAX: Final = 512
+"""The keys that one section reads, which takes some milliseconds. Clients request the rest."""
+
+_GONE: Final = (
+    "this node no longer has the snapshot: the node restarted or ran short of disk space, or the "
+    f"snapshot was closed, unused for {IDLE_S_MAX:g} s, or older than {AGE_S_MAX / 3600:g} hours"
+)
+
+
+class LocalSnapshot:
+    """This node's part of one snapshot: first a pause of some partitions, then their views."""
+
+    def __init__(self, user: str, ticket: int, replicas: Sequence[Replica], now_s: float) -> None:
+        self.user: Final = user
+        self.ticket: Final = ticket
+        """Identifies the pause. A delayed copy of the request may start another with its id."""
+        self.replicas: Final = replicas
+        self.terms: Final[list[Term]] = [replica.core.term for replica in replicas]
+        """The term in which each replica was paused."""
+        self.began_s: Final = now_s
+        self.used_s = now_s
+        self.is_pausing = True
+        self.had_space = False
+        """Whether the disk has had enough space while the views were open."""
+        self.views: Final[dict[GroupId, PartitionView]] = {}
+
+    @property
+    def has_same_terms(self) -> bool:
+        """Whether every replica is still in the term of the pause."""
+        return [replica.core.term for replica in self.replicas] == self.terms
+
+
+class ClusterSnapshots:
+    """The snapshots in which this node takes part, by user and snapshot id."""
+
+    def __init__(self, shared: Shared) -> None:
+        self._shared = shared
+        self._monotonic_s = shared.monotonic_s
+        self._snapshots: dict[tuple[str, int], LocalSnapshot] = {}
+        self._budget = PauseBudget(REST_FACTOR)
+        self._user_budgets: dict[str, PauseBudget] = {}
+
+    def __len__(self) -> int:
+        """Returns the number of open snapshots."""
+        return len(self._snapshots)
+
+    # Taking a snapshot
+
+    def rest_s(self, user: str) -> float:
+        """Returns how long `user` should wait before the next pause."""
+        now_s, own = self._monotonic_s(), self._user_budgets.get(user)
+        return max(self._budget.rest_s(now_s), 0.0 if own is None else own.rest_s(now_s))
+
+    def require_room(self, user: str) -> None:
+        """Raises ResourceExhausted if `user` may not open another snapshot."""
+        if sum([owner == user for owner, _id in self._snapshots]) >= SNAPSHOTS_MAX:
+            whose = f"user {user} has" if user else "anonymous callers have"
+            raise ResourceExhausted(
+                f"{whose} {SNAPSHOTS_MAX} snapshots open, which is the limit per user; close some"
+            )
+        if len(self._snapshots) >= SNAPSHOTS_OF_ALL_MAX:
+            raise ResourceExhausted(
+                f"{SNAPSHOTS_OF_ALL_MAX} snapshots are open, which is the limit for all users "
+                "together; try again later"
+            )
+
+    def pause(
+        self, user: str, snapshot_id: int, ticket: int, groups: Sequence[GroupId]
+    ) -> LocalSnapshot:
+        """Pauses the writes of `groups`. Raises Unavailable and ResourceExhausted."""
+        replicas = [self._led(group) for group in groups]
+        if (user, snapshot_id) in self._snapshots:
+            raise Unavailable("a snapshot with this id exists; each attempt needs a new id")
+        self.require_room(user)
+        if self.rest_s(user) > EARLY_S_MAX:
+            raise ResourceExhausted("snapshots have used up their share of time; writes come first")
+        now_s = self._monotonic_s()
+        snapshot = self._snapshots[user, snapshot_id] = LocalSnapshot(user, ticket, replicas, now_s)
+        self._budget.begin(now_s)
+        self._user_budgets.setdefault(user, PauseBudget(USER_REST_FACTOR)).begin(now_s)
+        for replica in replicas:
+            replica.snapshot_pauses += 1
+        return snapshot
+
+    def _led(self, group: GroupId) -> Replica:
+        replica = self._shared.replicas.get(group)
+        if replica is None or not replica.is_leader or self._shared.participation.is_over:
+            raise Unavailable("a leader changed while the snapshot was taken")
+        return replica
+
+    def paused(self, user: str, snapshot_id: int, ticket: int) -> LocalSnapshot:
+        """Returns the snapshot if its pause has lasted without a break. Else raises Unavailable."""
+        snapshot = self._snapshots.get((user, snapshot_id))
+        if snapshot is None or not snapshot.is_pausing or snapshot.ticket != ticket:
+            raise Unavailable(
+                f"writes pause for at most {PAUSE_S_MAX:g} s, and the snapshot took longer"
+            )
+        for replica in snapshot.replicas:
+            if self._led(replica.group) is not replica:
+                raise Unavailable("a partition moved while the snapshot was taken")
+        return snapshot
+
+    def await_applied(
+        self, replica: Replica, index: Index, request: ReadRequest, expires_in_ticks: int
+    ) -> None:
+        """Settles `request`, which has no keys, once the leader `replica` has applied `index`."""
+        if index <= replica.core.applied:
+            request.settle(SectionResult(Status.OK))
+            return
+        self._shared.admission.expire_in(request, expires_in_ticks)
+        replica.wait_for(index, request)
+        self._shared.scheduler.touch(replica)
+
+    def open_views(self, snapshot: LocalSnapshot) -> None:
+        """Opens the views of a paused snapshot, unless they are open. Raises Unavailable."""
+        with self._shared.participation, contextlib.suppress(ResourceExhausted):
+            for replica in snapshot.replicas:
+                if replica.state is not None and replica.group not in snapshot.views:
+                    snapshot.views[replica.group] = replica.state.view()
+        if len(snapshot.views) < len(snapshot.replicas):
+            raise Unavailable("the node cannot read its data now")
+
+    def resume(self, snapshot: LocalSnapshot) -> None:
+        """Ends the pause of `snapshot`, if it has not ended yet."""
+        if not snapshot.is_pausing:
+            return
+        snapshot.is_pausing = False
+        now_s = self._monotonic_s()
+        self._budget.end(now_s)
+        self._user_budgets[snapshot.user].end(now_s)
+        for replica in snapshot.replicas:
+            replica.snapshot_pauses -= 1
+        self._shared.scheduler.schedule()
+
+    # Reading
+
+    def keep(self, user: str, snapshot_id: int) -> LocalSnapshot:
+        """Restarts the idle timeout of a snapshot, and returns it. Raises SnapshotExpired."""
+        snapshot = self._snapshots.get((user, snapshot_id))
+        if snapshot is None:
+            raise SnapshotExpired(_GONE)
+        snapshot.used_s = self._monotonic_s()
+        return snapshot
+
+    def view(self, user: str, snapshot_id: int, group: GroupId) -> PartitionView:
+        """Returns a snapshot's view of `group`, for use in this turn. Raises SnapshotExpired."""
+        view = self.keep(user, snapshot_id).views.get(group)
+        if view is None:
+            raise SnapshotExpired("the partition has moved off this node, and its view is closed")
+        return view
+
+    def answer(self, group: GroupId, request: SnapshotRead) -> SectionResult:
+        """Reads keys or a page from a snapshot."""
+        try:
+            view = self.view(request.user, request.snapshot_id, group)
+            if request.scan is None:
+                result = encoded(first_records(partial(_records, view), request.keys[:KEYS_MAX]))
+            else:
+                result = encode_page(view.scan(request.scan))
+        except SnapshotExpired as problem:
+            return SectionResult(Status.EXPIRED, detail=str(problem))
+        except ResourceExhausted as problem:
+            return SectionResult(Status.OVERLOADED, detail=str(problem))
+        return SectionResult(
+            Status.OK, result, "", None, view.applied_index, view.term, view.revision
+        )
+
+    # Closing
+
+    def release(self, user: str, snapshot_id: int) -> None:
+        """Ends the pause of a snapshot and closes its views. Ignores an unknown snapshot."""
+        snapshot = self._snapshots.pop((user, snapshot_id), None)
+        if snapshot is not None:
+            self.resume(snapshot)
+            while snapshot.views:
+                snapshot.views.popitem()[1].close()
+
+    def drop(self, group: GroupId) -> None:
+        """Closes the views of `group`, whose replica has closed."""
+        for snapshot in self._snapshots.values():
+            if group in snapshot.views:
+                snapshot.views.pop(group).close()
+
+    def tick(self) -> None:
+        """Releases the snapshots that have reached a limit."""
+        if not self._snapshots and not self._user_budgets:
+            return
+        now_s, has_space = self._monotonic_s(), self._shared.space.space is Space.ENOUGH
+        for (user, snapshot_id), snapshot in list(self._snapshots.items()):
+            snapshot.had_space |= has_space
+            age_s_max = PAUSE_S_MAX if snapshot.is_pausing else AGE_S_MAX
+            is_over = now_s - snapshot.began_s >= age_s_max or now_s - snapshot.used_s >= IDLE_S_MAX
+            # Older views may be what fills the disk. Newer ones let operators back up a full node.
+            if is_over or (snapshot.had_space and not has_space):
+                self.release(user, snapshot_id)
+        budgets = self._user_budgets.items()
+        self._user_budgets = {user: each for user, each in budgets if not each.is_idle(now_s)}
+
+    def close(self) -> None:
+        """Releases all snapshots."""
+        for user, snapshot_id in list(self._snapshots):
+            self.release(user, snapshot_id)
+
+
+def _records(view: PartitionView, keys: Sequence[bytes]) -> list[bytes | None]:
+    pages = [view.scan(Scan(key, key + b"\0", 1, 1)) for key in keys]
+    return [page.records[0] if page.records else None for page in pages]

@@ -1,0 +1,43 @@
+"""Bounds the share of time for which snapshots pause a node's writes. Does no I/O."""
+
+from __future__ import annotations
+
+from typing import Final
+
+REST_S_MAX: Final = 6.0
+"""More than any pause earns, unless the process was suspended or its clock jumped meanwhile."""
+
+
+class PauseBudget:
+    """Tracks the *rest* that writes have earned: the time for which they should now run freely.
+
+    Pauses that overlap count once, so concurrent snapshots share their cost.
+    """
+
+    def __init__(self, rest_factor: int) -> None:
+        """Each second of a pause earns `rest_factor` seconds of rest."""
+        self._rest_factor = rest_factor
+        self._pauses = 0
+        self._rest_s = 0.0
+        self._as_of_s = 0.0
+
+    def rest_s(self, now_s: float) -> float:
+        """Returns the rest that is left at `now_s`, including what a running pause has earned."""
+        passed_s = now_s - self._as_of_s
+        if self._pauses:
+            return min(REST_S_MAX, self._rest_s + passed_s * self._rest_factor)
+        return max(0.0, self._rest_s - passed_s)
+
+    def is_idle(self, now_s: float) -> bool:
+        """Whether no pause runs and no rest is left."""
+        return not self._pauses and not self.rest_s(now_s)
+
+    def begin(self, now_s: float) -> None:
+        """Records the start of a pause."""
+        self._rest_s, self._as_of_s = self.rest_s(now_s), now_s
+        self._pauses += 1
+
+    def end(self, now_s: float) -> None:
+        """Records the end of a pause."""
+        self._rest_s, self._as_of_s = self.rest_s(now_s), now_s
+        self._pauses -= 1

@@ -1,0 +1,145 @@
+"""Serves `KV.Snapshot`: the steps by which a client takes a snapshot of the whole cluster.
+
+kv.proto describes each step, and docs/snapshots.md says why the result is one moment.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Sequence
+from random import Random
+
+from kvstore.cluster.ids import GroupId, Index, group_of
+from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.control.intent_resolver import IntentResolver
+from kvstore.errors import InvalidArgument, PermissionDenied, Unavailable
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.replica.reads.cluster_snapshots import PAUSE_S_MAX, LocalSnapshot
+from kvstore.replica.requests import ReadRequest, SectionResult, Status
+from kvstore.service.auth.caller_context import current_limits, current_user
+from kvstore.service.kv.batch import BatchReply, checked_partition
+from kvstore.service.node_view import NodeView
+from kvstore.service.rpc.handlers import Context, require_cluster, time_left_s
+
+
+class SnapshotCalls:
+    """Handles the steps of snapshots for the partitions that this node leads."""
+
+    def __init__(self, view: NodeView, resolver: IntentResolver, random: Random) -> None:
+        self._view = view
+        self._snapshots = view.host.cluster_snapshots
+        self._resolver = resolver
+        self._random = random
+
+    async def snapshot(self, request: pb.SnapshotRequest, context: Context) -> pb.SnapshotResponse:
+        """Performs one step of a snapshot."""
+        require_cluster(self._view.cluster_id, request.cluster_id)
+        if self._view.cluster_level < VERSIONED_RULES:
+            raise Unavailable("snapshots need release 0.3.0 on every node: finish the upgrade")
+        user, left_s = current_user(), time_left_s(context)
+        match request.step:
+            case pb.SNAPSHOT_STEP_CHECK:
+                return await self._check(user, self._groups(request), left_s)
+            case pb.SNAPSHOT_STEP_PAUSE:
+                return await self._pause(user, request)
+            case pb.SNAPSHOT_STEP_OPEN:
+                return await self._open(user, request)
+            case pb.SNAPSHOT_STEP_RESUME:
+                await self._resume(user, request, left_s)
+            case pb.SNAPSHOT_STEP_KEEP:
+                self._snapshots.keep(user, request.snapshot_id)
+            case pb.SNAPSHOT_STEP_CLOSE:
+                self._snapshots.release(user, request.snapshot_id)
+            case _:
+                raise InvalidArgument(f"step is {request.step}; it must be a SnapshotStep")
+        return pb.SnapshotResponse()
+
+    def _groups(self, request: pb.SnapshotRequest) -> list[GroupId]:
+        """Returns the groups to pause. Raises PermissionDenied and InvalidArgument."""
+        rights = current_limits()
+        if rights is not None and rights.reads.is_empty:
+            raise PermissionDenied(f"user {current_user()} may read no keys, so takes no snapshot")
+        numbers, partitions = request.partition_ids, self._view.partitions
+        if not numbers or len(set(numbers)) < len(numbers):
+            raise InvalidArgument("partition_ids must name one partition or more, each once")
+        return [group_of(checked_partition(number, partitions)) for number in numbers]
+
+    async def _check(self, user: str, groups: list[GroupId], left_s: float) -> pb.SnapshotResponse:
+        """Reports whatever would make a pause fail, so that the client pauses nobody in vain."""
+        self._snapshots.require_room(user)
+        answers = await self._read_indexes(groups, left_s)
+        me = self._view.me
+        return pb.SnapshotResponse(
+            leaders=[me if each.status is Status.OK else each.leader or 0 for each in answers],
+            problem=_first_problem(answers),
+            wait_ms=math.ceil(self._snapshots.rest_s(user) * 1000),
+        )
+
+    async def _pause(self, user: str, request: pb.SnapshotRequest) -> pb.SnapshotResponse:
+        """Stops proposing, and waits until everything proposed so far is applied."""
+        ticket = self._random.getrandbits(64)
+        snapshot = self._snapshots.pause(user, request.snapshot_id, ticket, self._groups(request))
+        await self._applied(snapshot, [replica.core.last_index for replica in snapshot.replicas])
+        return pb.SnapshotResponse(ticket=ticket)
+
+    async def _open(self, user: str, request: pb.SnapshotRequest) -> pb.SnapshotResponse:
+        """Applies the transactions that have committed, and then opens the views."""
+        host, pause = self._view.host, (user, request.snapshot_id, request.ticket)
+        snapshot = self._snapshots.paused(*pause)
+        resolved_at = await self._resolver.resolve_committed(snapshot.replicas, PAUSE_S_MAX)
+        await self._applied(snapshot, resolved_at)
+        self._snapshots.open_views(self._snapshots.paused(*pause))
+        views = [snapshot.views[replica.group] for replica in snapshot.replicas]
+        return pb.SnapshotResponse(
+            indexes=[view.applied_index for view in views],
+            revisions=[view.revision for view in views],
+            clocks_ms=[host.clock_ms(replica) for replica in snapshot.replicas],
+        )
+
+    async def _resume(self, user: str, request: pb.SnapshotRequest, left_s: float) -> None:
+        """Lets writes go on, and confirms that no other leader can have written meanwhile."""
+        snapshot = self._snapshots.paused(user, request.snapshot_id, request.ticket)
+        self._snapshots.resume(snapshot)
+        groups = [replica.group for replica in snapshot.replicas]
+        _require_ok(await self._read_indexes(groups, left_s))
+        if not snapshot.has_same_terms:
+            raise Unavailable("a leader changed while the snapshot was taken")
+
+    async def _read_indexes(
+        self, groups: Sequence[GroupId], within_s: float
+    ) -> list[SectionResult]:
+        """Confirms the leadership of each of `groups` with a majority."""
+        read, ticks = self._view.host.read, self._ticks(within_s)
+        return await _answers(len(groups), lambda each: read(groups[each.slot], each, ticks))
+
+    async def _applied(self, snapshot: LocalSnapshot, indexes: Sequence[Index]) -> None:
+        """Waits until each replica of `snapshot` has applied its index. Raises Unavailable."""
+
+        def submit(request: ReadRequest) -> None:
+            replica, index = snapshot.replicas[request.slot], indexes[request.slot]
+            self._snapshots.await_applied(replica, index, request, self._ticks(PAUSE_S_MAX))
+
+        _require_ok(await _answers(len(indexes), submit))
+
+    def _ticks(self, seconds: float) -> int:
+        return math.ceil(seconds * 1000 / self._view.tick_ms)
+
+
+async def _answers(count: int, submit: Callable[[ReadRequest], None]) -> list[SectionResult]:
+    """Submits `count` reads without keys, which differ by their slots, and returns the answers."""
+    reply = BatchReply(asyncio.get_running_loop().create_future(), count)
+    for slot in range(count):
+        submit(ReadRequest(reply, slot, []))
+    await reply.done
+    return [answer for answer in reply.answers if answer is not None]
+
+
+def _first_problem(answers: Sequence[SectionResult]) -> str:
+    refusals = (each for each in answers if each.status is not Status.OK)
+    return next((each.detail or "a partition has another leader now" for each in refusals), "")
+
+
+def _require_ok(answers: Sequence[SectionResult]) -> None:
+    if problem := _first_problem(answers):
+        raise Unavailable(problem)
