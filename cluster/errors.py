@@ -2,6 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Final
+
+NO_MAJORITY_ADVICE: Final = (
+    "bring the missing nodes back or, if their data are gone for good, use `kvstore recover` (never"
+    " for nodes that are only stopped or cut off)"
+)
+"""What to tell an operator whose cluster has no majority."""
+
 
 class InvariantViolation(Exception):
     """A safety invariant is broken, so the node exits before it can do harm.

@@ -177,6 +177,9 @@ class ClusterMap:
     """The meta group's voters, sorted; the other nodes are learners. If empty, all nodes vote."""
     is_paused: bool = False
     """Whether moves for load balancing are paused."""
+    recovery_index: int = 0
+    """The log index and revision at which all partitions continued after the last recovery
+    (cluster/recovery.py), or 0. Whatever a client saw below it may be lost."""
 
     _by_replica: dict[ReplicaId, NodeInfo] = field(init=False, repr=False, compare=False)
     _by_node_id: dict[NodeId, NodeInfo] = field(init=False, repr=False, compare=False)
@@ -192,6 +195,7 @@ class ClusterMap:
         _check_number("next_replica", self.next_replica, self.nodes[-1].replica + 1, REPLICA_MAX)
         _check_partitions(self.partitions, self.settings.partitions, by_replica, self.next_replica)
         _check_number("level", self.level, 0, _U32_MAX)
+        _check_number("recovery_index", self.recovery_index, 0, _U64_MAX)
         if not self.level:
             _check_plain(self)
         for voter in self.meta_voters:
@@ -264,6 +268,7 @@ def _check_plain(cluster_map: ClusterMap) -> None:
     if (
         cluster_map.meta_voters
         or cluster_map.is_paused
+        or cluster_map.recovery_index
         or any(node.zone or node.weight != 1 or node.is_draining for node in cluster_map.nodes)
         or any(info.is_moving or max(info.members) > REPLICA_MAX for info in cluster_map.partitions)
     ):

@@ -65,6 +65,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "explain": ("admin.explain", "Explain where a key goes and how it would be read."),
     "health": ("admin.cluster", "Ask one node whether it serves."),
     "scrub": ("admin.cluster", "Compare the replicas of every partition."),
+    "recover": ("admin.recover", "Bring back a cluster that has lost a majority for good."),
     "shell": ("shell", "Give commands at a prompt, over one connection."),
     "inspect": ("process.inspect", "Look into the data directory of a node that does not run."),
     "simulate": (

@@ -9,7 +9,8 @@ map       {"cluster_id": "…", "epoch": 1, "format": 2, "next_replica": 4,
           format 3, used from level 1 on, adds: "is_paused": false, "level": 1, "meta_voters": […];
           in each node: "is_draining": false, "weight": 1, "zone": "";
           in each partition: "coming": 0, "leaving": […], and "members": […] for "replicas";
-          after a cancelled move, also "cancelled_at": 7
+          after a cancelled move, also "cancelled_at": 7;
+          after a recovery, which raises the level to 2, the map has "recovery_index": …
 command   {"format": 1, "kind": "bootstrap_cluster", "map": map}
           {"format": 1, "kind": "set_preferred_leaders",
            "leaders": [{"partition": 0, "replica": 2}, …]}        sorted by partition
@@ -128,6 +129,8 @@ def _map_fields(cluster_map: ClusterMap) -> dict[str, object]:
         fields["level"] = cluster_map.level
         fields["meta_voters"] = cluster_map.meta_voters
         fields["is_paused"] = cluster_map.is_paused
+    if cluster_map.recovery_index:
+        fields["recovery_index"] = cluster_map.recovery_index
     return fields
 
 
@@ -166,6 +169,7 @@ def _map(fields: JsonFields) -> ClusterMap:
         level=_given(fields, "level") if has_level else 0,
         meta_voters=_replicas(fields, "meta_voters") if has_level else (),
         is_paused=has_level and fields.flag("is_paused"),
+        recovery_index=_given(fields, "recovery_index") if fields.has("recovery_index") else 0,
     )
     fields.end()
     return cluster_map

@@ -132,7 +132,8 @@ def _halted(status: ClusterStatus, halted: int) -> Verdict:
     can = "can" if halted == of_all else "cannot"
     more = (
         "Too few of their replicas are left to agree. What was acknowledged is on the disks of the"
-        " nodes that are down: start these again."
+        " nodes that are down: start these again. Only if their disks are gone for good, use"
+        " `kvstore recover`."
     )
     return Verdict(Mood.TROUBLE, f"{_down(status)}; {what} {can} be used", (more,))
 

@@ -37,6 +37,7 @@ from kvstore.node.local_member import (
 from kvstore.node.older_peers import OlderPeers
 from kvstore.node.peers import KeptIncarnations, Peers
 from kvstore.node.policies import first_map, raft_config, scrub_policy
+from kvstore.node.recovery.frozen import finish_recovery
 from kvstore.node.replica_manager import ReplicaManager
 from kvstore.node.seams import Seams
 from kvstore.node.search import AddressSearch
@@ -105,6 +106,7 @@ class Node:
         inheritance = Inheritance(settings, seams)
         # Ask before binding the port, or nodes that start together would wait for each other.
         await inheritance.ask_known_nodes()
+        await finish_recovery(settings, seams, inheritance.requirements)
         try:
             node._open_directory()
             node._local_member = await find_local_member(settings, node._directory, seams)
@@ -260,7 +262,12 @@ class Node:
             certificate_expiries=self._seams.certificate_expiries,
         )
         self._services = Services(
-            self._settings, self._seams, self.sources, self._peers, self._async_cleanup
+            self._settings,
+            self._seams,
+            self.sources,
+            self._peers,
+            self._directory,
+            self._async_cleanup,
         )
         await self._server.start(self._services.methods)
         self._rebuild_watch = RebuildWatch(self._directory, self._settings.tick_ms)

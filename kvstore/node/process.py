@@ -23,6 +23,7 @@ from kvstore.node.inheritance import StricterPeer
 from kvstore.node.logs import configure_logging
 from kvstore.node.node import Node
 from kvstore.node.own_address import find_own_address
+from kvstore.node.recovery.service import Frozen
 from kvstore.node.seams import Seams
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settled import check_newcomer, has_cluster
@@ -158,7 +159,7 @@ async def _live(
     """Runs the node once, until it fails or is `asked` to stop, and returns the exit code.
 
     Returns None if the node should restart: its data were marked as damaged, its engine must be
-    reopened, or it has to require more of its callers.
+    reopened, it has to require more of its callers, or a recovery has frozen it.
     """
     starting = asyncio.ensure_future(_start(settings, seams))
     await asyncio.wait((asked, starting), return_when=asyncio.FIRST_COMPLETED)
@@ -181,12 +182,12 @@ async def _live(
         await asyncio.wait((asked, node.failed), return_when=asyncio.FIRST_COMPLETED)
     if node.failed.done():
         failure = node.failed.result()
-        if isinstance(failure, StricterPeer):
+        if isinstance(failure, (StricterPeer, Frozen)):
             _log.warning("the node starts again", reason=str(failure))
         else:
             _log.critical("the node stops itself", reason=str(failure), exc_info=failure)
         await node.abandon()
-        starts_again = isinstance(failure, (CorruptionError, EngineStopped, StricterPeer))
+        starts_again = isinstance(failure, (CorruptionError, EngineStopped, StricterPeer, Frozen))
         return None if starts_again else EXIT_FAILED
     _log.info("stopping", node=settings.node_id)
     notifier.stopping()

@@ -14,8 +14,10 @@ from kvstore.control.intent_resolver import IntentResolver
 from kvstore.control.rebalancer import Planning
 from kvstore.metrics.calls import MetricsCalls
 from kvstore.metrics.sources import MetricSources
+from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.own_address import local_address
 from kvstore.node.peers import Peers
+from kvstore.node.recovery.service import Frozen, RecoveryService
 from kvstore.node.seams import Seams
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.service.admin.access_service import AccessService
@@ -41,6 +43,7 @@ class Services:
         seams: Seams,
         sources: MetricSources,
         peers: Peers,
+        directory: DataDirectory,
         cleanup: AsyncExitStack,
     ) -> None:
         """Registers everything that needs closing with `cleanup`."""
@@ -68,10 +71,19 @@ class Services:
         self.auth_interceptor: Final = AuthInterceptor(
             host.meta, seams.clock.monotonic_s, host.follower_reads.has_map_of, is_on=is_on
         )
+        recovery = RecoveryService(
+            directory,
+            seams.files,
+            settings.advertised_address,
+            host.meta,
+            host.replicas,
+            lambda _mark: host.fail(Frozen("`kvstore recover` has frozen it")),
+        )
         methods = [
             self.keys.handler(SnapshotCalls(view, self.open_transactions, seams.random)),
             self._open_admin(),
             backups.handler(),
+            recovery.handler(),
             peers.service(host.meet, host.receive).handler(),
         ]
         self.methods: Final = [

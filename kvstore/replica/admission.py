@@ -14,6 +14,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from kvstore.cluster.errors import NO_MAJORITY_ADVICE
 from kvstore.cluster.ids import ReplicaId, replica_of
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.config import RaftConfig
@@ -163,6 +164,8 @@ class Admission:
         voters = replica.voters
         reached = self._contacts.reachable(map(replica_of, voters), self._silence_ticks_max + 1)
         said = f"group {replica.group} has no leader; {reached} of {len(voters)} replicas answer"
+        if 0 < 2 * reached <= len(voters):
+            said += f": {NO_MAJORITY_ADVICE}"
         return SectionResult(Status.UNAVAILABLE, detail=said)
 
     def silence_ticks(self, peer: ReplicaId) -> int:

@@ -42,6 +42,7 @@ _UNSKIMMED_BATCH_BYTES_MAX: Final = 64 << 10
 DATA_FIELDS: Final = frozenset(
     {"key", "keys", "lock", "start", "end", "prefix", "cursor"}
     | {"value", "if_value", "suffix", "bodies"}
+    | {"map", "access", "committed"}
 )
 """Handlers check the size of these fields, before they use them."""
 ENTRIES_MAX: Final = {

@@ -22,7 +22,16 @@ from kvstore.security.refusals import TLS_ONLY
 from kvstore.security.tls import Credentials
 from kvstore.service.kv.quotas import Shares
 from kvstore.service.request_limits import limited
-from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, Methods, Refusal, service
+from kvstore.service.rpc.handlers import (
+    ADMIN,
+    KV,
+    PEER,
+    RECOVERY,
+    Context,
+    Methods,
+    Refusal,
+    service,
+)
 from kvstore.service.rpc.listener import (
     Listener,
     Refusals,
@@ -47,7 +56,9 @@ _FULL: Final = (
 _HEALTH: Final = health_pb2.DESCRIPTOR.services_by_name["Health"]
 _REFLECTION: Final = reflection_pb2.DESCRIPTOR.services_by_name["ServerReflection"]
 _REFLECT: Final = "/grpc.reflection.{}.ServerReflection/ServerReflectionInfo"
-_SERVICES: Final = tuple(each.full_name for each in (KV, ADMIN, PEER, _HEALTH, _REFLECTION))
+_SERVICES: Final = tuple(
+    each.full_name for each in (KV, ADMIN, RECOVERY, PEER, _HEALTH, _REFLECTION)
+)
 
 
 class NodeServer:
@@ -80,7 +91,7 @@ class NodeServer:
         """Serves `handlers`, health and reflection."""
         common = service(_HEALTH, self._health), service(_REFLECTION, ReflectionService())
         methods = {path: handler for each in (*handlers, *common) for path, handler in each.items()}
-        methods |= limited(methods, KV, ADMIN, _HEALTH, _REFLECTION)
+        methods |= limited(methods, KV, ADMIN, RECOVERY, _HEALTH, _REFLECTION)
         # Both versions of the reflection protocol have the same messages.
         methods[_REFLECT.format("v1")] = methods[_REFLECT.format("v1alpha")]
         if self._tls is not None and not self._tls.files.is_optional:

@@ -33,7 +33,7 @@ from kvstore.security.login import Headers, new_token, passed_on_for, with_token
 from kvstore.security.tls import Credentials, Tls
 from kvstore.service.auth import interceptor as auth_interceptor
 from kvstore.service.auth.permissions import NEEDS, Need
-from kvstore.service.rpc.handlers import ADMIN, KV, PEER
+from kvstore.service.rpc.handlers import ADMIN, KV, PEER, RECOVERY
 from tests.support.guarded import PARTITIONS, Guarded, guarded
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -82,7 +82,7 @@ BY_NEED: Final[dict[Need, frozenset[str]]] = {
 STRANGERS: Final = frozenset({"nobody", "revoked", "stranger"})
 METHODS: Final = {
     f"/{service.full_name}/{method.name}": method
-    for service in (KV, ADMIN, PEER)
+    for service in (KV, ADMIN, RECOVERY, PEER)
     for method in service.methods
 }
 ROUNDS: Final = "/cluster.v1.Peer/Rounds"

@@ -21,6 +21,7 @@ from kvstore.cli.options import (
 from kvstore.cli.parser import Parser, whole
 from kvstore.cli.printing import reporting_change, say, write_json, write_line, write_table
 from kvstore.cli.progress import progress
+from kvstore.cluster.errors import NO_MAJORITY_ADVICE
 from kvstore.dashboard.security import security_of
 from kvstore.errors import ConfigurationError
 from kvstore.spelling.values import checked_address, split_list
@@ -66,6 +67,7 @@ def _status(options: Options, _typed: Namespace) -> None:
                 "epoch": found.epoch,
                 "level": found.level,
                 "healthy": found.is_healthy,
+                "lacks_majority": found.lacks_majority,
                 "security": as_record(security),
                 "waiting": waiting_reasons(found.shape),
                 "hot_spots": [spot_record(each) for each in found.hot_spots],
@@ -104,7 +106,8 @@ def _status(options: Options, _typed: Namespace) -> None:
     if found.older_nodes:
         older = ", ".join(found.older_nodes)
         write_line(f"note: the upgrade is not complete, for these run an older release: {older}")
-    for reason in waiting_reasons(found.shape):
+    majority = [f"a majority is missing: {NO_MAJORITY_ADVICE}"] if found.lacks_majority else []
+    for reason in (*majority, *waiting_reasons(found.shape)):
         write_line(f"note: waiting: {reason}")
     for spot in found.hot_spots:
         write_line(f"note: {spot_line(spot, len(found.partitions))}")

@@ -10,6 +10,7 @@ from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output, as_record, write_rows
 from kvstore.cli.parser import Parser
 from kvstore.cli.printing import reporting_change, say, write_json, write_line
+from kvstore.cluster.errors import NO_MAJORITY_ADVICE
 from kvstore.errors import Unavailable
 
 if TYPE_CHECKING:
@@ -90,6 +91,7 @@ def shape_of(found: ClusterStatus) -> Shape:
     if found.shape is None:
         raise Unavailable(
             "no node that answers leads the meta group, which knows how partitions are spread"
+            + (f": {NO_MAJORITY_ADVICE}" if found.lacks_majority else "")
         )
     return found.shape
 

@@ -193,6 +193,15 @@ class ClusterStatus:
         )
 
     @property
+    def lacks_majority(self) -> bool:
+        """Whether some group has no leader, and too few responding members to elect one."""
+        up = {node.node_id for node in self.nodes if node.is_reachable}
+        return any(
+            group.leader is None and 2 * len(up.intersection(group.replicas)) <= len(group.replicas)
+            for group in (self.meta, *self.partitions)
+        )
+
+    @property
     def is_healthy(self) -> bool:
         """Whether every node responded and every group has a leader."""
         groups = (self.meta, *self.partitions)

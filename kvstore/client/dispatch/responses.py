@@ -73,10 +73,10 @@ class AnsweredLane(Lane):
 
     def _unreachable(self, queues: list[Queue]) -> None:
         """Implements `Lane._unreachable`: parks the queues, to be retried on other nodes."""
-        failure = Failure(f"no connection to {self.name}{self.connection.advice}")
+        detail = f"no connection to {self.name}{self.connection.advice}"
         for queue in queues:
             self._blame(queue)
-            queue.failed(failure)
+            queue.failed(Failure(detail + self._routing.advice(queue.partition)))
             self._dispatcher.park(queue)
         self._ask_for_map()
 

@@ -7,6 +7,7 @@ from random import Random
 from threading import Lock
 from typing import Final
 
+from kvstore.cluster.errors import NO_MAJORITY_ADVICE
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap, NodeInfo
 from kvstore.codec.limits import Limits
@@ -126,6 +127,8 @@ class Routing:
             self.floors = [0] * len(cluster_map.partitions)
             self.write_floors = [0] * len(cluster_map.partitions)
         self._map = cluster_map
+        for info in cluster_map.partitions:  # a recovery has ended the session's past
+            self.note_index(info.partition, cluster_map.recovery_index)
         self.nodes = {node.replica: node for node in cluster_map.nodes}
         self.header = (cluster_map.cluster_id, cluster_map.epoch)
         settings = cluster_map.settings
@@ -179,6 +182,13 @@ class Routing:
             route.leader = None
         if replica in route.replicas:
             route.turn = route.replicas.index(replica) + 1
+
+    def advice(self, partition: PartitionId) -> str:
+        """Returns a hint for an error message if only a minority of the replicas is reachable."""
+        replicas = self.routes[partition].replicas
+        up = sum(not self._is_down(each) for each in replicas)
+        is_minority = 0 < 2 * up <= len(replicas)
+        return f", and a majority is missing: {NO_MAJORITY_ADVICE}" if is_minority else ""
 
     # --- requests for any replica
 

@@ -48,6 +48,12 @@ async def merge_token(dispatcher: Dispatcher, deadline_s: float, token: object) 
     seen = _indexes(routing, token)
     if claims := {each: index for each, index in seen.items() if index > routing.floors[each]}:
         await confirm(dispatcher, claims, deadline_s)
+    # Only now: the responses may have brought the map that tells of a recovery.
+    if any(index < routing.map.recovery_index for index in seen.values()):
+        raise InvalidArgument(
+            "the session token is from before the cluster was recovered, and the writes that it"
+            " stands for may be lost: continue without it"
+        )
     for partition, index in seen.items():
         routing.note_write(partition, index)
 

@@ -51,6 +51,7 @@ def map_to_wire(
         value_bytes_max=limits.value_bytes_max,
         batch_bytes_max=limits.batch_bytes_max,
         level=cluster_map.level,
+        recovery_index=cluster_map.recovery_index,
     )
 
 
@@ -74,7 +75,13 @@ def map_from_wire(message: map_pb2.ClusterMap) -> ClusterMap:
         value_bytes_max=message.value_bytes_max,
     )
     return ClusterMap(
-        message.cluster_id, message.epoch, nodes, partitions, settings, level=message.level
+        message.cluster_id,
+        message.epoch,
+        nodes,
+        partitions,
+        settings,
+        level=message.level,
+        recovery_index=message.recovery_index,
     )
 
 

@@ -4,6 +4,7 @@
 LOCK        held by the process that uses the directory; holds its process id
 IDENTITY    JSON: node, cluster, replica id and incarnation      (identity.py)
 DAMAGED     JSON: why the data must not be used                  (damage_mark.py)
+RECOVERY    JSON: the node is frozen for a recovery              (recovery_mark.py)
 log/        the commit log
 engine/     the engine's files
 set-aside/  log/ and engine/ of the previous, damaged incarnation
@@ -27,6 +28,7 @@ from kvstore.node.datadir.identity import (
     decode_identity,
     unknown_format,
 )
+from kvstore.node.datadir.recovery_mark import RECOVERY_NAME
 from kvstore.node.datadir.sealed_file import UNFINISHED, Damaged, read_file
 from kvstore.system.environment import FileSystem, Lock
 from kvstore.system.file_errors import Trouble, trouble_of
@@ -47,6 +49,8 @@ _OURS: Final = _MAY_STAND_IN_A_NEW_ONE | {
     IDENTITY_NAME,
     DAMAGED_NAME,
     DAMAGED_NAME + UNFINISHED,
+    RECOVERY_NAME,
+    RECOVERY_NAME + UNFINISHED,
     LOG_FOLDER,
     ENGINE_FOLDER,
     SET_ASIDE_FOLDER,

@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 
 from kvstore.client.transport.channel import OpenChannel, call_once
 from kvstore.client.transport.retry import Verdict, judge
-from kvstore.cluster.errors import ProposalRefused
+from kvstore.cluster.errors import NO_MAJORITY_ADVICE, ProposalRefused
 from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import MetaCommand
@@ -89,7 +89,10 @@ class MetaCalls:
         leader = host.replicas[META_GROUP].leader
         node = None if cluster_map is None or leader is None else cluster_map.replica(leader)
         if request.is_passed_on or node is None or host.admission.is_silent(node.replica):
-            raise Unavailable("this node knows no leader of the meta group")
+            voters = () if cluster_map is None else cluster_map.voters
+            silent = sum(map(host.admission.is_silent, voters))
+            advice = f": {NO_MAJORITY_ADVICE}" if 0 < len(voters) <= 2 * silent else ""
+            raise Unavailable(f"this node knows no leader of the meta group{advice}")
         passed_on: Any = method.request()
         passed_on.CopyFrom(request)
         passed_on.is_passed_on = True

@@ -23,7 +23,9 @@ _SAME_S: Final = 60.0
 """A caller's first refusal per method is logged at once, later ones as a count this often."""
 _KEPT_MAX: Final = 1024
 _TEXT_MAX: Final = 100
-_NOT_LOGGED: Final = frozenset({"token_hash", "is_passed_on", "seen_epoch", "omit_prefixes"})
+_NOT_LOGGED: Final = frozenset(
+    {"token_hash", "is_passed_on", "seen_epoch", "omit_prefixes", "access"}
+)
 """Request fields that are omitted from the log."""
 
 _log = structlog.get_logger(_NAME)

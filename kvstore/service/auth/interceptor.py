@@ -42,6 +42,8 @@ _CALLERS_MAX: Final = 64
 _KEYS: Final = "/kvstore.v1.KV/"
 _BATCH: Final = "/kvstore.v1.KV/Batch"
 _EVENTS: Final = "/kvstore.v1.KV/Events"
+_RECOVERY: Final = "/kvstore.v1.Recovery/"
+"""These calls are made when no leader can confirm the users, so those known here decide."""
 _DELAYED_MAX: Final = 4096
 """The most refusals that are delayed at once. Further ones are sent immediately."""
 _CATCHING_UP_S_MAX: Final = 5.0
@@ -186,7 +188,8 @@ class AuthInterceptor:
     async def _admitted(self, path: str, need: Need, context: Context) -> CallerContext:
         """Returns the caller. Raises CallFailed if the call is not allowed."""
         caller_context = self._caller_context_of(context)
-        if caller_context.is_guess and self._knows_all:
+        is_final = path.startswith(_RECOVERY)
+        if caller_context.is_guess and (is_final or self._knows_all):
             await self._hold_back(path, caller_context, context.time_remaining())
             caller_context = self._caller_context_of(
                 context
@@ -197,7 +200,7 @@ class AuthInterceptor:
         reason = _refusal(caller_context, need)
         if reason is None:
             return caller_context
-        if not self._knows_all:
+        if not (is_final or self._knows_all):
             raise as_status(_NO_NEWS)
         if not caller_context.is_guess:
             audit.refused(caller_context, path, str(reason))

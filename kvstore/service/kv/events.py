@@ -22,7 +22,13 @@ from kvstore.service.kv.quotas import AnswerRoom
 from kvstore.service.kv.rollbacks import refusals
 from kvstore.service.kv.watch_shares import CALL_BYTES, WatchShares
 from kvstore.service.node_view import NodeView
-from kvstore.service.rpc.handlers import Context, Refusal, require_cluster, time_left_s
+from kvstore.service.rpc.handlers import (
+    Context,
+    Refusal,
+    require_cluster,
+    require_recovered,
+    time_left_s,
+)
 
 RANGES_MAX: Final = 1024
 WAIT_MS_MAX: Final = 20_000
@@ -51,6 +57,7 @@ class EventCalls:
         if len(request.cluster_id) > _CLUSTER_ID_CHARACTERS_MAX:
             raise InvalidArgument(f"cluster_id has over {_CLUSTER_ID_CHARACTERS_MAX} characters")
         require_cluster(view.cluster_id, request.cluster_id)
+        require_recovered(view.epoch, request.map_epoch)
         _require_history(view)
         groups = _groups(request.partition_ids, view.partitions)
         ranges = _asked(request.ranges)

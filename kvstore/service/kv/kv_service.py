@@ -27,6 +27,7 @@ from kvstore.service.rpc.handlers import (
     Methods,
     Refusal,
     require_cluster,
+    require_recovered,
     service,
     time_left_s,
 )
@@ -68,6 +69,7 @@ class KVService:
         if not view.partitions:
             raise Unavailable("the cluster is still starting")
         require_cluster(view.cluster_id, request.cluster_id)
+        require_recovered(view.epoch, request.map_epoch)
         count = len(request.bodies)
         if not len(request.partition_ids) == len(request.kinds) == count <= SECTIONS_MAX:
             raise InvalidArgument(

@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol
 from google.protobuf.descriptor import ServiceDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
+from kvstore.cluster.recovery import has_missed_recovery
 from kvstore.errors import (
     ConditionFailed,
     CorruptionError,
@@ -31,7 +32,7 @@ from kvstore.errors import (
     Unavailable,
 )
 from kvstore.generated.cluster.v1 import peer_pb2
-from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2
+from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2, recovery_pb2
 from kvstore.net.http2.served_call import Handler
 from kvstore.net.methods import python_name
 from kvstore.net.status import (
@@ -51,6 +52,7 @@ Metadata = tuple[tuple[str, str], ...]
 
 KV: Final = kv_pb2.DESCRIPTOR.services_by_name["KV"]
 ADMIN: Final = admin_pb2.DESCRIPTOR.services_by_name["Admin"]
+RECOVERY: Final = recovery_pb2.DESCRIPTOR.services_by_name["Recovery"]
 PEER: Final = peer_pb2.DESCRIPTOR.services_by_name["Peer"]
 
 _TIMEOUT_S_DEFAULT: Final = 10.0
@@ -180,6 +182,12 @@ def require_cluster(own: str, asked: str) -> None:
     """Raises Refusal if the call is meant for a cluster other than `own`. Empty matches any."""
     if asked and asked != own:
         raise Refusal(Code.FAILED_PRECONDITION, f"this node belongs to cluster {own}, not {asked}")
+
+
+def require_recovered(own_epoch: int, asked_epoch: int) -> None:
+    """Raises Unavailable if the caller's map is of a recovery that has left this node behind."""
+    if has_missed_recovery(own_epoch, asked_epoch):
+        raise Unavailable("this node's data are from before the cluster was recovered")
 
 
 def time_left_s(context: Context) -> float:

@@ -9,9 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from kvstore.cluster.ids import META_GROUP
+from kvstore.cluster.ids import META_GROUP, Term
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import apply
+from kvstore.cluster.raft.configuration import Configuration
+from kvstore.cluster.raft.configuration_format import encode_configuration
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.meta import decode_map, decode_meta_command, encode_map
@@ -83,6 +85,18 @@ class MetaMachine:
         changed = cluster_map is not self.map
         self.map, self.access = cluster_map, access
         return changed
+
+    def replace(
+        self, cluster_map: ClusterMap, access: Access, term: Term, members: Configuration
+    ) -> None:
+        """Replaces the whole state with that of a recovered cluster, in one engine write."""
+        batch = self._engine.new_batch()
+        batch.put(self._key(Keyspace.STATE), encode_position(cluster_map.recovery_index, 0, term))
+        batch.put(self._key(Keyspace.CONFIGURATION), encode_configuration(members))
+        batch.put(self._key(Keyspace.DATA), encode_map(cluster_map))
+        batch.put(self._key(Keyspace.DATA) + _ACCESS, encode_access(access))
+        self._engine.write(batch)
+        self.reload()
 
     def _key(self, section: Keyspace) -> bytes:
         return section_prefix(META_GROUP, self._generation, section)

@@ -312,7 +312,11 @@ class TxnStatuses(RoundTable[TxnStatus]):
             return
         self.set(name, None)
         if txn_status.kind is TxnStatusKind.ABORTED and index > self.floor:
-            self.set(_FLOOR, TxnStatus(TxnStatusKind.ABORTED, index))
+            self.set_floor(index)
+
+    def set_floor(self, index: int) -> None:
+        """Keeps all transactions that began before `index` from committing."""
+        self.set(_FLOOR, TxnStatus(TxnStatusKind.ABORTED, index))
 
     def _is_abort(self, name: bytes, index: int) -> bool:
         txn_status = self.get(name)

@@ -27,7 +27,7 @@ class Partition(_message.Message):
     def __init__(self, partition_id: _Optional[int] = ..., replica_ids: _Optional[_Iterable[int]] = ..., leader_replica_id: _Optional[int] = ...) -> None: ...
 
 class ClusterMap(_message.Message):
-    __slots__ = ("cluster_id", "epoch", "nodes", "partitions", "key_bytes_max", "value_bytes_max", "batch_bytes_max", "level")
+    __slots__ = ("cluster_id", "epoch", "nodes", "partitions", "key_bytes_max", "value_bytes_max", "batch_bytes_max", "level", "recovery_index")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
@@ -36,6 +36,7 @@ class ClusterMap(_message.Message):
     VALUE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     BATCH_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
+    RECOVERY_INDEX_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     epoch: int
     nodes: _containers.RepeatedCompositeFieldContainer[Node]
@@ -44,4 +45,5 @@ class ClusterMap(_message.Message):
     value_bytes_max: int
     batch_bytes_max: int
     level: int
-    def __init__(self, cluster_id: _Optional[str] = ..., epoch: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., partitions: _Optional[_Iterable[_Union[Partition, _Mapping]]] = ..., key_bytes_max: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., batch_bytes_max: _Optional[int] = ..., level: _Optional[int] = ...) -> None: ...
+    recovery_index: int
+    def __init__(self, cluster_id: _Optional[str] = ..., epoch: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., partitions: _Optional[_Iterable[_Union[Partition, _Mapping]]] = ..., key_bytes_max: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., batch_bytes_max: _Optional[int] = ..., level: _Optional[int] = ..., recovery_index: _Optional[int] = ...) -> None: ...

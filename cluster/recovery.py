@@ -1,0 +1,229 @@
+"""Plans the way back for a cluster that has lost a majority of some group for good.
+
+The input is what each surviving node holds. The output is a new start for every group: the
+survivors with the newest log become its only members, and its log index and revision jump ahead.
+The plan depends on nothing else, so an interrupted recovery is simply planned again. A replica that
+has already jumped then has the newest log of its group.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from kvstore.cluster.ids import (
+    META_GROUP,
+    GroupId,
+    PartitionId,
+    ReplicaId,
+    Term,
+    group_of,
+    member_of,
+    replica_of,
+)
+from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.cluster.partition.map import ClusterMap, NodeInfo, PartitionInfo
+from kvstore.cluster.raft.configuration import Configuration
+from kvstore.cluster.raft.quorum import is_majority
+from kvstore.cluster.revisions import revision_floor
+
+_EPOCHS_SKIPPED: Final = 100_000
+_EPOCH_ZERO_S: Final = 1_600_000_000
+"""Recovered epochs are at least the seconds since this Unix time. They have to fit 32 bits."""
+_REPLICAS_SKIPPED: Final = 100
+"""Lost nodes may have admitted nodes that no survivor knows. Their ids count as removed."""
+_META_VOTERS_MAX: Final = 5
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionPart:
+    """Links the two partitions that know of one intent: its own, and the primary partition."""
+
+    name: bytes
+    """The transaction's public name."""
+    other: PartitionId
+    """The partition at the other end of the link."""
+    index: int
+    """The log index of the intent."""
+    key: bytes = b""
+    """A key of the part, for the operator."""
+
+
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """One survivor's replica of a group."""
+
+    last_term: int
+    last_index: int
+    configuration: Configuration
+    """The latest configuration in the log, committed or not."""
+    revision: int = 0
+    intents: tuple[TransactionPart, ...] = ()
+    """The transactions that hold keys here."""
+    commits: tuple[TransactionPart, ...] = ()
+    """The parts in other partitions of the transactions that committed here."""
+
+    @property
+    def end(self) -> tuple[int, int]:
+        """Orders logs as an election does. Logs with the same end are identical."""
+        return self.last_term, self.last_index
+
+
+@dataclass(frozen=True, slots=True)
+class Survivor:
+    """A node that is left, and what it holds."""
+
+    node: NodeInfo
+    map: ClusterMap | None
+    copies: Mapping[GroupId, Copy]
+
+
+@dataclass(frozen=True, slots=True)
+class BrokenTransaction:
+    """A transaction whose part in `partition` is lost."""
+
+    name: bytes
+    partition: PartitionId
+    key: bytes
+    is_certain: bool
+    """Whether other parts are known to be applied. If not, its outcome was lost."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryPlan:
+    """The recovered cluster, and what it may lack."""
+
+    map: ClusterMap
+    term: Term
+    """The term in which all groups continue."""
+    meta_source: ReplicaId
+    """The survivor whose users and roles count."""
+    is_meta_at_risk: bool
+    """Whether acknowledged changes of the map or of users may be lost."""
+    at_risk: tuple[PartitionId, ...]
+    """The partitions that have a copy, but may lack acknowledged writes."""
+    empty: tuple[PartitionId, ...]
+    """The partitions without a copy, which start empty."""
+    committed: frozenset[bytes]
+    """The transactions whose intents are kept. All other intents are discarded."""
+    broken: tuple[BrokenTransaction, ...]
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether some group cannot go on by itself."""
+        return bool(self.is_meta_at_risk or self.at_risk or self.empty)
+
+
+def plan_recovery(
+    survivors: Sequence[Survivor], now_us: int, *, is_rolled_back: bool = False
+) -> RecoveryPlan:
+    """Plans a cluster of exactly `survivors`, at least one of which must have a map.
+
+    The plan is safe to carry out only if all survivors were frozen when they reported. With
+    `is_rolled_back`, even a majority may lack acknowledged writes.
+    """
+    maps = {each.node.replica: each.map for each in survivors if each.map is not None}
+    source = next(iter(_newest([each for each in survivors if each.map], META_GROUP)), None)
+    meta_source = min(maps) if source is None else source
+    old = maps[meta_source]
+    newest = {
+        info.partition: _newest(survivors, group_of(info.partition)) for info in old.partitions
+    }
+    chosen = {partition: next(iter(each.values())) for partition, each in newest.items() if each}
+    alive = {each.node.replica for each in survivors}
+    # An interrupted recovery has erased the evidence of what the partitions lost.
+    is_unknown = is_rolled_back or len({each.recovery_index for each in maps.values()}) > 1
+    at_risk = [each for each, copy in chosen.items() if is_unknown or not _can_elect(copy, alive)]
+    meta = _newest(survivors, META_GROUP).values()
+    copies = [copy for each in survivors for copy in each.copies.values()]
+    highest = max([max(copy.last_index, copy.revision) for copy in copies], default=0)
+    committed = {part.name for copy in chosen.values() for part in copy.commits}
+    held = {part.name for copy in chosen.values() for part in copy.intents}
+    new = replace(
+        old,
+        epoch=max(
+            max([each.epoch for each in maps.values()]) + _EPOCHS_SKIPPED,
+            now_us // 1_000_000 - _EPOCH_ZERO_S,
+        ),
+        nodes=_nodes(old, survivors),
+        partitions=_partitions(newest, sorted(alive), old.settings.replication_factor),
+        next_replica=ReplicaId(
+            max([*alive, *[each.next_replica for each in maps.values()]]) + _REPLICAS_SKIPPED
+        ),
+        level=max(old.level, VERSIONED_RULES),  # every survivor runs a release that knows it
+        meta_voters=tuple(sorted(alive)[:_META_VOTERS_MAX]),
+        recovery_index=revision_floor(highest, now_us),
+    )
+    return RecoveryPlan(
+        map=new,
+        term=Term(max([copy.last_term for copy in copies], default=0) + 1),
+        meta_source=meta_source,
+        is_meta_at_risk=is_rolled_back or not any(_can_elect(copy, alive) for copy in meta),
+        at_risk=tuple(at_risk),
+        empty=tuple([partition for partition in newest if partition not in chosen]),
+        committed=frozenset(committed & held),
+        broken=tuple(_broken(chosen, set(chosen) - set(at_risk), committed)),
+    )
+
+
+def has_missed_recovery(own_epoch: int, known_epoch: int) -> bool:
+    """Whether a node at `own_epoch` is from before a recovery that a client at `known_epoch` saw.
+
+    The node's epoch may be somewhat above the last one that the survivors knew.
+    """
+    return known_epoch - own_epoch > _EPOCHS_SKIPPED // 2
+
+
+def _newest(survivors: Sequence[Survivor], group: GroupId) -> dict[ReplicaId, Copy]:
+    """Returns the copies of `group` that have its newest log. An empty log is no copy."""
+    copies = {each.node.replica: each.copies[group] for each in survivors if group in each.copies}
+    end = max([copy.end for copy in copies.values()], default=(0, 0))
+    return {each: copies[each] for each in sorted(copies) if copies[each].end == end > (0, 0)}
+
+
+def _can_elect(newest: Copy, alive: set[ReplicaId]) -> bool:
+    """Whether the survivors could elect the newest copy, which then has all committed entries."""
+    configuration = newest.configuration
+    return bool(configuration.voters) and is_majority(
+        configuration, lambda voter: replica_of(voter) in alive
+    )
+
+
+def _nodes(old: ClusterMap, survivors: Sequence[Survivor]) -> tuple[NodeInfo, ...]:
+    """Returns the survivors as `old` describes them. It may be too old to know some of them."""
+    nodes = [
+        replace(old.replica(node.replica) or node, incarnation=node.incarnation, is_draining=False)
+        for node in [each.node for each in survivors]
+    ]
+    return tuple(sorted(nodes, key=lambda node: node.replica))
+
+
+def _partitions(
+    newest: Mapping[PartitionId, Mapping[ReplicaId, Copy]], alive: list[ReplicaId], most: int
+) -> tuple[PartitionInfo, ...]:
+    """Founds each partition anew on up to `most` of its newest copies, and spreads the leaders."""
+    led: Counter[ReplicaId] = Counter()
+    partitions: list[PartitionInfo] = []
+    for partition, copies in newest.items():
+        replicas = sorted(list(copies) or alive, key=lambda each: led[each])[:most]
+        led[replicas[0]] += 1
+        partitions.append(
+            PartitionInfo(partition, tuple([member_of(each, 0) for each in replicas]))
+        )
+    return tuple(partitions)
+
+
+def _broken(
+    chosen: Mapping[PartitionId, Copy], complete: set[PartitionId], committed: set[bytes]
+) -> Iterator[BrokenTransaction]:
+    """Yields the transactions of which the survivors show that a part is, or may be, missing."""
+    for partition, copy in chosen.items():
+        for part in copy.commits:
+            there = chosen.get(part.other)
+            if there is None or there.last_index < part.index:
+                yield BrokenTransaction(part.name, part.other, part.key, is_certain=True)
+        for part in copy.intents:
+            if part.name not in committed and not {partition, part.other} <= complete:
+                yield BrokenTransaction(part.name, partition, part.key, is_certain=False)

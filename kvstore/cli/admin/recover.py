@@ -1,0 +1,230 @@
+"""The command `recover`."""
+
+from __future__ import annotations
+
+import sys
+import time
+from argparse import Namespace
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Final
+
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.options import Options, Output
+from kvstore.cli.parser import Parser
+from kvstore.cli.printing import reporting_change, say, write_json, write_line
+from kvstore.cli.progress import telling
+from kvstore.codec.text import to_cell, to_json
+from kvstore.errors import ConfigurationError, InvalidArgument
+from kvstore.spelling.values import split_list
+
+if TYPE_CHECKING:
+    from kvstore.client import AsyncClient
+    from kvstore.client.admin.recovery import Recovery, Survey
+    from kvstore.cluster.recovery import RecoveryPlan
+
+_TRANSACTIONS_SHOWN: Final = 20
+
+
+def add_recover(parser: Parser) -> None:
+    """Bring back a cluster that has lost a majority of its nodes for good.
+
+    The nodes that are left become the whole cluster, with every write that one of them has. Writes
+    that only the lost nodes had are gone, even acknowledged ones. The command first shows what may
+    be lost, and asks. It can be interrupted and repeated. Afterwards, add nodes with --join.
+
+    Do not use it if the nodes are only stopped or cut off: start or reconnect them, and nothing is
+    lost. Do not use it if a majority is left: use kvstore node remove --dead.
+
+    Use --rolled-back after the volumes of all nodes were put back to an earlier copy. Revisions and
+    fencing tokens then go on growing, and cursors from the lost time fail.
+
+    examples:
+      kvstore recover --lost n2,n3 --dry-run
+      kvstore recover --lost n2,n3
+      kvstore recover --rolled-back --yes
+    """
+    text = "The nodes whose data are gone. They must never run with those data again."
+    parser.add_argument("--lost", metavar="NODE,…", type=split_list, help=text)
+    parser.switch("--rolled-back", "The nodes run on an earlier copy of their volumes.")
+    parser.switch("--dry-run", "Only show the plan, and what may be lost.")
+    parser.switch("--yes", "Do not ask.")
+    text = "Keep all login tokens, although a lost revocation may have made one valid again."
+    parser.switch("--keep-tokens", text)
+    parser.surplus = "--lost n2,n3"
+    parser.set_defaults(run=_recover)
+
+
+def _recover(options: Options, typed: Namespace) -> int:
+    if not typed.lost and not typed.rolled_back:
+        raise ConfigurationError("name the lost nodes with --lost n2,n3, or give --rolled-back")
+    report = _Report(options, typed)
+
+    async def look(client: AsyncClient) -> tuple[Survey, RecoveryPlan]:
+        recovery = _recovery(client, typed)
+        survey = await recovery.survey()
+        return survey, recovery.plan(survey)
+
+    survey, plan = options.run(look)
+    if not plan.is_needed and not survey.is_interrupted:
+        if any(node.node_id in typed.lost for node in survey.map.nodes):
+            raise InvalidArgument(
+                "every group still has a majority, so nothing has to be recovered: use `kvstore"
+                " node remove NODE --dead`, which loses nothing"
+            )
+        report.show_nothing_to_do()
+        return ExitCode.DONE
+    report.show_plan(survey, plan)
+    if typed.dry_run:
+        return ExitCode.DONE
+    if not typed.yes and not _agrees(typed.lost):
+        say("nothing was changed")
+        return ExitCode.NO
+    try:
+        options.run(lambda client: _carry_out(_recovery(client, typed), typed, report))
+    except KeyboardInterrupt:
+        say("nodes may stay frozen until you run the command again")
+        raise
+    return ExitCode.DONE
+
+
+def _recovery(client: AsyncClient, typed: Namespace) -> Recovery:
+    from kvstore.client.admin.recovery import Recovery  # noqa: PLC0415 - not for --help
+
+    return Recovery(
+        client._core,
+        typed.lost or (),
+        lambda: time.time_ns() // 1000,
+        is_rolled_back=typed.rolled_back,
+    )
+
+
+async def _carry_out(recovery: Recovery, typed: Namespace, report: _Report) -> None:
+    """Surveys again, since the operator may have taken long to agree, and recovers."""
+    with telling() as tell:
+        frozen = await recovery.freeze(await recovery.survey(), tell)
+    plan = recovery.plan(frozen)
+    report.show_transactions(plan)  # now, because the plan erases the evidence
+    with telling() as tell:
+        await recovery.thaw(frozen, plan, tell, keep_tokens=typed.keep_tokens)
+    report.show_result(frozen, plan)
+
+
+def _agrees(lost: Sequence[str] | None) -> bool:
+    """Asks the operator. Raises ConfigurationError if there is no terminal to ask on."""
+    if not sys.stdin.isatty():
+        raise ConfigurationError("nothing was changed: give --yes to carry out this plan")
+    sys.stdout.flush()
+    gone = f"{', '.join(lost)} will never run with the old data again" if lost else "this is right"
+    say(f"Type yes if {gone}:")
+    return sys.stdin.readline().strip().lower() == "yes"
+
+
+class _Report:
+    """Prints the plan and its result: as lines, or as one JSON record at the end."""
+
+    def __init__(self, options: Options, typed: Namespace) -> None:
+        self._is_json = options.output is Output.JSON
+        self._typed = typed
+
+    def show_nothing_to_do(self) -> None:
+        """Says that an earlier run has done everything."""
+        if self._is_json:
+            write_json({"recovered": True, "changed": False})
+        else:
+            write_line("the cluster is recovered already: it has none of the lost nodes")
+
+    def show_plan(self, survey: Survey, plan: RecoveryPlan) -> None:
+        """Says what a recovery would keep and lose."""
+        if self._is_json and self._typed.dry_run:
+            write_json(self._record(survey, plan, is_done=False))
+            return
+        for line in self._plan_lines(survey, plan):
+            self._line(line)
+
+    def show_transactions(self, plan: RecoveryPlan) -> None:
+        """Lists the transactions that are known to have lost a part."""
+        for each in plan.broken[:_TRANSACTIONS_SHOWN]:
+            state = "is partial" if each.is_certain else "may be partial"
+            key = f", at key {to_cell(each.key)}" if each.key else ""
+            lacks = f"it lacks its part in partition {each.partition}{key}"
+            self._line(f"transaction {each.name.hex()} {state}: {lacks}")
+        if (more := len(plan.broken) - _TRANSACTIONS_SHOWN) > 0:
+            self._line(f"{more} more parts of transactions are missing")
+        sys.stdout.flush()
+
+    def show_result(self, frozen: Survey, plan: RecoveryPlan) -> None:
+        """Says that the cluster serves again, and what is left to do."""
+        nodes, wanted = plan.map.nodes, plan.map.settings.replication_factor
+        with reporting_change():
+            if self._is_json:
+                write_json(self._record(frozen, plan, is_done=True))
+                return
+            write_line(f"recovered: the cluster serves on {', '.join(n.node_id for n in nodes)}")
+            if len(nodes) < wanted:
+                write_line(
+                    f"next: {wanted} replicas need {wanted} nodes; start {wanted - len(nodes)} more"
+                    f" with empty data directories and --join {nodes[0].address}"
+                )
+
+    def _line(self, text: str) -> None:
+        (say if self._is_json else write_line)(text)
+
+    def _plan_lines(self, survey: Survey, plan: RecoveryPlan) -> Iterator[str]:
+        count = len(plan.map.partitions)
+        if survey.is_interrupted:
+            yield "an earlier run was interrupted; what it reported as lost still holds"
+        yield f"nodes that stay: {', '.join(node.node_id for node in plan.map.nodes)}"
+        if self._typed.lost:
+            yield f"nodes that are removed for good: {', '.join(self._typed.lost)}"
+        for partitions, fate in (
+            (_complete(plan), "keep every acknowledged write"),
+            (plan.at_risk, "may lose their latest writes, even acknowledged ones"),
+            (plan.empty, "have no copy left, and LOSE ALL THEIR KEYS"),
+        ):
+            if partitions:
+                yield f"{len(partitions)} of {count} partitions {fate}: {_ranges(partitions)}"
+        yield "writes that failed or timed out may appear"
+        if plan.at_risk or plan.empty:
+            yield "recent transactions over several partitions may be applied in part"
+        if plan.is_meta_at_risk and survey.has_users:
+            yield "the latest changes of users and roles may be lost: check them afterwards"
+        if self._revokes(survey, plan):
+            yield "all login tokens but yours are revoked, unless you give --keep-tokens"
+        yield "watches must start anew, and old session tokens are refused"
+
+    def _revokes(self, survey: Survey, plan: RecoveryPlan) -> bool:
+        return plan.is_meta_at_risk and survey.has_users and not self._typed.keep_tokens
+
+    def _record(self, survey: Survey, plan: RecoveryPlan, *, is_done: bool) -> dict[str, object]:
+        return {
+            "recovered": is_done,
+            "changed": is_done,
+            "nodes": [node.node_id for node in plan.map.nodes],
+            "lost": self._typed.lost or [],
+            "complete": _complete(plan),
+            "at_risk": plan.at_risk,
+            "empty": plan.empty,
+            "tokens_revoked": self._revokes(survey, plan),
+            "partial_transactions": [
+                {
+                    "name": each.name.hex(),
+                    "partition": each.partition,
+                    "key": to_json(each.key) if each.key else None,
+                    "certain": each.is_certain,
+                }
+                for each in plan.broken
+            ],
+        }
+
+
+def _complete(plan: RecoveryPlan) -> list[int]:
+    return sorted(set(range(len(plan.map.partitions))).difference(plan.at_risk, plan.empty))
+
+
+def _ranges(numbers: Sequence[int]) -> str:
+    """Writes ascending `numbers` like 0-3, 7."""
+    present = set(numbers)
+    firsts = [each for each in numbers if each - 1 not in present]
+    lasts = [each for each in numbers if each + 1 not in present]
+    runs = zip(firsts, lasts, strict=True)
+    return ", ".join(str(first) if first == last else f"{first}-{last}" for first, last in runs)

@@ -1,0 +1,317 @@
+"""Recovers a cluster that has lost a majority: surveys, freezes and thaws the surviving nodes.
+
+Each run freezes all survivors under a higher attempt number, and plans from what they report then.
+So a run may end at any point and be repeated, and late calls of an earlier run are refused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Final
+
+from kvstore.client.admin.status import ask_status
+from kvstore.client.dispatch.core import Core
+from kvstore.client.transport.connection import Connections
+from kvstore.client.transport.retry import Verdict, judge
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.recovery import RecoveryPlan, plan_recovery
+from kvstore.cluster.revisions import revision_floor
+from kvstore.codec.meta import decode_map, encode_map
+from kvstore.errors import InvalidArgument, OutcomeUnknown, Unavailable
+from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
+from kvstore.net.methods import Method, Q, R
+from kvstore.net.status import CallFailed, Code
+from kvstore.net.wire.recovery import survivor_from_wire
+from kvstore.security.access import Access
+from kvstore.security.access_format import decode_access, encode_access
+
+SURVEY: Final = Method(pb.SurveyRequest, pb.SurveyResponse)
+FREEZE: Final = Method(pb.FreezeRequest, pb.FreezeResponse)
+THAW: Final = Method(pb.ThawRequest, pb.ThawResponse)
+STEP_S_MAX: Final = 120.0
+"""How long a node may take to freeze or thaw, which includes replaying its commit log."""
+_POLL_S: Final = 0.2
+_REPEAT: Final = "run the command again"
+
+Reports = dict[str, pb.SurveyResponse]
+"""The reports of nodes, by the address at which they responded."""
+Tell = Callable[[str], None]
+"""Shows a line of progress."""
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """The nodes that are left, before a recovery changes anything."""
+
+    reports: Reports
+    map: ClusterMap
+    """The newest map that a survivor has."""
+
+    @property
+    def is_interrupted(self) -> bool:
+        """Whether an earlier run has left nodes frozen."""
+        return any(report.attempt for report in self.reports.values())
+
+    @property
+    def has_users(self) -> bool:
+        """Whether the cluster has any user."""
+        return any(decode_access(report.access).users for report in self.reports.values())
+
+
+@dataclass(frozen=True, slots=True)
+class _Wait:
+    """The wait for one step of a recovery."""
+
+    verb: str
+    tell: Tell
+
+    async def until(self, waiting: Callable[[], Awaitable[Sequence[str]]]) -> None:
+        """Calls `waiting` until it names nothing. Raises OutcomeUnknown after STEP_S_MAX."""
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + STEP_S_MAX
+        while left := ", ".join(await waiting()):
+            if loop.time() >= deadline_s:
+                raise OutcomeUnknown(f"{left} did not {self.verb} in {STEP_S_MAX:g} s: {_REPEAT}")
+            self.tell(f"waiting for {left} to {self.verb}")
+            await asyncio.sleep(_POLL_S)
+
+
+class Recovery:
+    """One run of `kvstore recover`. Call `survey`, `freeze` and `thaw`, in this order."""
+
+    def __init__(
+        self,
+        core: Core,
+        lost: Collection[str],
+        now_us: Callable[[], int],
+        *,
+        is_rolled_back: bool = False,
+    ) -> None:
+        """`lost` names the nodes that are gone, and `now_us` returns the Unix time."""
+        self._core = core
+        self._lost = frozenset(lost)
+        self._now_us = now_us
+        self._is_rolled_back = is_rolled_back
+        self._connections: Connections
+        self._problems: dict[str, str] = {}
+        """Why the last call to each address failed."""
+
+    async def survey(self) -> Survey:
+        """Finds all survivors, and changes nothing.
+
+        Raises InvalidArgument if a lost node responds, and Unavailable if another node does not.
+        """
+        core, loop = self._core, asyncio.get_running_loop()
+        deadline_s = loop.time() + core.timeout_s
+        with suppress(Unavailable):  # the nodes will say more clearly what is wrong
+            await core.begin(None)
+        if core.dispatcher is None:
+            raise Unavailable("the client has no connections")
+        self._connections = core.dispatcher.connections
+        while True:
+            try:
+                return self._survivors(await self._discover())
+            except Unavailable:
+                if loop.time() >= deadline_s:
+                    raise
+            await asyncio.sleep(_POLL_S)
+
+    def plan(self, survey: Survey) -> RecoveryPlan:
+        """Returns the plan for `survey`. Before `freeze` it is an estimate without transactions."""
+        survivors = [survivor_from_wire(report) for report in survey.reports.values()]
+        now_us = max(self._now_us(), *(report.attempt for report in survey.reports.values()))
+        return plan_recovery(survivors, now_us, is_rolled_back=self._is_rolled_back)
+
+    async def freeze(self, survey: Survey, tell: Tell) -> Survey:
+        """Freezes all survivors, and returns their final reports."""
+        earlier = max(
+            survey.map.recovery_index, *(each.attempt for each in survey.reports.values())
+        )
+        attempt = revision_floor(earlier, self._now_us())
+        reports = await self._step(
+            _Wait("freeze", tell),
+            survey.reports,
+            lambda address, own: self._call(
+                address,
+                FREEZE,
+                pb.FreezeRequest(
+                    cluster_id=own.cluster_id, replica_id=own.replica_id, attempt=attempt
+                ),
+            ),
+            lambda report: report.attempt == attempt,
+        )
+        return Survey(reports, _newest_map(reports) or survey.map)
+
+    async def thaw(
+        self, frozen: Survey, plan: RecoveryPlan, tell: Tell, *, keep_tokens: bool
+    ) -> None:
+        """Has all survivors carry out `plan`, and returns once every group has a leader."""
+        source = next(
+            each for each in frozen.reports.values() if each.replica_id == plan.meta_source
+        )
+        access = decode_access(source.access)
+        if plan.is_meta_at_risk and not keep_tokens:
+            access = _only_token(access, source.caller_token_id)
+        request = pb.ThawRequest(
+            attempt=source.attempt,
+            term=plan.term,
+            map=encode_map(plan.map),
+            access=encode_access(access),
+            committed=b"".join(sorted(plan.committed)),
+        )
+        index = plan.map.recovery_index
+        await self._step(
+            _Wait("restart", tell),
+            frozen.reports,
+            lambda address, _own: self._call(address, THAW, request),
+            lambda report: bool(report.map) and decode_map(report.map).recovery_index == index,
+        )
+        await self._until_led(_Wait("elect leaders", tell), frozen.reports, plan.map)
+
+    # Finding the survivors
+
+    async def _discover(self) -> Reports:
+        """Surveys the endpoints, and all nodes in the newest map that those lead to."""
+        reports: Reports = {}
+        asked: set[str] = set()
+        addresses = list(self._core.endpoints)
+        while addresses:
+            asked.update(addresses)
+            found = await asyncio.gather(*map(self._report, addresses))
+            reports |= {at: each for at, each in zip(addresses, found, strict=True) if each}
+            newest = _newest_map(reports)
+            nodes = () if newest is None else newest.nodes
+            addresses = list(dict.fromkeys(n.address for n in nodes if n.address not in asked))
+        return reports
+
+    def _survivors(self, reports: Reports) -> Survey:
+        """Checks that exactly the lost nodes are missing, and returns the others."""
+        for address, report in reports.items():
+            if report.node_id in self._lost:
+                raise InvalidArgument(
+                    f"node {report.node_id} is not lost: it responds at {address}. Leave it out of"
+                    " --lost, or stop it for good; nothing was changed"
+                )
+        newest = _newest_map(reports)
+        if newest is None:
+            tried = ", ".join(f"{at} ({problem})" for at, problem in self._problems.items())
+            raise Unavailable(f"no node with data responds: start the survivors. Tried {tried}")
+        names = [node.node_id for node in newest.nodes]
+        if not newest.recovery_index and (unknown := sorted(self._lost.difference(names))):
+            raise InvalidArgument(f"the cluster has no node {unknown[0]}, only {', '.join(names)}")
+        members = _members(reports, newest)
+        present = {report.node_id for report in members.values()}
+        for node in newest.nodes:
+            if node.node_id not in present and node.node_id not in self._lost:
+                problem = self._problems.get(node.address, "it has no data of this cluster")
+                raise Unavailable(
+                    f"node {node.node_id} is missing ({problem}): start it or, if its data are gone"
+                    " for good, stop it and name it in --lost; nothing was changed"
+                )
+        return Survey(members, newest)
+
+    # Changing them
+
+    async def _step(
+        self,
+        wait: _Wait,
+        reports: Reports,
+        ask: Callable[[str, pb.SurveyResponse], Awaitable[object]],
+        is_done: Callable[[pb.SurveyResponse], bool],
+    ) -> Reports:
+        """Repeats `ask` for each node until its report `is_done`, and returns those reports."""
+        done: Reports = {}
+
+        async def advance(address: str) -> None:
+            report = await self._report(address)
+            if report is None or report.incarnation != reports[address].incarnation:
+                return
+            if is_done(report):
+                done[address] = report
+            else:
+                await ask(address, report)
+
+        async def waiting() -> list[str]:
+            left = [address for address in reports if address not in done]
+            for outcome in await asyncio.gather(*map(advance, left), return_exceptions=True):
+                if isinstance(outcome, BaseException):
+                    raise outcome
+            return [self._named(reports[at].node_id, at) for at in left if at not in done]
+
+        await wait.until(waiting)
+        return {address: done[address] for address in reports}
+
+    async def _until_led(self, wait: _Wait, reports: Reports, new: ClusterMap) -> None:
+        reached = {report.replica_id: address for address, report in reports.items()}
+        nodes = tuple(replace(node, address=reached[node.replica]) for node in new.nodes)
+
+        async def waiting() -> list[str]:
+            status = await ask_status(self._connections, replace(new, nodes=nodes), STEP_S_MAX)
+            return [] if status.is_healthy else ["the groups"]
+
+        await wait.until(waiting)
+
+    def _named(self, node_id: str, address: str) -> str:
+        problem = self._problems.get(address)
+        return node_id if problem is None else f"{node_id} ({problem})"
+
+    # Calls
+
+    async def _report(self, address: str) -> pb.SurveyResponse | None:
+        return await self._call(address, SURVEY, pb.SurveyRequest())
+
+    async def _call(self, address: str, method: Method[Q, R], request: Q) -> R | None:
+        """Returns the node's response, or None if trying again may help."""
+        try:
+            connection = self._connections.to(address)
+            response = await connection.call(method, request, self._core.timeout_s)
+        except CallFailed as error:
+            failure = judge(error)
+            if error.code is Code.UNIMPLEMENTED:
+                raise InvalidArgument(
+                    f"the node at {address} runs an older release: upgrade it, and {_REPEAT}"
+                ) from None
+            if failure.verdict in (Verdict.INVALID, Verdict.STRANGER, Verdict.DENIED):
+                raise failure.error() from None
+            # A repeated Thaw may find that the node has restarted. Its next report shows that.
+            if error.code is Code.FAILED_PRECONDITION and method is FREEZE:
+                raise InvalidArgument(failure.detail) from None
+            self._problems[address] = failure.detail
+            return None
+        self._problems.pop(address, None)
+        return response
+
+
+def _newest_map(reports: Reports) -> ClusterMap | None:
+    """Returns the newest map in `reports`. Raises InvalidArgument if clusters are mixed."""
+    maps = {address: decode_map(report.map) for address, report in reports.items() if report.map}
+    if len({each.cluster_id for each in maps.values()}) > 1:
+        found = ", ".join(f"{each.cluster_id} at {address}" for address, each in maps.items())
+        raise InvalidArgument(f"nodes of several clusters respond: {found}. Stop the wrong ones")
+    return max(maps.values(), key=lambda each: (each.recovery_index, each.epoch), default=None)
+
+
+def _members(reports: Reports, newest: ClusterMap) -> Reports:
+    """Returns one report for each node of the cluster, if possible from its address in the map."""
+    in_map = {node.address for node in newest.nodes}
+    chosen: Mapping[str, str] = {
+        report.node_id: address
+        for address, report in sorted(reports.items(), key=lambda each: each[0] in in_map)
+        if report.cluster_id == newest.cluster_id
+        and not newest.has_replaced(survivor_from_wire(report).node.replica)
+    }
+    return {chosen[name]: reports[chosen[name]] for name in sorted(chosen)}
+
+
+def _only_token(access: Access, token_id: str) -> Access:
+    """Returns `access` with all tokens revoked but one, so that the operator is not locked out."""
+    users = [
+        replace(user, tokens=tuple(token for token in user.tokens if token.id == token_id))
+        for user in access.users.values()
+    ]
+    if users == list(access.users.values()):
+        return access
+    return Access(access.epoch + 1, access.roles.values(), users)

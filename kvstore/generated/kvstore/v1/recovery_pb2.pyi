@@ -1,0 +1,97 @@
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class SurveyRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class SurveyResponse(_message.Message):
+    __slots__ = ("node_id", "cluster_id", "replica_id", "incarnation", "address", "attempt", "map", "access", "caller_token_id", "copies")
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
+    INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    MAP_FIELD_NUMBER: _ClassVar[int]
+    ACCESS_FIELD_NUMBER: _ClassVar[int]
+    CALLER_TOKEN_ID_FIELD_NUMBER: _ClassVar[int]
+    COPIES_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
+    cluster_id: str
+    replica_id: int
+    incarnation: int
+    address: str
+    attempt: int
+    map: bytes
+    access: bytes
+    caller_token_id: str
+    copies: _containers.RepeatedCompositeFieldContainer[ReplicaCopy]
+    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., address: _Optional[str] = ..., attempt: _Optional[int] = ..., map: _Optional[bytes] = ..., access: _Optional[bytes] = ..., caller_token_id: _Optional[str] = ..., copies: _Optional[_Iterable[_Union[ReplicaCopy, _Mapping]]] = ...) -> None: ...
+
+class ReplicaCopy(_message.Message):
+    __slots__ = ("group_id", "last_term", "last_index", "revision", "configuration", "intents", "commits")
+    GROUP_ID_FIELD_NUMBER: _ClassVar[int]
+    LAST_TERM_FIELD_NUMBER: _ClassVar[int]
+    LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    CONFIGURATION_FIELD_NUMBER: _ClassVar[int]
+    INTENTS_FIELD_NUMBER: _ClassVar[int]
+    COMMITS_FIELD_NUMBER: _ClassVar[int]
+    group_id: int
+    last_term: int
+    last_index: int
+    revision: int
+    configuration: bytes
+    intents: _containers.RepeatedCompositeFieldContainer[TransactionPart]
+    commits: _containers.RepeatedCompositeFieldContainer[TransactionPart]
+    def __init__(self, group_id: _Optional[int] = ..., last_term: _Optional[int] = ..., last_index: _Optional[int] = ..., revision: _Optional[int] = ..., configuration: _Optional[bytes] = ..., intents: _Optional[_Iterable[_Union[TransactionPart, _Mapping]]] = ..., commits: _Optional[_Iterable[_Union[TransactionPart, _Mapping]]] = ...) -> None: ...
+
+class TransactionPart(_message.Message):
+    __slots__ = ("name", "partition_id", "index", "key")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_ID_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    name: bytes
+    partition_id: int
+    index: int
+    key: bytes
+    def __init__(self, name: _Optional[bytes] = ..., partition_id: _Optional[int] = ..., index: _Optional[int] = ..., key: _Optional[bytes] = ...) -> None: ...
+
+class FreezeRequest(_message.Message):
+    __slots__ = ("cluster_id", "replica_id", "attempt")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: str
+    replica_id: int
+    attempt: int
+    def __init__(self, cluster_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., attempt: _Optional[int] = ...) -> None: ...
+
+class FreezeResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ThawRequest(_message.Message):
+    __slots__ = ("attempt", "term", "map", "access", "committed")
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    MAP_FIELD_NUMBER: _ClassVar[int]
+    ACCESS_FIELD_NUMBER: _ClassVar[int]
+    COMMITTED_FIELD_NUMBER: _ClassVar[int]
+    attempt: int
+    term: int
+    map: bytes
+    access: bytes
+    committed: bytes
+    def __init__(self, attempt: _Optional[int] = ..., term: _Optional[int] = ..., map: _Optional[bytes] = ..., access: _Optional[bytes] = ..., committed: _Optional[bytes] = ...) -> None: ...
+
+class ThawResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...

@@ -1,0 +1,56 @@
+"""A survivor's report on the wire: proto/kvstore/v1/recovery.proto."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from kvstore.cluster.ids import GroupId, NodeId, PartitionId, ReplicaId
+from kvstore.cluster.partition.map import NodeInfo
+from kvstore.cluster.raft.configuration_format import decode_configuration, encode_configuration
+from kvstore.cluster.recovery import Copy, Survivor, TransactionPart
+from kvstore.codec.meta import decode_map
+from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
+
+
+def copy_to_wire(group: GroupId, copy: Copy) -> pb.ReplicaCopy:
+    """Encodes a survivor's `copy` of `group`."""
+    return pb.ReplicaCopy(
+        group_id=group,
+        last_term=copy.last_term,
+        last_index=copy.last_index,
+        revision=copy.revision,
+        configuration=encode_configuration(copy.configuration),
+        intents=map(_part_to_wire, copy.intents),
+        commits=map(_part_to_wire, copy.commits),
+    )
+
+
+def survivor_from_wire(report: pb.SurveyResponse) -> Survivor:
+    """Decodes the report of a node that belongs to a cluster."""
+    replica, name = ReplicaId(report.replica_id), NodeId(report.node_id)
+    copies = {
+        GroupId(copy.group_id): Copy(
+            copy.last_term,
+            copy.last_index,
+            decode_configuration(copy.configuration),
+            copy.revision,
+            _parts_from_wire(copy.intents),
+            _parts_from_wire(copy.commits),
+        )
+        for copy in report.copies
+    }
+    node = NodeInfo(replica, name, report.address, report.incarnation)
+    return Survivor(node, decode_map(report.map) if report.map else None, copies)
+
+
+def _part_to_wire(part: TransactionPart) -> pb.TransactionPart:
+    return pb.TransactionPart(
+        name=part.name, partition_id=part.other, index=part.index, key=part.key
+    )
+
+
+def _parts_from_wire(parts: Iterable[pb.TransactionPart]) -> tuple[TransactionPart, ...]:
+    return tuple(
+        TransactionPart(part.name, PartitionId(part.partition_id), part.index, part.key)
+        for part in parts
+    )

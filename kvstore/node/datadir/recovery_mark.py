@@ -1,0 +1,56 @@
+"""The RECOVERY file, which keeps a node frozen until a recovery is complete.
+
+The file exists across any number of restarts: first with the attempt that froze the node, and then
+also with the plan that the node has to carry out (docs/format-data-directory.md).
+"""
+
+from __future__ import annotations
+
+import base64
+import posixpath
+from dataclasses import dataclass
+from typing import Final
+
+from kvstore.codec.limits import MESSAGE_BYTES_MAX
+from kvstore.errors import CorruptionError
+from kvstore.node.datadir.sealed_file import Damaged, read_file, seal, unseal, write_file
+from kvstore.system.environment import FileSystem
+
+RECOVERY_NAME: Final = "RECOVERY"
+_BYTES_MAX: Final = 2 * MESSAGE_BYTES_MAX
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryMark:
+    """How far a recovery has come on this node."""
+
+    attempt: int
+    plan: bytes = b""
+    """The serialized `ThawRequest`; empty until it has arrived."""
+
+
+def is_frozen(files: FileSystem, path: str) -> bool:
+    """Returns whether the directory at `path` has a mark."""
+    return files.exists(posixpath.join(path, RECOVERY_NAME))
+
+
+def read_mark(files: FileSystem, path: str) -> RecoveryMark:
+    """Returns the mark of the directory at `path`. Raises CorruptionError or OSError."""
+    file_path = posixpath.join(path, RECOVERY_NAME)
+    try:
+        fields = unseal(read_file(files, file_path, _BYTES_MAX))
+        return RecoveryMark(fields["attempt"], base64.b64decode(fields["plan"]))
+    except (KeyError, Damaged) as problem:
+        raise CorruptionError(f"{file_path} is damaged: {problem}") from problem
+
+
+def write_mark(files: FileSystem, path: str, mark: RecoveryMark) -> None:
+    """Durably replaces the mark. Raises OSError."""
+    plan = base64.b64encode(mark.plan).decode()
+    write_file(files, path, RECOVERY_NAME, seal({"attempt": mark.attempt, "plan": plan}))
+
+
+def remove_mark(files: FileSystem, path: str) -> None:
+    """Durably removes the mark. Raises OSError."""
+    files.remove(posixpath.join(path, RECOVERY_NAME))
+    files.sync_folder(path)

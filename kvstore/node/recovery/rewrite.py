@@ -1,0 +1,115 @@
+"""Carries out a recovery plan on the data of a frozen node."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from kvstore.cluster.ids import (
+    META_GROUP,
+    REPLICA_MAX,
+    GroupId,
+    Index,
+    ReplicaId,
+    Term,
+    group_of,
+    member_of,
+)
+from kvstore.cluster.levels import LEVEL, VERSIONED_RULES
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.raft.configuration import Configuration
+from kvstore.cluster.raft.ready import HardState
+from kvstore.codec.byteslist import CodecError
+from kvstore.codec.meta import decode_map
+from kvstore.codec.steps import ID_BYTES
+from kvstore.commitlog.commit_log import LogRecord
+from kvstore.control.replica_gc import delete_state
+from kvstore.errors import InvalidArgument
+from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
+from kvstore.node.datadir.data_directory import DataDirectory
+from kvstore.replica.log.log_records import Bounds, RecordKind, encode_bounds, encode_hard_state
+from kvstore.replica.replica import Replica
+from kvstore.security.access import Access
+from kvstore.security.access_format import decode_access
+from kvstore.storage.apply.meta_machine import MetaMachine
+from kvstore.storage.engine.engine import Engine
+from kvstore.storage.state.partition_state import PartitionState
+from kvstore.storage.state.recovered import jump_partition
+
+NUMBER_MAX: Final = 1 << 62
+"""The highest attempt, index or term. It leaves room to count on."""
+_EPOCH_MAX: Final = (1 << 32) - (1 << 24)
+"""Epochs become part of member ids, which have 32 bits for them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rewrite:
+    """The state from which all nodes of a recovered cluster start."""
+
+    map: ClusterMap
+    access: Access
+    term: Term
+    committed: frozenset[bytes]
+
+    @classmethod
+    def of(cls, plan: pb.ThawRequest) -> Rewrite:
+        """Decodes `plan`. Raises InvalidArgument if it is malformed."""
+        names = plan.committed
+        committed = frozenset(names[at : at + ID_BYTES] for at in range(0, len(names), ID_BYTES))
+        try:
+            return cls(decode_map(plan.map), decode_access(plan.access), Term(plan.term), committed)
+        except CodecError as problem:
+            raise InvalidArgument(f"the plan is malformed: {problem}") from None
+
+    def check(
+        self, directory: DataDirectory, old: ClusterMap | None, replicas: Iterable[Replica]
+    ) -> None:
+        """Raises InvalidArgument unless a node with these data can start from the plan."""
+        new, node = self.map, self.map.node(directory.node_id)
+        own = (directory.cluster_id, directory.replica_id, directory.incarnation)
+        if node is None or (new.cluster_id, node.replica, node.incarnation) != own:
+            raise InvalidArgument(f"the plan is not for the data of node {directory.node_id}")
+        if (
+            not VERSIONED_RULES <= new.level <= LEVEL
+            or (old is not None and new.settings != old.settings)
+            or any(max(info.members) > REPLICA_MAX or info.is_moving for info in new.partitions)
+        ):
+            raise InvalidArgument("the plan has a map that no recovery makes")
+        index = new.recovery_index
+        is_ahead = all(
+            self.term > each.log.glance()[1]
+            and index > max(each.log.last_index(), each.state.revision if each.state else 0)
+            for each in replicas
+        )
+        is_ahead = is_ahead and new.epoch > (0 if old is None else old.epoch)
+        if not is_ahead or max(index, self.term) > NUMBER_MAX or new.epoch > _EPOCH_MAX:
+            raise InvalidArgument(
+                "the plan's index, term or epoch is out of range: check the clock"
+            )
+
+    def write_states(self, engine: Engine, me: ReplicaId) -> None:
+        """Durably gives each group of `me` its new start, and deletes the others. Idempotent."""
+        index = Index(self.map.recovery_index)
+        for info in self.map.partitions:
+            group = group_of(info.partition)
+            if me in info.replicas:
+                members = Configuration(frozenset(info.members))
+                state = PartitionState(engine, group)
+                jump_partition(state, index, self.term, members, self.committed)
+            else:
+                delete_state(engine, group)
+        voters = frozenset(member_of(each, 0) for each in self.map.voters)
+        learners = frozenset(member_of(each, 0) for each in self.map.members) - voters
+        members = Configuration(voters, learners=learners)
+        MetaMachine(engine).replace(self.map, self.access, self.term, members)
+        engine.flush()
+
+    def log_records(self, me: ReplicaId) -> Iterator[LogRecord]:
+        """Yields the records of a new commit log, in which each group of `me` has no entry yet."""
+        index = Index(self.map.recovery_index)
+        groups: list[GroupId] = [META_GROUP, *map(group_of, self.map.partitions_of(me))]
+        for group in groups:
+            yield LogRecord(group, RecordKind.BOUNDS, encode_bounds(Bounds(index, self.term)))
+            state = HardState(self.term, None, index)
+            yield LogRecord(group, RecordKind.HARD_STATE, encode_hard_state(state))

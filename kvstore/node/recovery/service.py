@@ -1,0 +1,143 @@
+"""The Recovery service, which both a running and a frozen node offer."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from typing import Final
+
+from kvstore.cluster.ids import GroupId, PartitionId
+from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.cluster.partition.ranges import partition_of_hash
+from kvstore.cluster.recovery import Copy, TransactionPart
+from kvstore.codec.limits import MESSAGE_BYTES_MAX
+from kvstore.codec.meta import encode_map
+from kvstore.codec.routing import key_hash
+from kvstore.codec.steps import shown_name
+from kvstore.errors import InvalidArgument, KVStoreError, Unavailable
+from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
+from kvstore.net.status import Code
+from kvstore.net.wire.recovery import copy_to_wire
+from kvstore.node.datadir.data_directory import DataDirectory
+from kvstore.node.datadir.recovery_mark import RecoveryMark, write_mark
+from kvstore.node.recovery.rewrite import NUMBER_MAX, Rewrite
+from kvstore.replica.replica import Replica
+from kvstore.security.access import hash_of
+from kvstore.security.access_format import encode_access
+from kvstore.security.login import TOKEN_HEADER, token_in
+from kvstore.service.auth.caller_context import current_limits
+from kvstore.service.rpc.handlers import RECOVERY, Context, Methods, Refusal, service
+from kvstore.storage.apply.meta_machine import MetaMachine
+from kvstore.storage.state.partition_state import PartitionState
+from kvstore.system.environment import FileSystem
+
+_SUPERSEDED: Final = "another run of `kvstore recover` has taken over"
+
+
+class Frozen(KVStoreError):
+    """A recovery has frozen the node, which must restart to report its logs."""
+
+
+@dataclass(slots=True)
+class RecoveryService:
+    """Reports what the node holds, and records each step of a recovery in the data directory."""
+
+    directory: DataDirectory
+    files: FileSystem
+    address: str
+    meta: MetaMachine
+    replicas: Mapping[GroupId, Replica]
+    on_mark: Callable[[RecoveryMark], None]
+    """Called once a new mark is durable."""
+    mark: RecoveryMark | None = None
+    """None while the node is running."""
+
+    def handler(self) -> Methods:
+        """Returns the service's methods. Only a frozen node takes a request as large as a plan."""
+        methods = service(RECOVERY, self)
+        if self.mark is None:
+            return methods
+        return {
+            path: replace(handler, request_bytes_max=lambda: MESSAGE_BYTES_MAX)
+            for path, handler in methods.items()
+        }
+
+    async def survey(self, _request: pb.SurveyRequest, context: Context) -> pb.SurveyResponse:
+        """Returns the node's identity, map and users, and the end of each of its logs."""
+        directory, cluster_map = self.directory, self.meta.map
+        token = hash_of(token_in(context.headers.get(TOKEN_HEADER, "")))
+        return pb.SurveyResponse(
+            node_id=directory.node_id,
+            cluster_id=directory.cluster_id,
+            replica_id=directory.replica_id,
+            incarnation=directory.incarnation,
+            address=self.address,
+            attempt=self.mark.attempt if self.mark else 0,
+            map=encode_map(cluster_map) if cluster_map else b"",
+            access=encode_access(self.meta.access),
+            caller_token_id=token.id if token else "",
+            copies=[copy_to_wire(group, self._copy(each)) for group, each in self.replicas.items()],
+        )
+
+    async def freeze(self, request: pb.FreezeRequest, _context: Context) -> pb.FreezeResponse:
+        """Freezes the node for an attempt, unless a later one has frozen or recovered it."""
+        directory, cluster_map, mark = self.directory, self.meta.map, self.mark
+        if not 0 < request.attempt <= NUMBER_MAX:
+            raise InvalidArgument(f"attempt is {request.attempt}; it must be 1 to {NUMBER_MAX}")
+        if (request.cluster_id, request.replica_id) != (directory.cluster_id, directory.replica_id):
+            raise InvalidArgument(f"node {directory.node_id} is not the replica that was surveyed")
+        if cluster_map is not None and request.attempt <= cluster_map.recovery_index:
+            raise Refusal(Code.FAILED_PRECONDITION, _SUPERSEDED)
+        if mark is not None and request.attempt < mark.attempt:
+            raise Refusal(Code.FAILED_PRECONDITION, _SUPERSEDED)
+        if mark is not None and mark.plan:
+            raise Unavailable("this node is still carrying out an earlier plan")
+        # Earlier releases would overlook the mark, so they must refuse the directory.
+        directory.record_cluster(VERSIONED_RULES, directory.peers)
+        self._record(RecoveryMark(request.attempt))
+        return pb.FreezeResponse()
+
+    async def thaw(self, request: pb.ThawRequest, _context: Context) -> pb.ThawResponse:
+        """Accepts the plan of the attempt that has frozen the node."""
+        if self.mark is None or request.attempt != self.mark.attempt:
+            raise Refusal(Code.FAILED_PRECONDITION, _SUPERSEDED)
+        if not self.mark.plan:
+            Rewrite.of(request).check(self.directory, self.meta.map, self.replicas.values())
+            self._record(RecoveryMark(request.attempt, request.SerializeToString()))
+        return pb.ThawResponse()
+
+    def _record(self, mark: RecoveryMark) -> None:
+        try:
+            write_mark(self.files, self.directory.path, mark)
+        except OSError as problem:
+            raise Unavailable(f"the data directory cannot be written: {problem}") from problem
+        self.on_mark(mark)
+
+    def _copy(self, replica: Replica) -> Copy:
+        index, term = replica.log.glance()
+        state = replica.state
+        copy = Copy(term, index, replica.core.configuration, state.revision if state else 0)
+        if state is None or self.mark is None:
+            return copy
+        return replace(copy, intents=(*self._intents(state),), commits=(*self._commits(state),))
+
+    def _intents(self, state: PartitionState) -> Iterator[TransactionPart]:
+        for name, intent in state.intents.items():
+            key = next(iter((*intent.claims.written, *intent.claims.read)), b"")
+            primary = self._partition(intent.step.primary)
+            yield TransactionPart(shown_name(name), primary, intent.number, _shown(key))
+
+    def _commits(self, state: PartitionState) -> Iterator[TransactionPart]:
+        for name, status in state.txn_statuses.transactions():
+            for key, index in zip(status.keys, status.intents, strict=True):  # none for an abort
+                yield TransactionPart(shown_name(name), self._partition(key), index, _shown(key))
+
+    def _partition(self, key: bytes) -> PartitionId:
+        partitions = 1 if self.meta.map is None else len(self.meta.map.partitions)
+        return PartitionId(partition_of_hash(key_hash(key), partitions))
+
+
+def _shown(key: bytes) -> bytes:
+    """Returns `key` if the caller may read all keys. Being an admin does not suffice."""
+    rights = current_limits()
+    return key if rights is None or rights.reads.are_all else b""

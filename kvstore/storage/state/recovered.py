@@ -1,0 +1,45 @@
+"""Rewrites a group's state for a recovered cluster (cluster/recovery.py).
+
+Replicas with equal states still have equal states afterwards, and repeating a rewrite changes
+nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+
+from kvstore.cluster.ids import Index, Term
+from kvstore.cluster.raft.configuration import Configuration
+from kvstore.cluster.raft.configuration_format import encode_configuration
+from kvstore.codec.steps import shown_name
+from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
+from kvstore.storage.state.partition_state import PartitionState
+from kvstore.storage.state.position import encode_position
+
+
+def jump_partition(
+    state: PartitionState,
+    index: Index,
+    term: Term,
+    configuration: Configuration,
+    committed: Container[bytes],
+) -> None:
+    """Lets a partition continue at log index and revision `index`, in one engine write.
+
+    Whatever refers to the time before then fails, instead of missing the lost writes: watch cursors
+    find no history, retries find no session, and commits are too old. Intents are kept only if
+    their transaction's public name is in `committed`. `state` must not be used afterwards.
+    """
+    batch, group, generation = state.engine.new_batch(), state.group, state.generation
+    for section in (Keyspace.EVENTS, Keyspace.SESSIONS):
+        start = section_prefix(group, generation, section)
+        batch.delete_range(start, section_end(group, generation, section))
+    for name, _intent in list(state.intents.items()):
+        if shown_name(name) not in committed:
+            state.intents.set(name, None)
+    state.txn_statuses.set_floor(index)
+    state.write_tables(batch)
+    position = encode_position(index, index, term, state.clock_ms, forgotten_through=index)
+    batch.put(state.state_key, position)
+    batch.put(state.configuration_key, encode_configuration(configuration))
+    state.engine.write(batch)

@@ -1,0 +1,114 @@
+"""`kvstore recover` on real nodes. tests/simulation/test_recovery.py has the finer cases."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvstore import AsyncClient, Client, LocalCluster
+from kvstore.client.admin.access import Users
+from kvstore.local.processes import ProcessState
+from kvstore.security.access import Role
+from tests.conftest import Command, Finished, one_sentence, status_when
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
+
+ORDERS = {b"order/%d" % number: b"paid" for number in range(200)}
+
+
+def lose(cluster: LocalCluster, command: Command, *names: str) -> None:
+    """Kills nodes once every replica has applied all writes, and waits until that is noticed."""
+
+    def has_no_lag(status: Any) -> bool:
+        lags = [each["lag"] for each in (status["meta"], *status["partitions"])]
+        return bool(status["healthy"]) and not any(any(lag.values()) for lag in lags)
+
+    status_when(command, has_no_lag)
+    for name in names:
+        cluster.kill(name)
+
+
+def has_all_replicas(status: Any) -> bool:
+    is_full = all(len(each["replicas"]) == 3 for each in status["partitions"])
+    return is_full and bool(status["healthy"]) and not status["waiting"]
+
+
+def test_two_of_five_nodes_are_lost(
+    command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with (
+        LocalCluster(5, partitions=5, data_dir=tmp_path / "cluster") as cluster,
+        Client(cluster.endpoints, timeout_s=30) as kv,
+    ):
+        monkeypatch.setenv("KVSTORE_ENDPOINTS", cluster.endpoints)
+        monkeypatch.setenv("KVSTORE_TIMEOUT", "30")
+        kv.put_many(ORDERS)
+        pair = sorted(kv.status().partitions[0].replicas)[:2]
+        lost = ",".join(pair)
+        assert "is not lost" in one_sentence(command("recover", "--lost", lost, "--yes"))
+        lose(cluster, command, *pair)
+
+        assert command("recover", "--lost", lost).code == 2, "without a terminal, it needs --yes"
+        tried = json.loads(command("recover", "--lost", lost, "--dry-run", "--output", "json").out)
+        assert (tried["changed"], tried["empty"], 0 in tried["at_risk"]) == (False, [], True)
+        assert len(kv.status().nodes) == 5
+        done = command("recover", "--lost", lost, "--yes")
+
+        assert done.code == 0, done.err
+        assert b"may lose their latest writes" in done.out
+        assert dict(kv.scan()) == ORDERS, "and the same client goes on"
+        assert b"recovered already" in command("recover", "--lost", lost, "--yes").out
+        status_when(command, has_all_replicas)
+        assert command("scrub").code in (0, 3), "replicas are equal, or one was slow"
+
+        cluster.start(pair[0], wait=False)
+        deadline_s = time.monotonic() + 120
+        while cluster.process_state(pair[0]) is not ProcessState.DOWN:
+            assert time.monotonic() < deadline_s
+            time.sleep(0.05)
+        assert "--join" in cluster.logs(pair[0]), "the lost node is refused, and told what to do"
+
+
+def test_only_an_admin_recovers_a_secure_cluster(
+    command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with LocalCluster(partitions=2, data_dir=tmp_path / "cluster", secure=True) as cluster:
+        assert cluster.tls is not None
+        monkeypatch.setenv("KVSTORE_ENDPOINTS", cluster.endpoints)
+        monkeypatch.setenv("KVSTORE_TIMEOUT", "30")
+        monkeypatch.setenv("KVSTORE_TLS_CA", str(cluster.tls.ca))
+
+        async def make_users() -> dict[str, str]:
+            async with AsyncClient(cluster.endpoints, tls=cluster.tls, timeout_s=30) as kv:
+                await kv.put_many(ORDERS)
+                users, tokens = Users(kv), {}
+                for name in ("app", "root"):  # a node that knows root knows both
+                    await users.add(name)
+                    await users.set_role(Role(name, read=(b"",), is_admin=name == "root"))
+                    await users.grant(name, name)
+                    tokens[name] = await users.new_token(name)
+                return tokens
+
+        def run_as(user: str, *words: str) -> Finished:
+            monkeypatch.setenv("KVSTORE_TOKEN", tokens[user])
+            return command(*words)
+
+        tokens = asyncio.run(make_users())
+        monkeypatch.setenv("KVSTORE_TOKEN", tokens["root"])
+        lose(cluster, command, "n2", "n3")
+        status_when(command, lambda status: status["lacks_majority"])
+        assert b"kvstore recover" in command("status").out
+
+        refused = run_as("app", "recover", "--lost", "n2,n3", "--yes")
+        assert (refused.code, "for an admin" in one_sentence(refused)) == (5, True)
+        done = run_as("root", "recover", "--lost", "n2,n3", "--yes")
+
+        assert done.code == 0, done.err
+        assert b"all login tokens but yours are revoked" in done.out
+        assert run_as("root", "get", "order/7").out == b"paid"
+        assert "revoked" in one_sentence(run_as("app", "get", "order/7"))
