@@ -26,7 +26,7 @@ from kvstore import Client, LocalCluster
 
 FIELDS: Final = (
     *("operations_per_second", "p50_ms", "p99_ms"),
-    *("server_cpu_s_per_1000", "client_cpu_s_per_1000", "failures"),
+    *("server_cpu_s_per_1000", "client_cpu_s_per_1000", "idle_cpu_s_per_s", "failures"),
 )
 
 
@@ -136,7 +136,7 @@ def say(case: Case, pair: int, name: str, measured: Measured) -> None:
 
 def page(cases: Sequence[Case], found: dict[str, dict[str, object]]) -> str:
     """The tables."""
-    rates, times, work = [], [], []
+    rates, times, work, idle = [], [], [], []
     for case in cases:
         summary: Any = found[case.name]["summary"]
         rate = summary["operations_per_second"]
@@ -151,6 +151,7 @@ def page(cases: Sequence[Case], found: dict[str, dict[str, object]]) -> str:
             )
         )
         times.append((case.what, *_both(summary, "p50_ms"), *_both(summary, "p99_ms")))
+        idle.append((case.what, *reversed(_both(summary, "idle_cpu_s_per_s"))))
         work.append(
             (
                 case.what,
@@ -169,6 +170,8 @@ def page(cases: Sequence[Case], found: dict[str, dict[str, object]]) -> str:
             markdown_table(
                 ("", "nodes kvstore", "nodes etcd", "client kvstore", "client etcd"), work
             ),
+            "## Processor seconds per second, while the other store is under load\n",
+            markdown_table(("", "kvstore", "etcd"), idle),
         )
     )
 

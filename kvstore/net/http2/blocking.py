@@ -103,11 +103,11 @@ class BlockingConnection:
 
         Raises OSError if the connection ends or times out, and NoAnswer if the call fails.
         """
-        self.send(opening, message, timeout_s)
-        return self.answer()
+        self._send(opening, message, timeout_s)
+        return self._answer()
 
-    def send(self, opening: bytes, message: bytes, timeout_s: float) -> None:
-        """Sends a request with the header block `opening`. `answer` reads the response."""
+    def _send(self, opening: bytes, message: bytes, timeout_s: float) -> None:
+        """Sends a request with the header block `opening`. `_answer` reads the response."""
         self.is_usable = False
         self._stream += 2
         data = b"\0" + len(message).to_bytes(4, "big") + message
@@ -124,7 +124,7 @@ class BlockingConnection:
         self._socket.settimeout(timeout_s)
         self._socket.sendall(b"".join(parts))
 
-    def answer(self) -> bytes:
+    def _answer(self) -> bytes:
         """Waits for the response to the last request sent. Raises OSError or NoAnswer."""
         answer = trailers = b""
         while True:
