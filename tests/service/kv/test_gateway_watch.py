@@ -72,7 +72,7 @@ class Stream:
 @pytest.fixture
 async def node() -> AsyncIterator[Node]:
     async with running() as cluster, AsyncClient(cluster.endpoints, random=Random(1)) as kv:
-        calls = WatchCalls(kv)
+        calls = WatchCalls(lambda: kv)
         async with Door(more=[service(KV, calls)]) as door, door.channel() as channel:
             yield Node(kv, calls, channel)
 
