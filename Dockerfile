@@ -13,19 +13,20 @@ ARG PIP_FIND_LINKS
 ARG PIP_CERT
 ARG PIP_TRUSTED_HOST
 
-RUN python -m venv /opt/build && /opt/build/bin/pip install --no-cache-dir build
 WORKDIR /src
 COPY pyproject.toml README.md LICENSE ./
 COPY tools/build_wheel.sh tools/
 COPY cluster cluster
 COPY kvstore kvstore
+# The environment gets no pip of its own, which would only make the build slower.
 RUN case "$KVSTORE_FORM" in \
-    interpreted) /opt/build/bin/python -m build --wheel --outdir /dist ;; \
-    compiled) tools/build_wheel.sh /dist /opt/build/bin/python ;; \
+    interpreted) package=. ;; \
+    compiled) python -m venv /opt/build && /opt/build/bin/pip install --no-cache-dir build \
+        && tools/build_wheel.sh /dist /opt/build/bin/python && package=$(ls /dist/*.whl) ;; \
     *) echo "KVSTORE_FORM is $KVSTORE_FORM; it must be interpreted or compiled" >&2; exit 2 ;; \
-    esac
-RUN python -m venv /opt/kvstore \
-    && /opt/kvstore/bin/pip install --no-cache-dir "$(ls /dist/*.whl)[telemetry]"
+    esac \
+    && python -m venv --without-pip /opt/kvstore \
+    && pip --python /opt/kvstore/bin/python install --no-cache-dir "$package[telemetry]"
 
 FROM python:3.11-slim
 

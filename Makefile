@@ -37,7 +37,7 @@ RELEASED_PYTHON := $(CURDIR)/$(RELEASED)/venv/bin/python
 MUTANTS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help environment demo test test-processes test-units test-tools chaos chaos-docker chaos-storage simulate mutants soak wheel test-compiled test-upgrade check format proto docs clean
+.PHONY: help environment demo test test-processes test-units test-tools chaos chaos-docker chaos-storage simulate mutants soak wheel test-compiled test-upgrade test-installation test-kubernetes check format proto docs clean
 
 help: ## Say what there is to make
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -142,6 +142,15 @@ $(RELEASED)/.ready:
 test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Replace the nodes of a released cluster one by one under load (4 minutes; RELEASE=)
 	RELEASED_COMMIT=$(RELEASE) KVSTORE_RELEASED_PYTHON=$(RELEASED_PYTHON) $(BIN)/python -m pytest \
 		tests/compat/test_rolling_upgrade.py -m chaos
+
+test-installation: $(READY_DEV) ## Run the README's commands with the wheel, and with an installation from git (2 minutes)
+	$(BIN)/python -m pytest tests/deploy/test_installation.py -m chaos
+
+test-kubernetes: $(READY_DEV) ## Run the Helm chart in a Kubernetes, while a client writes (10 minutes; CONTEXT=, IMAGE=, NEXT_IMAGE=)
+	@test -n "$(CONTEXT)" -a -n "$(IMAGE)" -a -n "$(NEXT_IMAGE)" || { echo "name a context of \
+	kubectl and two images: make $@ CONTEXT=NAME IMAGE=kvstore:a NEXT_IMAGE=kvstore:b" >&2; exit 2; }
+	KUBERNETES_TEST_CONTEXT=$(CONTEXT) KUBERNETES_TEST_IMAGE=$(IMAGE) KUBERNETES_TEST_NEXT_IMAGE=$(NEXT_IMAGE) \
+		$(BIN)/python -m pytest tests/kubernetes -m chaos -s -vv --durations=0
 
 bench-%: $(COMPILED_READY) ## Measure the compiled build: bench-etcd, bench-costs, ... (python -m benchmarks --help)
 	$(RUN_COMPILED) benchmarks $* $(BENCH)

@@ -1,9 +1,22 @@
 #!/usr/bin/env bash
-# Installs the programs without which some tests skip: Prometheus, nginx, and a browser.
+# Installs the programs without which some tests skip: Helm, Prometheus, nginx, and a browser.
 #
-# That takes root on a Debian. Anywhere else, and where it does not work, it says so, and why. It
-# never fails, so nothing fails because of it.
+# Helm comes from conda-forge, through micromamba, and goes into build/programs. The others take root
+# on a Debian. Where that is not possible or does not work, the script says so, and why. It never
+# fails, so nothing fails because of it.
 set -uo pipefail
+
+programs=$(cd "$(dirname "$0")/.." && pwd)/build/programs
+if command -v helm >/dev/null || [ -x "$programs/bin/helm" ]; then
+    :
+elif ! command -v micromamba >/dev/null; then
+    echo "SKIPPED: tests that need helm: there is no micromamba to install it"
+else
+    echo "-- installing helm"
+    said=$(timeout 300 micromamba create --yes --quiet --prefix "$programs" \
+        --override-channels --channel conda-forge kubernetes-helm 2>&1 </dev/null) ||
+        echo "SKIPPED: tests that need helm: could not be installed: $(tail -n 1 <<<"$said")"
+fi
 
 missing=()
 for program in prometheus chromium nginx; do # Debian's packages have the same names

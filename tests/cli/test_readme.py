@@ -32,10 +32,10 @@ def environment(tmp_path: Path) -> Iterator[dict[str, str]]:
         subprocess.run(["kvstore", "local", "down"], env=variables, check=True)
 
 
-def run(line: str, environment: dict[str, str]) -> str:
+def run(line: str, environment: dict[str, str], folder: Path = ROOT) -> str:
     """What the shell prints for `line`, which must succeed."""
     finished = subprocess.run(
-        line, shell=True, cwd=ROOT, env=environment, capture_output=True, text=True, check=False
+        line, shell=True, cwd=folder, env=environment, capture_output=True, text=True, check=False
     )
     assert finished.returncode == 0, f"{line}: {finished.stderr}"
     return finished.stdout
@@ -48,15 +48,17 @@ def examples(block: str) -> Iterator[tuple[str, str]]:
         yield line, output
 
 
-def test_the_commands_of_the_readme_do_what_it_shows(environment: dict[str, str]) -> None:
+def run_commands(environment: dict[str, str], folder: Path = ROOT) -> None:
+    """Runs the console blocks in `folder`, and compares their output with the README."""
     blocks = [text for kind, text in BLOCKS if kind == "console"]
     assert len(blocks) == 2
     shown = 0
     for line, expected in (example for block in blocks for example in examples(block)):
         if line == _UP:
-            environment["KVSTORE_ENDPOINTS"] = run(f"{_UP} --base-port 0", environment).strip()
+            up = f"{_UP} --base-port 0"
+            environment["KVSTORE_ENDPOINTS"] = run(up, environment, folder).strip()
             continue
-        printed = run(line, environment)
+        printed = run(line, environment, folder)
         if expected:
             # On a terminal, as in the README, a value is followed by an end of line.
             assert printed.rstrip("\n") == expected.rstrip("\n"), line
@@ -64,6 +66,14 @@ def test_the_commands_of_the_readme_do_what_it_shows(environment: dict[str, str]
     assert shown >= 4
 
 
-def test_the_program_of_the_readme_runs(environment: dict[str, str]) -> None:
+def run_program(environment: dict[str, str], python: str, folder: Path = ROOT) -> None:
     (program,) = [text for kind, text in BLOCKS if kind == "python"]
-    subprocess.run([sys.executable, "-W", "error", "-c", program], env=environment, check=True)
+    subprocess.run([python, "-W", "error", "-c", program], env=environment, cwd=folder, check=True)
+
+
+def test_the_commands_of_the_readme_do_what_it_shows(environment: dict[str, str]) -> None:
+    run_commands(environment)
+
+
+def test_the_program_of_the_readme_runs(environment: dict[str, str]) -> None:
+    run_program(environment, sys.executable)

@@ -1,0 +1,47 @@
+{{- if .Values.backup.enabled -}}
+{{- $name := include "kvstore.name" . -}}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $name }}-backup
+  labels: {{- include "kvstore.labels" (list . "backup") | nindent 4 }}
+spec:
+  schedule: {{ .Values.backup.schedule | quote }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 2
+      template:
+        metadata:
+          labels: {{- include "kvstore.labels" (list . "backup") | nindent 12 }}
+        spec:
+          {{- include "kvstore.pod" . | nindent 10 }}
+          restartPolicy: Never
+          containers:
+            - name: backup
+              {{- include "kvstore.container" . | nindent 14 }}
+              workingDir: /backups
+              command:
+                - sh
+                - -euc
+                - |
+                  rm -f {{ $name }}_*.backup.partial
+                  kvstore backup --compress "{{ $name }}_$(date -u +%Y%m%dT%H%M%SZ).backup"
+                  ls -r {{ $name }}_*.backup | tail -n +{{ add1 .Values.backup.keep }} | xargs -r rm -v
+              env:
+                - {name: KVSTORE_ENDPOINTS, value: {{ include "kvstore.endpoint" . | quote }}}
+                {{- include "kvstore.tlsEnv" (list . "client") | nindent 16 }}
+                - {name: KVSTORE_TIMEOUT, value: "60"}
+                {{- with .Values.backup.tokenSecretName }}
+                - name: KVSTORE_TOKEN
+                  valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: token}}
+                {{- end }}
+              resources: {{- toYaml .Values.jobs.resources | nindent 16 }}
+              volumeMounts:
+                - {name: backups, mountPath: /backups}
+                {{- include "kvstore.volumeMounts" . | nindent 16 }}
+          volumes:
+            - name: backups
+              persistentVolumeClaim: {claimName: {{ .Values.backup.claimName | quote }}}
+            {{- include "kvstore.volumes" (list . "client") | nindent 12 }}
+{{- end }}

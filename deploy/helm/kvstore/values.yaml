@@ -1,0 +1,113 @@
+# docs/deploying.md explains these values.
+
+image:
+  # No image is published: build the Dockerfile of the checkout, and push it to your registry.
+  repository: kvstore
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The number of nodes, at least `founders`. Lowering it with `helm upgrade` drains the nodes first.
+replicaCount: 3
+
+# These three are fixed at the first installation.
+# The first so many pods found the cluster.
+founders: 3
+partitions: 16
+# Copies of each partition, at most `founders`.
+replicationFactor: 3
+
+# Any other setting of a node (docs/running-nodes.md), such as `log_json: true`.
+settings: {}
+# More variables for the nodes, such as OTEL_EXPORTER_OTLP_ENDPOINT.
+extraEnv: []
+
+persistence:
+  size: 10Gi
+  # Empty: the default storage class.
+  storageClass: ""
+
+# See docs/sizing.md. There is no CPU limit, because throttling delays heartbeats.
+resources:
+  requests: {cpu: 250m, memory: 512Mi}
+  limits: {memory: 1Gi}
+
+service:
+  type: ClusterIP
+  port: 7001
+  annotations: {}
+clusterDomain: cluster.local
+
+# ScheduleAnyway prefers different zones and machines. DoNotSchedule insists on them.
+spread:
+  zones: ScheduleAnyway
+  machines: ScheduleAnyway
+podDisruptionBudget:
+  enabled: true
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+affinity: {}
+priorityClassName: ""
+
+# Both meet the "restricted" Pod Security Standard, and apply to all pods of the chart.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+
+tls:
+  # A Secret with ca.crt, tls.crt and tls.key, which all nodes share. The certificate must name the
+  # first pod, as in kvstore://node/kvstore-0. Empty: connections are not encrypted.
+  secretName: ""
+
+auth:
+  # Callers need a token or a certificate. Requires tls.secretName.
+  enabled: false
+  # Created or updated by each installation and upgrade, and never removed. For example:
+  #   roles: {app: {read: [app/], write: [app/]}, root: {read: [""], write: [""], admin: true}}
+  #   users: {shop: [app]}
+  roles: {}
+  users: {}
+
+redis:
+  # Runs `kvstore redis` behind a Service of its own.
+  enabled: false
+  replicaCount: 2
+  port: 6379
+  # A Secret with tls.crt and tls.key for the Redis port. Without it, that port is not encrypted.
+  tlsSecretName: ""
+  # Such as --prefix=app/.
+  extraArgs: []
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+
+serviceMonitor:
+  # Requires the Prometheus Operator.
+  enabled: false
+  interval: 15s
+  labels: {}
+
+backup:
+  enabled: false
+  schedule: "17 3 * * *"
+  # An existing PersistentVolumeClaim for the files, so that they outlive the release.
+  claimName: ""
+  # Older files are deleted after each successful backup.
+  keep: 7
+  # With auth.enabled: a Secret whose key `token` belongs to a user who may read all keys.
+  tokenSecretName: ""
+
+# For the pods that drain nodes, create users and make backups.
+jobs:
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}

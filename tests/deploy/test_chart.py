@@ -1,0 +1,196 @@
+"""The Helm chart renders what nodes and Kubernetes need. `make test-kubernetes` installs it."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import shutil
+import subprocess
+from collections.abc import Mapping
+from importlib.metadata import version
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.settings.settings_sources import load_settings
+
+ROOT = Path(__file__).parents[2]
+CHART = ROOT / "deploy" / "helm" / "kvstore"
+HELM = shutil.which("helm") or shutil.which("helm", path=ROOT / "build" / "programs" / "bin")
+EVERYTHING = {
+    "tls": {"secretName": "certs"},
+    "auth": {
+        "enabled": True,
+        "roles": {"app": {"read": ["it's $HOME", ""], "write": ["-x"], "admin": True}},
+        "users": {"shop": ["app"]},
+    },
+    "redis": {"enabled": True, "tlsSecretName": "redis-certs", "extraArgs": ["--prefix=app/"]},
+    "serviceMonitor": {"enabled": True},
+    "backup": {"enabled": True, "claimName": "backups", "tokenSecretName": "token"},
+    "settings": {"history_bytes": 1_000_000_000, "log-json": True, "replace_after": 90.5},
+}
+
+pytestmark = pytest.mark.skipif(HELM is None, reason="needs helm: see tests/install_programs.sh")
+
+Manifests = Mapping[str, Any]
+"""The rendered objects, by kind/name."""
+
+
+def helm(*arguments: str, values: Mapping[str, object]) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [str(HELM), *arguments, str(CHART), "--values=-"],
+        input=json.dumps(values),
+        env={**os.environ, "KUBECONFIG": os.devnull},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+
+def render(values: Mapping[str, object], release: str = "kvstore") -> Manifests:
+    rendered = helm("template", release, "--namespace=shop", values=values)
+    assert rendered.returncode == 0, rendered.stderr
+    objects = filter(None, yaml.safe_load_all(rendered.stdout))
+    return {f"{each['kind']}/{each['metadata']['name']}": each for each in objects}
+
+
+@pytest.fixture(scope="module")
+def default() -> Manifests:
+    return render({})
+
+
+@pytest.fixture(scope="module")
+def everything() -> Manifests:
+    return render(EVERYTHING)
+
+
+def pod_templates(manifests: Manifests) -> dict[str, Any]:
+    specs = {name: each["spec"] for name, each in manifests.items()}
+    specs = {name: spec.get("jobTemplate", {"spec": spec})["spec"] for name, spec in specs.items()}
+    return {name: spec["template"] for name, spec in specs.items() if "template" in spec}
+
+
+def settings_of(manifests: Manifests, pod: str) -> NodeSettings:
+    """Returns the settings that the node in `pod` gets from its flags and variables."""
+    (container,) = manifests["StatefulSet/kvstore"]["spec"]["template"]["spec"]["containers"]
+    given = {
+        each["name"].removeprefix("KVSTORE_").lower(): each["value"]
+        for each in container["env"]
+        if "value" in each
+    }
+    for flag in container["args"][1:]:
+        name, _, value = flag.replace("$(POD_NAME)", pod).removeprefix("--").partition("=")
+        given[name.replace("-", "_")] = value or "true"
+    return load_settings(given)
+
+
+@pytest.mark.parametrize("values", [{}, EVERYTHING], ids=["default", "everything"])
+def test_helm_lint_finds_nothing(values: dict[str, object]) -> None:
+    linted = helm("lint", "--strict", values=values)
+    assert linted.returncode == 0, linted.stdout + linted.stderr
+
+
+def test_the_chart_installs_this_release() -> None:
+    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version("kvstore")
+
+
+def test_options_are_off_by_default(default: Manifests) -> None:
+    assert default.keys() == {
+        "StatefulSet/kvstore",
+        "Service/kvstore",
+        "Service/kvstore-nodes",
+        "PodDisruptionBudget/kvstore",
+    }
+
+
+@pytest.mark.parametrize("pod", ["kvstore-0", "kvstore-4"])
+def test_founders_and_later_nodes_accept_the_same_command(default: Manifests, pod: str) -> None:
+    settings = settings_of(default, pod)
+    assert settings.auto_join
+    assert list(settings.initial_nodes) == ["kvstore-0", "kvstore-1", "kvstore-2"]
+    assert settings.advertised_address == f"{pod}.kvstore-nodes.shop.svc.cluster.local:7001"
+
+
+def test_values_become_settings(everything: Manifests) -> None:
+    settings = settings_of(everything, "kvstore-1")
+    assert (settings.auth, settings.tls_key) == ("on", Path("/etc/kvstore/tls/tls.key"))
+    assert (settings.history_bytes, settings.replace_after) == (1_000_000_000, 90.5)
+    assert settings.log_json
+
+
+def test_scaling_restarts_no_pod(default: Manifests) -> None:
+    assert pod_templates(render({"replicaCount": 5})) == pod_templates(default)
+
+
+def test_a_single_node_holds_one_copy() -> None:
+    assert settings_of(render({"replicaCount": 1, "founders": 1}), "kvstore-0").replicas == 1
+
+
+def test_all_pods_are_restricted_and_only_nodes_and_admins_get_the_key(
+    everything: Manifests,
+) -> None:
+    templates = pod_templates(everything)
+    assert len(templates) == 4
+    for template in templates.values():
+        (container,) = template["spec"]["containers"]
+        assert template["spec"]["securityContext"]["runAsNonRoot"]
+        assert container["securityContext"]["readOnlyRootFilesystem"]
+    with_key = {name for name, each in templates.items() if '"key": "tls.key"' in json.dumps(each)}
+    assert with_key == {"StatefulSet/kvstore", "Job/kvstore-users"}
+
+
+def test_services_lead_only_to_their_own_pods(everything: Manifests) -> None:
+    def selected_by(service: str) -> set[str]:
+        selector = everything[f"Service/{service}"]["spec"]["selector"].items()
+        pods = pod_templates(everything).items()
+        return {name for name, pod in pods if selector <= pod["metadata"]["labels"].items()}
+
+    assert selected_by("kvstore") == selected_by("kvstore-nodes") == {"StatefulSet/kvstore"}
+    assert selected_by("kvstore-redis") == {"Deployment/kvstore-redis"}
+
+
+@pytest.mark.parametrize(("monitor", "service"), [("node", "nodes"), ("redis", "redis")])
+def test_prometheus_scrapes_each_pod_once(
+    everything: Manifests, monitor: str, service: str
+) -> None:
+    selector = everything[f"ServiceMonitor/kvstore-{monitor}"]["spec"]["selector"]["matchLabels"]
+    services = {name: each for name, each in everything.items() if each["kind"] == "Service"}
+    assert [
+        name
+        for name, each in services.items()
+        if selector.items() <= each["metadata"]["labels"].items()
+    ] == [f"Service/kvstore-{service}"]
+
+
+def test_prefixes_reach_the_command_unchanged(everything: Manifests) -> None:
+    (container,) = pod_templates(everything)["Job/kvstore-users"]["spec"]["containers"]
+    assert [shlex.split(line)[1:] for line in container["command"][-1].splitlines()] == [
+        ["role", "set", "app", "--read=it's $HOME", "--read=", "--write=-x", "--admin"],
+        ["user", "add", "shop"],
+        ["user", "grant", "shop", "app"],
+    ]
+
+
+def test_the_longest_release_name_gives_names_that_kubernetes_accepts() -> None:
+    # A CronJob and a StatefulSet append 11 characters, and the result must fit in 63.
+    assert all(len(name.partition("/")[2]) <= 52 for name in render(EVERYTHING, "x" * 53))
+
+
+@pytest.mark.parametrize(
+    ("values", "advice"),
+    [
+        ({"replicaCount": 2}, "use --set replicaCount=3"),
+        ({"auth": {"enabled": True}}, "needs tls.secretName"),
+        ({"backup": {"enabled": True}}, "needs backup.claimName"),
+        ({**EVERYTHING, "backup": {"enabled": True, "claimName": "b"}}, "backup.tokenSecretName"),
+        ({"replicas": 5}, "replicas"),
+    ],
+)
+def test_values_that_cannot_work_are_refused(values: dict[str, object], advice: str) -> None:
+    refused = helm("template", "kvstore", values=values)
+    assert refused.returncode != 0
+    assert advice in refused.stderr

@@ -1,0 +1,54 @@
+"""The README works outside the checkout, with the wheel and with an installation from git.
+
+Both download kvstore's dependencies, so they run only with `make test-installation`.
+"""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+import venv
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.cli.test_readme import ROOT, environment, run, run_commands, run_program
+
+__all__ = ["environment"]  # a fixture
+
+pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
+
+
+def wheel(folder: Path) -> str:
+    """Builds the source distribution, and the wheel from that."""
+    subprocess.run([sys.executable, "-m", "build", "--outdir", folder, ROOT], check=True)
+    (built,) = folder.glob("*.whl")
+    return str(built)
+
+
+def git_url(_folder: Path) -> str:
+    """Names the last commit, without uncommitted changes."""
+    commit = subprocess.check_output(["git", "-C", ROOT, "rev-parse", "HEAD"], text=True)
+    return f"git+{ROOT.as_uri()}@{commit.strip()}"
+
+
+@pytest.mark.parametrize("source", [wheel, git_url])
+def test_an_installation_runs_the_readme(
+    source: Callable[[Path], str], environment: dict[str, str], tmp_path: Path
+) -> None:
+    home, installed = tmp_path / "home", tmp_path / "venv"
+    venv.create(installed, symlinks=True)
+    python = str(installed / "bin" / "python")
+    pip = [sys.executable, "-m", "pip", "--python", python]
+    subprocess.run([*pip, "install", "--quiet", source(tmp_path / "dist")], check=True)
+    shutil.copytree(ROOT / "examples", home / "examples")  # the README imports its data
+    environment["PATH"] = f"{installed / 'bin'}:{environment['PATH']}"
+    environment.pop("PYTHONPATH", None)
+
+    assert run("command -v kvstore", environment, home).startswith(str(installed))
+    where = "python -c 'import kvstore.cluster; print(kvstore.cluster.__file__)'"
+    assert run(where, environment, home).startswith(str(installed))
+    run_commands(environment, home)
+    run_program(environment, python, home)

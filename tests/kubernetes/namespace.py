@@ -1,0 +1,154 @@
+"""A temporary namespace with a release of the chart, and a pod that writes to it."""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+CHART = Path(__file__).parents[2] / "deploy" / "helm" / "kvstore"
+TIMEOUT_S = 300
+WAIT = f"--timeout={TIMEOUT_S}s"
+_USAGE = (
+    "make test-kubernetes CONTEXT=NAME IMAGE=REPOSITORY:TAG NEXT_IMAGE=REPOSITORY:TAG"
+    " (see docs/deploying.md)"
+)
+
+
+def required(name: str) -> str:
+    """Returns a variable of the make target. No cluster is touched unless the caller names it."""
+    return os.environ.get(f"KUBERNETES_TEST_{name}") or pytest.skip(f"{name} is missing: {_USAGE}")
+
+
+def image_values(image: str) -> dict[str, Any]:
+    repository, _, tag = image.rpartition(":")
+    return {"image": {"repository": repository, "tag": tag}}
+
+
+def until(condition: Callable[[], object], what: str) -> None:
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline_s, f"timed out waiting until {what}"
+        time.sleep(1)
+
+
+def _run(command: Sequence[str], stdin: str = "") -> str:
+    """Returns the command's output. If it fails, raises RuntimeError with its messages."""
+    finished = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)
+    if finished.returncode:
+        raise RuntimeError(f"{' '.join(command)}: {finished.stdout}{finished.stderr}")
+    return finished.stdout
+
+
+class Namespace:
+    """Runs kubectl and helm in one namespace. The release is called kvstore."""
+
+    def __init__(self) -> None:
+        self.name = f"kvstore-test-{secrets.token_hex(4)}"
+        self._context = required("CONTEXT")
+        self._values = image_values(required("IMAGE"))
+
+    def kubectl(self, *arguments: str, stdin: str = "") -> str:
+        return _run(["kubectl", f"--context={self._context}", "-n", self.name, *arguments], stdin)
+
+    def apply(self, kind: str, name: str, **fields: object) -> None:
+        manifest = {"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, **fields}
+        self.kubectl("apply", "-f", "-", stdin=json.dumps(manifest))
+
+    def helm(self, command: str, **values: object) -> None:
+        """Installs or upgrades the release, with these values on top of the earlier ones."""
+        merged = self._values | values
+        place = f"--kube-context={self._context}", "-n", self.name
+        _run(["helm", command, "kvstore", str(CHART), *place, WAIT, "-f", "-"], json.dumps(merged))
+        self._values = merged
+
+    def wait_for_rollout(self) -> None:
+        self.kubectl("rollout", "status", "statefulset/kvstore", WAIT)
+
+    def kvstore(self, *arguments: str, pod: str = "kvstore-0") -> str:
+        return self.kubectl("exec", pod, "--", "kvstore", "--timeout=30", *arguments)
+
+    def pods(self) -> dict[str, Any]:
+        """Returns the pods of the nodes, by name."""
+        found = self.kubectl("get", "pods", "-l", "app.kubernetes.io/component=node", "-o", "json")
+        return {pod["metadata"]["name"]: pod for pod in json.loads(found)["items"]}
+
+    def replace_pod(self, pod: str) -> None:
+        """Deletes a pod, and waits until its successor is ready."""
+        before = self.pods()[pod]["metadata"]["uid"]
+        self.kubectl("delete", "pod", pod)
+
+        def is_back() -> bool:
+            now = self.pods().get(pod)
+            return bool(now and now["metadata"]["uid"] != before and is_ready(now))
+
+        until(is_back, f"{pod} is back")
+
+    def start_writer(self, variables: Mapping[str, str] = {}, ca_secret: str = "") -> None:
+        """Starts the pod `writer`. It has the CA's certificate of `ca_secret` in /tls."""
+        environment = {"KVSTORE_ENDPOINTS": "kvstore:7001", **variables}
+        container = {
+            "name": "writer",
+            "image": required("IMAGE"),
+            "imagePullPolicy": "IfNotPresent",
+            "command": ["python", "-c", Path(__file__).with_name("writer.py").read_text()],
+            "env": [{"name": name, "value": value} for name, value in environment.items()],
+            "volumeMounts": [{"name": "tls", "mountPath": "/tls"}],
+            "securityContext": {
+                "runAsNonRoot": True,
+                "allowPrivilegeEscalation": False,
+                "capabilities": {"drop": ["ALL"]},
+                "seccompProfile": {"type": "RuntimeDefault"},
+            },
+        }
+        ca = {"secretName": ca_secret, "items": [{"key": "ca.crt", "path": "ca.crt"}]}
+        spec = {
+            "containers": [container],
+            "volumes": [{"name": "tls", **({"secret": ca} if ca_secret else {"emptyDir": {}})}],
+            "restartPolicy": "Never",
+            "terminationGracePeriodSeconds": 1,
+        }
+        self.apply("Pod", "writer", spec=spec)
+        self.kubectl("wait", "--for=condition=Ready", "pod/writer", WAIT)
+
+    def writes(self) -> list[str]:
+        """Returns the writer's log: one line for each write."""
+        return self.kubectl("logs", "writer").splitlines()
+
+    def check_writes(self) -> None:
+        """Checks that writes go on, that none has failed, and that all of them can be read."""
+        before = len(self.writes())
+        until(lambda: len(self.writes()) >= before + 10, "the writer goes on")
+        writes = self.writes()
+        assert [line for line in writes if not line.startswith("acknowledged ")] == []
+        stored = set(self.kvstore("scan", "--prefix", "test/", pod="writer").splitlines())
+        expected = {f"test/{number}\t{number}" for number in range(len(writes) + 1)}
+        assert expected - stored == set()
+        print(f"{len(writes)} writes so far, none failed or lost")
+
+
+def is_ready(pod: Mapping[str, Any]) -> bool:
+    conditions = pod["status"].get("conditions", ())
+    return any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
+
+
+@contextmanager
+def temporary_namespace() -> Iterator[Namespace]:
+    """Creates a namespace that admits only restricted pods, and deletes it with all its content."""
+    namespace = Namespace()
+    namespace.kubectl("create", "namespace", namespace.name)
+    try:
+        restricted = "pod-security.kubernetes.io/enforce=restricted"
+        namespace.kubectl("label", "namespace", namespace.name, restricted)
+        namespace.kubectl("wait", "--for=create", "serviceaccount/default", WAIT)
+        yield namespace
+    finally:
+        namespace.kubectl("delete", "namespace", namespace.name, WAIT)

@@ -1,0 +1,133 @@
+"""A release with default values is restarted, upgraded, damaged and scaled while a client writes.
+
+The tests share one release, and each leaves it with three healthy nodes.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.kubernetes.namespace import (
+    Namespace,
+    image_values,
+    required,
+    temporary_namespace,
+    until,
+)
+
+pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
+
+PARTITIONS, COPIES = 16, 3
+
+
+@pytest.fixture(scope="module")
+def installation() -> Iterator[tuple[Namespace, float]]:
+    """The namespace, and the time from `helm install` to the first acknowledged writes."""
+    with temporary_namespace() as namespace:
+        namespace.start_writer()
+        started_s = time.monotonic()
+        namespace.helm("install")
+        until(namespace.writes, "the first write is acknowledged")
+        yield namespace, time.monotonic() - started_s
+
+
+@pytest.fixture
+def release(installation: tuple[Namespace, float]) -> Namespace:
+    installation[0].wait_for_rollout()
+    return installation[0]
+
+
+def status_of(release: Namespace) -> Any:
+    return json.loads(release.kvstore("status", "--output=json"))
+
+
+def uids(release: Namespace) -> set[str]:
+    return {pod["metadata"]["uid"] for pod in release.pods().values()}
+
+
+def scale(release: Namespace, count: int) -> None:
+    """Scales with Helm, and waits until exactly these nodes share the partitions evenly."""
+    release.helm("upgrade", replicaCount=count)
+    release.wait_for_rollout()
+    names = {f"kvstore-{number}" for number in range(count)}
+
+    def is_balanced() -> bool:
+        found = json.loads(release.kvstore("nodes", "--output=json"))
+        held = {node["node"]: node["partitions"] for node in found["nodes"]}
+        is_even = max(held.values()) - min(held.values()) <= 1
+        is_whole = sum(held.values()) == PARTITIONS * COPIES
+        return found["settled"] and held.keys() == names and is_even and is_whole
+
+    until(is_balanced, f"{count} nodes are balanced")
+    until(lambda: release.pods().keys() == names, "the other pods are gone")
+
+
+def test_an_installation_serves_within_a_minute(installation: tuple[Namespace, float]) -> None:
+    release, took_s = installation
+    print(f"served after {took_s:.0f} s")
+    assert took_s < 60
+    release.wait_for_rollout()
+    release.check_writes()
+    statuses = [pod["status"]["containerStatuses"][0] for pod in release.pods().values()]
+    assert [each["restartCount"] for each in statuses] == [0, 0, 0]
+
+
+def test_a_rolling_restart(release: Namespace) -> None:
+    before = uids(release)
+    release.kubectl("rollout", "restart", "statefulset/kvstore")
+    release.wait_for_rollout()
+    assert uids(release).isdisjoint(before)
+    release.check_writes()
+
+
+def test_an_upgrade_of_the_image(release: Namespace) -> None:
+    before, image = uids(release), required("NEXT_IMAGE")
+    release.helm("upgrade", **image_values(image))
+    release.wait_for_rollout()
+    assert uids(release).isdisjoint(before)
+    assert {pod["spec"]["containers"][0]["image"] for pod in release.pods().values()} == {image}
+    release.check_writes()
+
+
+def test_a_deleted_pod(release: Namespace) -> None:
+    release.replace_pod("kvstore-1")
+    release.check_writes()
+
+
+def test_a_deleted_volume(release: Namespace) -> None:
+    cluster_id = status_of(release)["cluster_id"]
+    release.kubectl("delete", "pvc", "data-kvstore-0", "--wait=false")
+    release.replace_pod("kvstore-0")
+    assert "in_place_of=" in release.kubectl("logs", "kvstore-0")
+    assert status_of(release)["cluster_id"] == cluster_id
+    release.replace_pod("kvstore-1")  # the new replicas are part of every majority now
+    release.check_writes()
+
+
+def test_scaling_to_five_and_back(release: Namespace) -> None:
+    before = uids(release)
+    scale(release, 5)
+    release.check_writes()
+    scale(release, 3)
+    release.check_writes()
+    assert uids(release) == before
+
+
+def test_a_removed_node_joins_again_with_its_old_volume(release: Namespace) -> None:
+    for _ in range(2):
+        scale(release, 4)
+        scale(release, 3)
+    release.check_writes()
+
+
+def test_changes_that_would_lose_data_are_refused(release: Namespace) -> None:
+    with pytest.raises(RuntimeError, match="use --set replicaCount=3"):
+        release.helm("upgrade", replicaCount=2)
+    with pytest.raises(RuntimeError, match="use --set founders=3"):
+        release.helm("upgrade", replicaCount=1, founders=1)
+    release.check_writes()

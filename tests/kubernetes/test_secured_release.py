@@ -1,0 +1,97 @@
+"""A release with TLS, users, backups and the Redis gateway, while a user writes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kvstore.security import certificates
+from tests.kubernetes.namespace import WAIT, Namespace, temporary_namespace, until
+
+pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
+
+AUTH = {
+    "enabled": True,
+    "roles": {
+        "app": {"read": ["test/", "redis/"], "write": ["test/", "redis/"]},
+        "reader": {"read": [""]},
+    },
+    "users": {"shop": ["app"], "backup": ["reader"]},
+}
+
+
+def issue_certificate(namespace: Namespace, folder: Path) -> None:
+    certificates.create(folder, ["kvstore-0"])
+    files = {"ca.crt": "ca.pem", "tls.crt": "kvstore-0.pem", "tls.key": "kvstore-0.key"}
+    content = {key: (folder / name).read_text() for key, name in files.items()}
+    namespace.apply("Secret", "kvstore-tls", stringData=content)
+
+
+@pytest.fixture(scope="module")
+def certs(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("certs")
+
+
+@pytest.fixture(scope="module")
+def release(certs: Path) -> Iterator[Namespace]:
+    with temporary_namespace() as namespace:
+        issue_certificate(namespace, certs)
+        namespace.helm("install", partitions=4, tls={"secretName": "kvstore-tls"}, auth=AUTH)
+        namespace.wait_for_rollout()
+        token = namespace.kvstore("user", "token", "shop").strip()
+        variables = {"KVSTORE_TLS_CA": "/tls/ca.crt", "KVSTORE_TOKEN": token}
+        namespace.start_writer(variables, ca_secret="kvstore-tls")
+        yield namespace
+
+
+def test_only_a_caller_with_a_token_and_a_role_is_served(release: Namespace) -> None:
+    release.check_writes()
+    get = ("kvstore", "get", "test/0")
+    with pytest.raises(RuntimeError, match="show a token"):
+        release.kubectl("exec", "writer", "--", "env", "-u", "KVSTORE_TOKEN", *get)
+    with pytest.raises(RuntimeError, match="may not write"):
+        release.kvstore("put", "other", "value", pod="writer")
+
+
+def test_a_renewed_secret_needs_no_restart(release: Namespace, certs: Path) -> None:
+    issue_certificate(release, certs)
+    # Changing a pod makes the kubelet refresh its volumes now, instead of within a minute or two.
+    release.kubectl("annotate", "pods", *release.pods(), "renewed=true")
+    for pod in release.pods():
+        until(
+            lambda pod=pod: "new certificates are in use" in release.kubectl("logs", pod),
+            f"{pod} uses the new certificate",
+        )
+    release.replace_pod("kvstore-1")  # its peers and the writer have to connect again
+    release.check_writes()
+
+
+def test_a_deleted_volume_of_the_pod_that_the_certificate_names(release: Namespace) -> None:
+    release.kubectl("delete", "pvc", "data-kvstore-0", "--wait=false")
+    release.replace_pod("kvstore-0")
+    release.check_writes()
+
+
+def test_scaling_with_the_shared_certificate(release: Namespace) -> None:
+    release.helm("upgrade", replicaCount=4)
+    release.wait_for_rollout()
+    assert "kvstore-3 " in release.kvstore("nodes")
+    release.helm("upgrade", replicaCount=3)
+    assert "kvstore-3 " not in release.kvstore("nodes")
+    release.check_writes()
+
+
+def test_the_cron_job_makes_backups_and_deletes_old_ones(release: Namespace) -> None:
+    token = release.kvstore("user", "token", "backup").strip()
+    release.apply("Secret", "backup-token", stringData={"token": token})
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    release.apply("PersistentVolumeClaim", "backups", spec=claim)
+    backup = {"enabled": True, "claimName": "backups", "tokenSecretName": "backup-token"}
+    release.helm("upgrade", backup={**backup, "keep": 1})
+    for job in ("first", "second"):
+        release.kubectl("create", "job", job, "--from=cronjob/kvstore-backup")
+        release.kubectl("wait", "--for=condition=Complete", f"job/{job}", WAIT)
+    assert release.kubectl("logs", "job/first").count("removed 'kvstore_") == 0
+    assert release.kubectl("logs", "job/second").count("removed 'kvstore_") == 1
