@@ -1,0 +1,66 @@
+"""The pages that a gateway has read or written recently."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Final, NamedTuple
+
+from xxhash import xxh3_64_intdigest
+
+from kvstore.redis.tree.node import Node
+
+CACHE_BYTES: Final = 32 << 20
+_OBJECT_BYTES: Final = 64
+"""The approximate memory that Python adds to each entry."""
+
+
+class Page(NamedTuple):
+    """One version of a page. Its node is shared, and must not be modified."""
+
+    node: Node
+    data: bytes
+    checksum: int
+
+    @classmethod
+    def of(cls, node: Node) -> Page:
+        """Returns the page that stores `node`."""
+        data = node.encode()
+        return cls(node, data, xxh3_64_intdigest(data))
+
+    @property
+    def memory_bytes(self) -> int:
+        """The approximate memory that the page occupies."""
+        return 2 * len(self.data) + _OBJECT_BYTES * (len(self.node.entries) + 8)
+
+
+class PageCache:
+    """Keeps the most recently used pages.
+
+    It needs no invalidation, because readers ask for the checksum that the page's parent names.
+    """
+
+    def __init__(self, bytes_max: int = CACHE_BYTES) -> None:
+        self._pages: OrderedDict[bytes, Page] = OrderedDict()
+        self._free_bytes = bytes_max
+
+    def get(self, key: bytes, checksum: int) -> Page | None:
+        """Returns the page under `key` if the cached version has this checksum."""
+        page = self._pages.get(key)
+        if page is None or page.checksum != checksum:
+            return None
+        self._pages.move_to_end(key)
+        return page
+
+    def put(self, key: bytes, page: Page) -> None:
+        """Adds `page`, and evicts the least recently used pages if the cache is full."""
+        self.discard(key)
+        self._pages[key] = page
+        self._free_bytes -= page.memory_bytes
+        while self._free_bytes < 0:
+            self.discard(next(iter(self._pages)))
+
+    def discard(self, key: bytes) -> None:
+        """Removes the page under `key`, if any."""
+        page = self._pages.pop(key, None)
+        if page is not None:
+            self._free_bytes += page.memory_bytes

@@ -1,0 +1,78 @@
+"""The keys of pages and of the register, which lie in the reserved range of each database."""
+
+from __future__ import annotations
+
+import re
+import secrets
+import struct
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+RESERVED: Final = b"\xff\xff"
+"""Follows the prefix of a database in all keys that are not Redis keys."""
+PAGES: Final = RESERVED + b"p"
+OWNERS: Final = RESERVED + b"o"
+"""The register: for each id, the key that holds the collection."""
+GARBAGE: Final = RESERVED + b"g"
+"""Lists of pages that the sweeper deletes, unless the list has a lease."""
+LEASES: Final = RESERVED + b"l"
+
+_TAG_BYTES_MAX: Final = 200
+_RANDOM_BYTES: Final = 12
+_HASH_TAG: Final = re.compile(rb"[^{]*\{([^}]+)\}")
+
+
+class Place(NamedTuple):
+    """Where a collection is stored. Its root is the value of the key `database + key`."""
+
+    database: bytes
+    """The prefix of the database."""
+    key: bytes
+
+
+def new_id(place: Place) -> bytes:
+    """Returns a unique id, with a hash tag that puts the pages in the partition of the root.
+
+    If no tag can do that, the pages at least share a partition with each other.
+    """
+    unique = _unique()
+    stored = place.database + place.key
+    tagged = _HASH_TAG.match(stored)
+    tag = tagged[1] if tagged else stored
+    if len(tag) > _TAG_BYTES_MAX or b"}" in tag:
+        tag = unique
+    return b"{%b}%b" % (tag, unique)
+
+
+def new_page() -> int:
+    """Returns a page number. It is random, so concurrent transactions never choose the same."""
+    return secrets.randbits(64)
+
+
+def page_key(database: bytes, collection_id: bytes, page: int) -> bytes:
+    """Returns the key of a page."""
+    return b"%b%b%b%016x" % (database, PAGES, collection_id, page)
+
+
+def new_list_name(collection_id: bytes) -> bytes:
+    """Returns the name of a new garbage list, which is also the name of its lease."""
+    return collection_id + _unique()
+
+
+def id_of_list(name: bytes) -> bytes:
+    """Returns the id of the collection whose pages the garbage list `name` contains."""
+    return name[: -2 * _RANDOM_BYTES]
+
+
+def encode_list(pages: Sequence[int]) -> bytes:
+    """Returns the value of a garbage list."""
+    return struct.pack(f">{len(pages)}Q", *pages)
+
+
+def decode_list(value: bytes) -> tuple[int, ...]:
+    """Returns the page numbers in a garbage list."""
+    return struct.unpack_from(f">{len(value) // 8}Q", value)
+
+
+def _unique() -> bytes:
+    return secrets.token_hex(_RANDOM_BYTES).encode()

@@ -1,0 +1,48 @@
+"""The root of a collection, which is stored in the value of the collection's key."""
+
+from __future__ import annotations
+
+import struct
+from dataclasses import dataclass
+from typing import Final
+
+from kvstore.redis.tree.errors import UnreadableCollection
+from kvstore.redis.tree.node import Node, decode_node
+
+VERSION: Final = 1
+_HEADER: Final = struct.Struct(">BBBB")
+
+
+@dataclass(slots=True)
+class Root:
+    """The top nodes of a collection's trees, and the id under which their pages are stored."""
+
+    id: bytes
+    """Empty while the collection has no pages."""
+    metadata: bytes
+    """Belongs to the type of the collection. At most 255 bytes."""
+    nodes: list[Node]
+
+    def encode(self) -> bytes:
+        """Returns the stored form of the root."""
+        header = _HEADER.pack(VERSION, len(self.id), len(self.metadata), len(self.nodes))
+        return b"".join([header, self.id, self.metadata, *map(Node.encode, self.nodes)])
+
+
+def decode_root(payload: bytes) -> Root:
+    """Returns the root that `payload` encodes, or raises UnreadableCollection."""
+    try:
+        version, id_bytes, metadata_bytes, trees = _HEADER.unpack_from(payload)
+        if version != VERSION:
+            raise UnreadableCollection(
+                f"the collection has format version {version}; upgrade this gateway to read it"
+            )
+        id_end = _HEADER.size + id_bytes
+        offset = id_end + metadata_bytes
+        root = Root(payload[_HEADER.size : id_end], payload[id_end:offset], [])
+        for _ in range(trees):
+            node, offset = decode_node(payload, offset)
+            root.nodes.append(node)
+    except struct.error:
+        raise UnreadableCollection("the collection is damaged: its root is truncated") from None
+    return root

@@ -1,0 +1,258 @@
+"""A counted B+ tree: a sequence of byte strings with access by position, or by value if sorted."""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_left, bisect_right
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from itertools import accumulate
+from typing import Final
+
+from kvstore.redis.tree import layout
+from kvstore.redis.tree.cache import Page
+from kvstore.redis.tree.node import PAGE_BYTES, Node
+from kvstore.redis.tree.pages import Link, links_below
+
+ROOT_BYTES: Final = 2 * PAGE_BYTES
+"""A tree has no pages until its entries weigh more."""
+_MERGE_BELOW: Final = PAGE_BYTES // 4
+_STEPS_PER_TURN: Final = 256
+
+ReadPages = Callable[[Sequence[Link]], Awaitable[list[Page]]]
+
+
+class Tree:
+    """One tree of a collection. It keeps its changes to itself until `seal`.
+
+    Branches store only the first `separator_bytes` of an entry, so entries may be of any length.
+    """
+
+    def __init__(self, root: Node, separator_bytes: int, read: ReadPages) -> None:
+        self.root = root
+        self._separator_bytes = separator_bytes
+        self._read = read
+        self._changed: dict[int, Node] = {}
+        """Private copies of pages, by number."""
+        self._deleted: list[int] = []
+        self._steps = 0
+
+    def __len__(self) -> int:
+        return self.root.count
+
+    @property
+    def has_pages(self) -> bool:
+        """False while all entries are in the root."""
+        return self.root.height > 0
+
+    # --- reading
+
+    async def all(self) -> list[bytes]:
+        """Returns all entries."""
+        return await self.slice(0, len(self))
+
+    async def slice(self, start: int, stop: int) -> list[bytes]:
+        """Returns the entries at the positions from `start` to `stop`, where 0 ≤ start."""
+        stop = min(stop, len(self))
+        if start >= stop:
+            return []
+        level = self.root
+        while level.height:
+            first, last, offset = _children_between(level, start, stop)
+            start, stop = start - offset, stop - offset
+            level = _joined(await self._load(links_below([level.part(first, last + 1)])))
+        return level.entries[start:stop]
+
+    async def seek(self, key: bytes) -> tuple[int, bytes | None]:
+        """Returns the position of the first entry ≥ `key` in a sorted tree, and that entry."""
+        await self._pace()
+        node, position = self.root, 0
+        while node.height:
+            index = await self._child_for(node, key)
+            position += sum(node.counts[:index])
+            node = await self._child(node, index)
+        index = bisect_left(node.entries, key)
+        position += index
+        if index < len(node.entries):
+            return position, node.entries[index]
+        following = await self.slice(position, position + 1)
+        return position, following[0] if following else None
+
+    async def rank(self, key: bytes) -> int:
+        """Returns the number of entries below `key` in a sorted tree."""
+        return (await self.seek(key))[0]
+
+    async def prefetch_keys(self, keys: Iterable[bytes]) -> None:
+        """Reads the pages that `seek` needs for `keys`, with one round trip for each level."""
+        level = self.root
+        cut = [key[: self._separator_bytes] for key in keys] if level.height else []
+        while level.height and cut:
+            indexes = {max(bisect_right(level.entries, key) - 1, 0) for key in cut}
+            links = [(level.pages[index], level.checksums[index]) for index in sorted(indexes)]
+            children = await self._load(links)
+            if level.height == 1:
+                return
+            level = _joined(children)
+
+    async def pick(self, positions: Sequence[int]) -> list[bytes]:
+        """Returns the entries at `positions`, with one round trip for each level."""
+        level = self.root
+        while level.height and positions:
+            starts = list(accumulate(level.counts, initial=0))
+            indexes = [bisect_right(starts, position) - 1 for position in positions]
+            needed = sorted(set(indexes))
+            new_starts = accumulate((level.counts[index] for index in needed), initial=0)
+            shift = {i: start - starts[i] for i, start in zip(needed, new_starts, strict=False)}
+            positions = [at + shift[i] for at, i in zip(positions, indexes, strict=True)]
+            level = _joined(
+                await self._load([(level.pages[i], level.checksums[i]) for i in needed])
+            )
+        return [level.entries[position] for position in positions]
+
+    async def _child_for(self, branch: Node, key: bytes) -> int:
+        """Returns the last child whose first entry is ≤ `key`, or else the first child."""
+        cut = key[: self._separator_bytes]
+        low, high = bisect_left(branch.entries, cut), bisect_right(branch.entries, cut)
+        while low < high:  # the separators of these children are too short to decide
+            middle = (low + high) // 2
+            node = await self._child(branch, middle)
+            while node.height:
+                node = await self._child(node, 0)
+            if node.entries[0] <= key:
+                low = middle + 1
+            else:
+                high = middle
+        return max(low - 1, 0)
+
+    async def _pace(self) -> None:
+        """Lets other connections proceed during a command with many members."""
+        self._steps += 1
+        if self._steps % _STEPS_PER_TURN == 0:
+            await asyncio.sleep(0)
+
+    async def _child(self, branch: Node, index: int) -> Node:
+        number = branch.pages[index]
+        if number in self._changed:
+            return self._changed[number]
+        return (await self._read([(number, branch.checksums[index])]))[0].node
+
+    async def _load(self, links: Sequence[Link]) -> list[Node]:
+        changed = self._changed
+        stored = iter(await self._read([link for link in links if link[0] not in changed]))
+        return [changed[number] if number in changed else next(stored).node for number, _ in links]
+
+    # --- writing
+
+    async def splice(self, start: int, stop: int, entries: Sequence[bytes] = ()) -> None:
+        """Replaces the entries from `start` to `stop`, where 0 ≤ start ≤ stop ≤ len(self)."""
+        if start == stop and not entries:
+            return
+        await self._pace()
+        root = self.root
+        await self._splice(root, start, stop, entries)
+        while root.weight > (PAGE_BYTES if root.height else ROOT_BYTES):
+            root = self._adopt(root.split(), root.height + 1, [])
+        while root.height and len(root.pages) == 1:
+            child = await self._child(root, 0)
+            if child.weight > ROOT_BYTES:
+                break
+            self._delete(root.pages)
+            root = child.part()
+        self.root = root if root.entries else Node()
+
+    async def _splice(self, node: Node, start: int, stop: int, entries: Sequence[bytes]) -> None:
+        """Changes `node`, which may become empty or overweight. Its children will be neither."""
+        if not node.height:
+            node.entries[start:stop] = entries
+            return
+        shrinks = stop - start > len(entries)
+        first, last, offset = _children_between(node, start, stop)
+        rest = Node(node.height - 1)
+        for index in range(first, last + 1):
+            count = node.counts[index]
+            low, high = max(start - offset, 0), min(stop - offset, count)
+            if high - low == count and not entries:
+                await self._delete_below(node, index)
+            else:
+                child = (await self._child(node, index)).part()
+                await self._splice(child, low, high, entries)
+                rest.extend(child)
+            offset, entries = offset + count, ()
+        if shrinks and 0 < rest.weight < _MERGE_BELOW:
+            first, last = await self._merge(rest, node, first, last)
+        parent = self._adopt(rest.split(), node.height, node.pages[first : last + 1])
+        node.replace(first, last + 1, parent)
+
+    async def _merge(self, rest: Node, branch: Node, first: int, last: int) -> tuple[int, int]:
+        """Adds a neighbor of the children `first` to `last` to `rest`, if both fit one page.
+
+        Returns the range of children that `rest` now replaces.
+        """
+        index = first - 1 if first else last + 1
+        if index == len(branch.pages):
+            return first, last
+        neighbor = await self._child(branch, index)
+        if rest.weight + neighbor.weight > PAGE_BYTES:
+            return first, last
+        end = 0 if first else len(rest.entries)
+        rest.replace(end, end, neighbor)
+        return min(first, index), max(last, index)
+
+    def _adopt(self, children: list[Node], height: int, reusable: list[int]) -> Node:
+        """Returns a branch over `children`, which replace the pages `reusable`."""
+        self._delete(reusable[len(children) :])
+        branch = Node(height)
+        for index, child in enumerate(children):
+            number = reusable[index] if index < len(reusable) else layout.new_page()
+            self._changed[number] = child
+            branch.entries.append(child.entries[0][: self._separator_bytes])
+            branch.counts.append(child.count)
+            branch.pages.append(number)
+            branch.checksums.append(0)  # `seal` computes it
+        return branch
+
+    async def _delete_below(self, branch: Node, index: int) -> None:
+        """Deletes the descendants of a child, without reading any leaves."""
+        level = branch.part(index, index + 1)
+        doomed: list[int] = []
+        while level.height > 1:
+            level = _joined(await self._load(links_below([level])))
+            doomed += level.pages
+        self._delete(doomed)
+
+    def _delete(self, numbers: list[int]) -> None:
+        self._deleted += numbers
+        for number in numbers:
+            self._changed.pop(number, None)
+
+    def seal(self) -> tuple[dict[int, Page], list[int]]:
+        """Computes the checksums, and returns the pages to write and the pages to delete."""
+        written: dict[int, Page] = {}
+
+        def seal_children(branch: Node) -> None:
+            for index, number in enumerate(branch.pages):
+                if number in self._changed:
+                    child = self._changed.pop(number)
+                    seal_children(child)
+                    written[number] = Page.of(child)
+                    branch.checksums[index] = written[number].checksum
+
+        seal_children(self.root)
+        deleted, self._deleted = self._deleted, []
+        return written, deleted
+
+
+def _children_between(branch: Node, start: int, stop: int) -> tuple[int, int, int]:
+    """Returns the first and last child that hold a range, and the first child's position."""
+    ends = list(accumulate(branch.counts))
+    first = min(bisect_right(ends, start), len(ends) - 1)
+    return first, max(first, bisect_left(ends, stop)), ends[first] - branch.counts[first]
+
+
+def _joined(nodes: list[Node]) -> Node:
+    """Returns one node, only for reading, with the contents of `nodes`."""
+    if len(nodes) == 1:
+        return nodes[0]
+    joined = Node(nodes[0].height)
+    for node in nodes:
+        joined.extend(node)
+    return joined

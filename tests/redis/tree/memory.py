@@ -1,0 +1,53 @@
+"""A dict in the place of the cluster, for tests of the trees alone."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager
+
+from kvstore.redis.tree import layout
+from kvstore.redis.tree.cache import PageCache
+from kvstore.redis.tree.collection import Collection
+from kvstore.redis.tree.layout import Place
+from kvstore.redis.tree.pages import Pages
+
+PLACE = Place(b"redis/0/", b"key")
+
+
+class Memory:
+    """One collection, and the client and transaction that store it."""
+
+    def __init__(self, separators: Sequence[int], cache_bytes: int = 0) -> None:
+        self.separators = separators
+        self.cache = PageCache(cache_bytes)
+        self.root: bytes | None = None
+        self.data: dict[bytes, bytes] = {}
+        self.round_trips = 0
+
+    async def get_many(self, keys: Iterable[bytes]) -> Mapping[bytes, bytes]:
+        self.round_trips += 1
+        return {key: self.data[key] for key in keys if key in self.data}
+
+    def put(self, key: bytes, value: bytes) -> None:
+        self.data[key] = value
+
+    def delete(self, key: bytes) -> None:
+        self.data.pop(key, None)
+
+    def under(self, area: bytes) -> dict[bytes, bytes]:
+        return {k: v for k, v in self.data.items() if k.startswith(PLACE.database + area)}
+
+    @property
+    def pages(self) -> dict[bytes, bytes]:
+        return self.under(layout.PAGES)
+
+    def open(self) -> Collection:
+        return Collection(Pages(self, self.cache, 1 << 20), PLACE, self.root, self.separators)
+
+    @asynccontextmanager
+    async def changing(self) -> AsyncIterator[Collection]:
+        pages = Pages(self, self.cache, 1 << 20)
+        collection = Collection(pages, PLACE, self.root, self.separators)
+        yield collection
+        self.root = collection.save()
+        assert await pages.flush(self) == []
