@@ -12,7 +12,9 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from kvstore import AsyncTransaction
+from kvstore.redis.core.layout import pack, unpack
 from kvstore.redis.core.store import Store, ttl_s
+from kvstore.redis.tree.pages import Pages
 
 MESSAGE_TTL_S: Final = 10
 """Subscribers get messages from the change stream, so the channel's key need not last."""
@@ -41,6 +43,7 @@ class Savepoint(NamedTuple):
 
     writes: int
     messages: int
+    page_edits: int
 
 
 class Buffer:
@@ -51,6 +54,7 @@ class Buffer:
         self.native = native
         self.now_ms = time.time_ns() // 1_000_000
         self.writes: dict[bytes, Write] = {}
+        self.pages = Pages(store.client, store.page_cache, store.value_bytes_max)
         self.messages: list[tuple[bytes, bytes]] = []
         """The stored keys of channels, each with a message to publish."""
         self._found: dict[bytes, bytes | None] = {}
@@ -95,7 +99,7 @@ class Buffer:
 
     def savepoint(self) -> Savepoint:
         """Returns the current state, for `roll_back` and `written_since`."""
-        return Savepoint(len(self._undo), len(self.messages))
+        return Savepoint(len(self._undo), len(self.messages), len(self.pages.edits))
 
     def written_since(self, savepoint: Savepoint) -> list[bytes]:
         """Returns the keys that were written since `savepoint`, in order."""
@@ -104,6 +108,7 @@ class Buffer:
     def roll_back(self, savepoint: Savepoint) -> None:
         """Undoes the writes since `savepoint`."""
         del self.messages[savepoint.messages :]
+        del self.pages.edits[savepoint.page_edits :]
         while len(self._undo) > savepoint.writes:
             key, earlier = self._undo.pop()
             if earlier is None:
@@ -113,6 +118,8 @@ class Buffer:
 
     async def flush(self) -> None:
         """Passes the writes to the native transaction, which is then ready to commit."""
+        if self.pages.edits:
+            await self._flush_pages()
         for key, (value, ttl_ms) in self.writes.items():
             if value is None:
                 self.native.delete(key)
@@ -124,3 +131,12 @@ class Buffer:
                 self.native.put(key, value, ttl=ttl_s(ttl_ms))
         for key, message in self.messages:
             self.native.put(key, message, ttl=MESSAGE_TTL_S)
+
+    async def _flush_pages(self) -> None:
+        self.store.databases_to_sweep.update(edit.place.database for edit in self.pages.edits)
+        for place, old, new in await self.pages.flush(self.native):
+            key = place.database + place.key
+            write = self.writes[key]
+            kind, payload = unpack(write.value or b"")
+            if payload == old:
+                self.writes[key] = write._replace(value=pack(kind, new))

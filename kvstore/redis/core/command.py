@@ -9,6 +9,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from kvstore.redis.core.replies import RedisError, Reply, text, wrong_arity
 from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.tree.errors import CollectionError
 
 C = TypeVar("C")
 """What a command's function runs in: a Transaction, or a connection."""
@@ -75,9 +76,9 @@ class Call(NamedTuple):
             if Flag.NO_PREFETCH not in self.command.flags and len(keys := self.keys) > 1:
                 await txn.prefetch(keys)
             return await self.command.function(txn, self.arguments)
-        except RedisError as error:
+        except (RedisError, CollectionError) as error:
             txn.buffer.roll_back(savepoint)
-            return error
+            return error if isinstance(error, RedisError) else RedisError(f"ERR {error}")
 
 
 class Group(Generic[C]):

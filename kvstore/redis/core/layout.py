@@ -3,7 +3,7 @@
 ```
 redis/0/NAME              the key NAME of database 0; a leading byte FF is stored as FF 00
 redis/0/ FF 01 NUMBER     the position of a cursor
-redis/0/ FF FF ...        the pages of large collections, and their register
+redis/0/ FF FF ...        the pages of large collections, and their register (tree/layout.py)
 redis/{channels}/NAME     the last message to a channel
 redis/scripts/SHA1        the text of a script
 ```
@@ -25,7 +25,6 @@ MARKER: Final = b"\xffKV\x00"
 _RESERVED: Final = b"\xff"
 _ESCAPED: Final = b"\xff\x00"
 _CURSORS: Final = b"\xff\x01"
-_PAGES: Final = b"\xff\xff"
 
 
 class Kind(Enum):
@@ -81,10 +80,6 @@ class Layout:
     def cursor(self, database: int, number: int) -> bytes:
         """Returns the key that holds the position of a cursor."""
         return b"%b%b%d" % (self.key(database, b""), _CURSORS, number)
-
-    def pages(self, database: int) -> bytes:
-        """Returns the prefix of the database's pages."""
-        return self.key(database, b"") + _PAGES
 
     def channel(self, name: bytes) -> bytes:
         """Returns the key of a channel. Channels share a partition, so messages have one order."""

@@ -9,6 +9,7 @@ from kvstore import AsyncClient
 from kvstore.redis.core.cursors import Cursors
 from kvstore.redis.core.layout import Layout
 from kvstore.redis.core.replies import RedisError
+from kvstore.redis.tree.cache import PageCache
 
 KEY_BYTES_MAX: Final = 4096
 TTL_MS_MAX: Final = 36_500 * 86_400_000
@@ -31,6 +32,9 @@ class Store:
         self.count_subscribers = count_subscribers
         """Returns how many of this gateway's subscriptions match a channel."""
         self.cursors = Cursors(client, layout)
+        self.page_cache = PageCache()
+        self.databases_to_sweep: set[bytes] = set()
+        """The prefixes of the databases that are known to have large collections."""
 
     def key(self, database: int, name: bytes) -> bytes:
         """Returns the stored key for `name`. Raises RedisError if it is too long."""

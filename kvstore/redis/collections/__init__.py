@@ -1,0 +1,1 @@
+"""The commands on hashes, lists, sets, sorted sets and streams."""

@@ -1,0 +1,145 @@
+"""The commands on hashes."""
+
+from __future__ import annotations
+
+from fractions import Fraction
+from typing import Final
+
+from kvstore.redis.collections import sampling
+from kvstore.redis.collections.access import load, save
+from kvstore.redis.core.command import Flag, Group
+from kvstore.redis.core.cursors import parse_cursor
+from kvstore.redis.core.numbers import add_ints, add_long_doubles, parse_int, parse_long_double
+from kvstore.redis.core.replies import OK, Pairs, RedisError, Reply, wrong_arity
+from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.structures.maps import Hash, Item
+
+group: Final = Group[Transaction]("hash")
+
+
+async def _set_fields(txn: Transaction, arguments: list[bytes], command: str) -> int:
+    if len(arguments) % 2 == 0:
+        raise wrong_arity(command)
+    fields = await load(txn, arguments[0], Hash)
+    added = await fields.update(dict(zip(arguments[1::2], arguments[2::2], strict=True)))
+    await save(txn, fields)
+    return added
+
+
+@group.command("HSET", -4, Flag.WRITE)
+async def _hset(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return await _set_fields(txn, arguments, "HSET")
+
+
+@group.command("HMSET", -4, Flag.WRITE)
+async def _hmset(txn: Transaction, arguments: list[bytes]) -> Reply:
+    await _set_fields(txn, arguments, "HMSET")
+    return OK
+
+
+@group.command("HSETNX", 4, Flag.WRITE)
+async def _hsetnx(txn: Transaction, arguments: list[bytes]) -> Reply:
+    if await _get(txn, arguments) is not None:
+        return 0
+    return await _set_fields(txn, arguments, "HSETNX")
+
+
+@group.command("HINCRBY", 4, Flag.WRITE)
+async def _hincrby(txn: Transaction, arguments: list[bytes]) -> Reply:
+    key, field, increment = arguments[0], arguments[1], parse_int(arguments[2])
+    fields = await load(txn, key, Hash)
+    old = await fields.get(field)
+    number = 0 if old is None else parse_int(old, "ERR hash value is not an integer")
+    number = add_ints(number, increment)
+    await fields.update({field: b"%d" % number})
+    await save(txn, fields)
+    return number
+
+
+@group.command("HINCRBYFLOAT", 4, Flag.WRITE)
+async def _hincrbyfloat(txn: Transaction, arguments: list[bytes]) -> Reply:
+    key, field, increment = arguments[0], arguments[1], parse_long_double(arguments[2])
+    if isinstance(increment, float):
+        raise RedisError("ERR value is NaN or Infinity")
+    fields = await load(txn, key, Hash)
+    old = await fields.get(field)
+    number = Fraction() if old is None else parse_long_double(old, "ERR hash value is not a float")
+    total = add_long_doubles(number, increment)
+    await fields.update({field: total})
+    await save(txn, fields)
+    return total
+
+
+@group.command("HDEL", -3, Flag.WRITE)
+async def _hdel(txn: Transaction, arguments: list[bytes]) -> Reply:
+    fields = await load(txn, arguments[0], Hash)
+    if removed := await fields.map.remove_all(arguments[1:]):
+        await save(txn, fields)
+    return removed
+
+
+@group.command("HGET", 3, Flag.READONLY)
+async def _hget(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return await _get(txn, arguments)
+
+
+async def _get(txn: Transaction, arguments: list[bytes]) -> bytes | None:
+    return await (await load(txn, arguments[0], Hash)).get(arguments[1])
+
+
+@group.command("HEXISTS", 3, Flag.READONLY)
+async def _hexists(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return int(await _get(txn, arguments) is not None)
+
+
+@group.command("HSTRLEN", 3, Flag.READONLY)
+async def _hstrlen(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return len(await _get(txn, arguments) or b"")
+
+
+@group.command("HMGET", -3, Flag.READONLY)
+async def _hmget(txn: Transaction, arguments: list[bytes]) -> Reply:
+    fields = await load(txn, arguments[0], Hash)
+    found = dict(Hash.decoded(await fields.map.find_all(arguments[1:])))
+    return [found.get(field) for field in arguments[1:]]
+
+
+@group.command("HLEN", 2, Flag.READONLY)
+async def _hlen(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return len(await load(txn, arguments[0], Hash))
+
+
+async def _items(txn: Transaction, key: bytes) -> list[Item]:
+    return Hash.in_order(await (await load(txn, key, Hash)).map.items())
+
+
+@group.command("HGETALL", 2, Flag.READONLY)
+async def _hgetall(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return dict(await _items(txn, arguments[0]))
+
+
+@group.command("HKEYS", 2, Flag.READONLY)
+async def _hkeys(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return [field for field, _ in await _items(txn, arguments[0])]
+
+
+@group.command("HVALS", 2, Flag.READONLY)
+async def _hvals(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return [value for _, value in await _items(txn, arguments[0])]
+
+
+@group.command("HRANDFIELD", -2, Flag.READONLY, difference=sampling.SAMPLE_DIFFERENCE)
+async def _hrandfield(txn: Transaction, arguments: list[bytes]) -> Reply:
+    key, *options = arguments
+    size, with_values = sampling.parse_sample(options or [b"1"], b"WITHVALUES")
+    items = await sampling.sample(await load(txn, key, Hash), size, Hash.decoded)
+    if not options:
+        return items[0][0] if items else None
+    return Pairs(items) if with_values else [field for field, _ in items]
+
+
+@group.command("HSCAN", -3, Flag.READONLY, difference=sampling.SCAN_DIFFERENCE)
+async def _hscan(txn: Transaction, arguments: list[bytes]) -> Reply:
+    start = parse_cursor(arguments[1])
+    cursor, items = await sampling.scan(await load(txn, arguments[0], Hash), start, arguments[2:])
+    return [cursor, [each for item in Hash.in_order(items) for each in item]]

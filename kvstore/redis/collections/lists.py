@@ -1,0 +1,145 @@
+"""The commands that read and edit lists. `queues` has those that push and pop."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvstore.redis.collections.access import load, save
+from kvstore.redis.collections.arguments import parse_choice, span
+from kvstore.redis.collections.sampling import parse_signed
+from kvstore.redis.core.command import Flag, Group
+from kvstore.redis.core.numbers import parse_count, parse_int
+from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error
+from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.structures.structure import List
+
+group: Final = Group[Transaction]("list")
+
+_FIRST_SEARCH_STEP: Final = 16
+_SEARCH_STEP_MAX: Final = 8192
+
+
+@group.command("LLEN", 2, Flag.READONLY)
+async def _llen(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return len(await load(txn, arguments[0], List))
+
+
+def _position(elements: List, index: bytes) -> int | None:
+    number, length = parse_int(index), len(elements)
+    return number % length if -length <= number < length else None
+
+
+@group.command("LINDEX", 3, Flag.READONLY)
+async def _lindex(txn: Transaction, arguments: list[bytes]) -> Reply:
+    elements = await load(txn, arguments[0], List)
+    position = _position(elements, arguments[1]) if elements else None
+    return None if position is None else (await elements.tree.pick([position]))[0]
+
+
+@group.command("LSET", 4, Flag.WRITE)
+async def _lset(txn: Transaction, arguments: list[bytes]) -> Reply:
+    key, index, element = arguments
+    elements = await load(txn, key, List)
+    if not elements:
+        raise RedisError("ERR no such key")
+    position = _position(elements, index)
+    if position is None:
+        raise RedisError("ERR index out of range")
+    await elements.tree.splice(position, position + 1, [element])
+    await save(txn, elements)
+    return OK
+
+
+@group.command("LRANGE", 4, Flag.READONLY)
+async def _lrange(txn: Transaction, arguments: list[bytes]) -> Reply:
+    start, end = map(parse_int, arguments[1:])
+    elements = await load(txn, arguments[0], List)
+    return await elements.tree.slice(*span(start, end, len(elements)))
+
+
+@group.command("LTRIM", 4, Flag.WRITE)
+async def _ltrim(txn: Transaction, arguments: list[bytes]) -> Reply:
+    start, end = map(parse_int, arguments[1:])
+    elements = await load(txn, arguments[0], List)
+    start, stop = span(start, end, len(elements))
+    await elements.tree.splice(stop, len(elements))
+    await elements.tree.splice(0, start)
+    await save(txn, elements)
+    return OK
+
+
+async def _search(
+    elements: List, wanted: bytes, count: int, *, from_end: bool = False, among: int = 0
+) -> list[int]:
+    """Returns the positions of the first `count` matches in the first `among` elements.
+
+    A limit of 0 means no limit. The steps grow, so an early match costs few reads.
+    """
+    length = len(elements)
+    among = min(among or length, length)
+    found: list[int] = []
+    done, step = 0, _FIRST_SEARCH_STEP
+    while done < among and not 0 < count <= len(found):
+        step = min(2 * step, _SEARCH_STEP_MAX, among - done)
+        start = length - done - step if from_end else done
+        chunk = await elements.tree.slice(start, start + step)
+        matches = [at for at, element in enumerate(chunk, start) if element == wanted]
+        found += reversed(matches) if from_end else matches
+        done += step
+    return found[: count or None]
+
+
+@group.command("LINSERT", 5, Flag.WRITE)
+async def _linsert(txn: Transaction, arguments: list[bytes]) -> Reply:
+    key, side, pivot, element = arguments
+    is_after = parse_choice(side, (b"BEFORE", b"AFTER"))
+    elements = await load(txn, key, List)
+    found = await _search(elements, pivot, 1)
+    if not found:
+        return -1 if elements else 0
+    await elements.tree.splice(found[0] + is_after, found[0] + is_after, [element])
+    await save(txn, elements)
+    return len(elements)
+
+
+@group.command("LREM", 4, Flag.WRITE)
+async def _lrem(txn: Transaction, arguments: list[bytes]) -> Reply:
+    count = parse_int(arguments[1])
+    elements = await load(txn, arguments[0], List)
+    found = await _search(elements, arguments[2], abs(count), from_end=count < 0)
+    for position in sorted(found, reverse=True):
+        await elements.tree.splice(position, position + 1)
+    if found:
+        await save(txn, elements)
+    return len(found)
+
+
+@group.command("LPOS", -3, Flag.READONLY)
+async def _lpos(txn: Transaction, arguments: list[bytes]) -> Reply:
+    key, element, *options = arguments
+    rank, count, among = 1, None, 0
+    for index in range(0, len(options), 2):
+        match options[index].upper(), options[index + 1 : index + 2]:
+            case b"RANK", [argument]:
+                rank = _parse_rank(argument)
+            case b"COUNT", [argument]:
+                count = parse_count(argument, "ERR COUNT can't be negative")
+            case b"MAXLEN", [argument]:
+                among = parse_count(argument, "ERR MAXLEN can't be negative")
+            case _:
+                raise syntax_error()
+    skipped = abs(rank) - 1
+    needed = 0 if count == 0 else skipped + (count or 1)
+    elements = await load(txn, key, List)
+    found = (await _search(elements, element, needed, from_end=rank < 0, among=among))[skipped:]
+    return found if count is not None else next(iter(found), None)
+
+
+def _parse_rank(data: bytes) -> int:
+    rank = parse_signed(data)
+    if not rank:
+        raise RedisError(
+            "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or "
+            "use negative to start from the end of the list"
+        )
+    return rank

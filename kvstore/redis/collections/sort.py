@@ -1,0 +1,139 @@
+"""SORT, which orders the members of a list, set or sorted set by themselves or by other keys."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from kvstore.redis.collections.access import create, load, save
+from kvstore.redis.collections.sets import in_listing_order
+from kvstore.redis.core.command import Flag, Group
+from kvstore.redis.core.layout import Kind
+from kvstore.redis.core.numbers import parse_float, parse_int
+from kvstore.redis.core.replies import RedisError, Reply, syntax_error
+from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.structures.maps import Hash, Set
+from kvstore.redis.structures.sorted_set import SortedSet
+from kvstore.redis.structures.structure import List
+
+group: Final = Group[Transaction]("generic")
+
+LOOKUPS_MAX: Final = 100_000
+_DIFFERENCE: Final = (
+    f"ALPHA compares bytes, whatever the locale. BY and GET look up at most {LOOKUPS_MAX:,} values."
+)
+
+
+@dataclass(slots=True)
+class _Options:
+    by: bytes = b"#"
+    gets: list[bytes] = field(default_factory=list)
+    offset: int = 0
+    limit: int = -1
+    is_descending: bool = False
+    is_alpha: bool = False
+    sorts: bool = True
+    destination: bytes | None = None
+
+
+def _parse(words: list[bytes], *, may_store: bool) -> _Options:
+    options, index = _Options(), 0
+    while index < len(words):
+        match words[index].upper(), words[index + 1 : index + 3]:
+            case (b"ASC" | b"DESC") as direction, _:
+                options.is_descending, used = direction == b"DESC", 0
+            case b"ALPHA", _:
+                options.is_alpha, used = True, 0
+            case b"LIMIT", [offset, limit]:
+                options.offset, options.limit, used = max(parse_int(offset), 0), parse_int(limit), 2
+            case b"STORE", [key, *_] if may_store:
+                options.destination, used = key, 1
+            case b"BY", [pattern, *_]:
+                options.by, options.sorts, used = pattern, options.sorts and b"*" in pattern, 1
+            case b"GET", [pattern, *_]:
+                options.gets.append(pattern)
+                used = 1
+            case _:
+                raise syntax_error()
+        index += 1 + used
+    return options
+
+
+async def _members(txn: Transaction, key: bytes, options: _Options) -> list[bytes]:
+    value = await txn.lookup(key)
+    if value is not None and value.kind is Kind.SET:
+        members = await (await load(txn, key, Set)).members()
+        if not options.sorts and options.destination is not None:
+            return sorted(members, reverse=options.is_descending)
+        return in_listing_order(members)
+    if value is not None and value.kind is Kind.ZSET:
+        scored = await load(txn, key, SortedSet)
+        members = [member for member, _ in await scored.slice(0, len(scored))]
+    else:
+        members = await (await load(txn, key, List)).tree.all()
+    return members[::-1] if options.is_descending and not options.sorts else members
+
+
+async def _look_up(txn: Transaction, pattern: bytes, members: list[bytes]) -> list[bytes | None]:
+    """Returns for each member the value that `pattern` names: `#`, `key*` or `key*->field`."""
+    if pattern == b"#":
+        return [*members]
+    before, star, after = pattern.partition(b"*")
+    if not star:
+        return [None] * len(members)
+    suffix, _, hash_field = after.partition(b"->")
+    keys = [before + member + (suffix if hash_field else after) for member in members]
+    await txn.prefetch(keys)
+    found: list[bytes | None] = []
+    for key in keys:
+        value = await txn.lookup(key)
+        if value is None or value.kind is not (Kind.HASH if hash_field else Kind.STRING):
+            found.append(None)
+        elif hash_field:
+            found.append(await (await load(txn, key, Hash)).get(hash_field))
+        else:
+            found.append(value.payload)
+    return found
+
+
+def _check_lookups(patterns: list[bytes], members: list[bytes]) -> None:
+    if patterns != [b"#"] and len(patterns) * len(members) > LOOKUPS_MAX:
+        raise RedisError(f"ERR SORT would look up more than {LOOKUPS_MAX} values")
+
+
+async def _sorted(txn: Transaction, members: list[bytes], options: _Options) -> list[bytes]:
+    _check_lookups([options.by], members)
+    weighted = list(zip(await _look_up(txn, options.by, members), members, strict=True))
+    error = "ERR One or more scores can't be converted into double"
+    weighted.sort(
+        key=lambda each: (
+            (each[0] is not None, each[0] or b"")
+            if options.is_alpha
+            else (parse_float(each[0] or b"0", error), each[1])
+        ),
+        reverse=options.is_descending,
+    )
+    return [member for _, member in weighted]
+
+
+async def _sort(txn: Transaction, arguments: list[bytes], *, may_store: bool) -> Reply:
+    options = _parse(arguments[1:], may_store=may_store)
+    members = await _members(txn, arguments[0], options)
+    if options.sorts:
+        members = await _sorted(txn, members, options)
+    members = members[options.offset :][: None if options.limit < 0 else options.limit]
+    patterns = options.gets or [b"#"]
+    _check_lookups(patterns, members)
+    columns = [await _look_up(txn, pattern, members) for pattern in patterns]
+    values = [value for row in zip(*columns, strict=True) for value in row]
+    if options.destination is None:
+        return values
+    stored = create(txn, options.destination, List)
+    await stored.tree.splice(0, 0, [value or b"" for value in values])
+    await save(txn, stored)
+    return len(values)
+
+
+group.command("SORT", -2, Flag.WRITE, difference=_DIFFERENCE)(partial(_sort, may_store=True))
+group.command("SORT_RO", -2, Flag.READONLY, difference=_DIFFERENCE)(partial(_sort, may_store=False))

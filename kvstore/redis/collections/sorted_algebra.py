@@ -1,0 +1,177 @@
+"""Unions, intersections and differences of sorted sets. Sets count as having scores of 1."""
+
+from __future__ import annotations
+
+import math
+import operator
+from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from kvstore.redis.collections.access import load
+from kvstore.redis.collections.arguments import counted_keys
+from kvstore.redis.collections.sorted_ranges import store
+from kvstore.redis.collections.sorted_sets import by_score, scored_reply
+from kvstore.redis.core.command import Flag, Group
+from kvstore.redis.core.layout import Kind
+from kvstore.redis.core.numbers import parse_count, parse_float, parse_int
+from kvstore.redis.core.replies import RedisError, Reply, syntax_error
+from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.structures.maps import Set
+from kvstore.redis.structures.sorted_set import SortedSet
+
+group: Final = Group[Transaction]("sorted-set")
+
+Scores = dict[bytes, float]
+Aggregate = Callable[[float, float], float]
+
+_AGGREGATES: Final[dict[bytes, Aggregate]] = {b"SUM": operator.add, b"MIN": min, b"MAX": max}
+_WEIGHTED: Final = (b"WEIGHTS", b"AGGREGATE")
+
+
+@dataclass(slots=True)
+class _Input:
+    members: Set | SortedSet
+    weight: float = 1.0
+
+    async def scores(self, among: Collection[bytes] | None = None) -> Scores:
+        """Returns the weighted scores of all members, or of those in `among`."""
+        stored = self.members.map
+        items = await (stored.items() if among is None else stored.find_all(among))
+        if isinstance(self.members, Set):
+            return {member: self.weight for member, _ in items}
+        return {member: score * self.weight for member, score in SortedSet.decoded(items)}
+
+
+@dataclass(slots=True)
+class _Request:
+    inputs: list[_Input]
+    aggregate: Aggregate = operator.add
+    with_scores: bool = False
+    limit: int = 0
+
+    def combine(self, total: float, score: float) -> float:
+        return _or_zero(self.aggregate(total, score))
+
+    @property
+    def smallest_first(self) -> list[_Input]:
+        """The order in which Redis adds scores, which decides how they are rounded."""
+        return sorted(self.inputs, key=lambda each: len(each.members))
+
+
+Operation = Callable[[_Request], Awaitable[Scores]]
+
+
+def _or_zero(score: float) -> float:
+    return 0.0 if math.isnan(score) else score
+
+
+async def _union(request: _Request) -> Scores:
+    totals: Scores = {}
+    for each in request.smallest_first:
+        for member, weighted in (await each.scores()).items():
+            score = _or_zero(weighted)
+            totals[member] = request.combine(totals[member], score) if member in totals else score
+    return totals
+
+
+async def _intersection(request: _Request) -> Scores:
+    smallest, *others = request.smallest_first
+    totals = {member: _or_zero(score) for member, score in (await smallest.scores()).items()}
+    for other in others:
+        scores = await other.scores(totals)
+        totals = {member: request.combine(totals[member], scores[member]) for member in scores}
+    return totals
+
+
+async def _difference(request: _Request) -> Scores:
+    totals = await request.inputs[0].scores()
+    for other in request.inputs[1:]:
+        for member in await other.scores(totals):
+            del totals[member]
+    return totals
+
+
+async def _open(txn: Transaction, key: bytes) -> _Input:
+    value = await txn.lookup(key)
+    if value is not None and value.kind is Kind.SET:
+        return _Input(await load(txn, key, Set))
+    return _Input(await load(txn, key, SortedSet))
+
+
+async def _parse(
+    txn: Transaction, command: str, arguments: list[bytes], options: tuple[bytes, ...]
+) -> _Request:
+    """Parses `numkeys key...` and the `options` that the command accepts, and opens the keys."""
+    count = parse_int(arguments[0])
+    if count < 1:
+        raise RedisError(f"ERR at least 1 input key is needed for '{command.lower()}' command")
+    if count >= len(arguments):
+        raise syntax_error()
+    request = _Request([await _open(txn, key) for key in arguments[1 : 1 + count]])
+    index = 1 + count
+    while index < len(arguments):
+        option = arguments[index].upper()
+        needed = {b"WEIGHTS": count, b"WITHSCORES": 0}.get(option, 1)
+        values = arguments[index + 1 : index + 1 + needed]
+        if option not in options or len(values) < needed:
+            raise syntax_error()
+        if option == b"WEIGHTS":
+            for each, weight in zip(request.inputs, values, strict=True):
+                each.weight = parse_float(weight, "ERR weight value is not a float")
+        elif option == b"AGGREGATE":
+            if values[0].upper() not in _AGGREGATES:
+                raise syntax_error()
+            request.aggregate = _AGGREGATES[values[0].upper()]
+        elif option == b"LIMIT":
+            request.limit = parse_count(values[0], "ERR LIMIT can't be negative")
+        else:
+            request.with_scores = True
+        index += 1 + needed
+    return request
+
+
+async def _reply(
+    command: str,
+    operation: Operation,
+    options: tuple[bytes, ...],
+    txn: Transaction,
+    arguments: list[bytes],
+) -> Reply:
+    request = await _parse(txn, command, arguments, (*options, b"WITHSCORES"))
+    members = by_score(list((await operation(request)).items()))
+    return scored_reply(members, with_scores=request.with_scores)
+
+
+async def _store(
+    command: str,
+    operation: Operation,
+    options: tuple[bytes, ...],
+    txn: Transaction,
+    arguments: list[bytes],
+) -> Reply:
+    request = await _parse(txn, command, arguments[1:], options)
+    return await store(txn, arguments[0], await operation(request))
+
+
+def _declare(name: str, operation: Operation, options: tuple[bytes, ...]) -> None:
+    """Adds the command `name`, and its variant that stores the result."""
+    group.command(name, -3, Flag.READONLY, counted_keys(0))(
+        partial(_reply, name, operation, options)
+    )
+    group.command(f"{name}STORE", -4, Flag.WRITE, counted_keys(1, with_first=True))(
+        partial(_store, f"{name}STORE", operation, options)
+    )
+
+
+_declare("ZUNION", _union, _WEIGHTED)
+_declare("ZINTER", _intersection, _WEIGHTED)
+_declare("ZDIFF", _difference, ())
+
+
+@group.command("ZINTERCARD", -3, Flag.READONLY, counted_keys(0))
+async def _zintercard(txn: Transaction, arguments: list[bytes]) -> Reply:
+    request = await _parse(txn, "ZINTERCARD", arguments, (b"LIMIT",))
+    count = len(await _intersection(request))
+    return min(count, request.limit or count)

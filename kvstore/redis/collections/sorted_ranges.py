@@ -1,0 +1,169 @@
+"""The commands on ranges of sorted sets: by rank, by score or by member."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from kvstore.redis.collections.access import create, load, save
+from kvstore.redis.collections.arguments import span
+from kvstore.redis.collections.sorted_sets import scored_reply
+from kvstore.redis.core.command import TWO_KEYS, Flag, Group
+from kvstore.redis.core.numbers import parse_float, parse_int
+from kvstore.redis.core.replies import RedisError, Reply, syntax_error
+from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.structures.sorted_set import Scored, SortedSet
+
+group: Final = Group[Transaction]("sorted-set")
+
+Range = Callable[[SortedSet], Awaitable[tuple[int, int]]]
+"""Finds the start and the stop of a range. The stop may be below the start."""
+ParseRange = Callable[[bytes, bytes], Range]
+
+
+def _by_rank(low: bytes, high: bytes) -> Range:
+    start, end = parse_int(low), parse_int(high)
+
+    async def find(members: SortedSet) -> tuple[int, int]:
+        return span(start, end, len(members))
+
+    return find
+
+
+def _by_score(low: bytes, high: bytes) -> Range:
+    least, most = (
+        parse_float(bound.removeprefix(b"(") or b"0", "ERR min or max is not a float")
+        for bound in (low, high)
+    )
+
+    async def find(members: SortedSet) -> tuple[int, int]:
+        return (
+            await members.count_below(least, or_equal=low.startswith(b"(")),
+            await members.count_below(most, or_equal=not high.startswith(b"(")),
+        )
+
+    return find
+
+
+def _by_member(low: bytes, high: bytes) -> Range:
+    if not all(bound in (b"-", b"+") or bound.startswith((b"(", b"[")) for bound in (low, high)):
+        raise RedisError("ERR min or max not valid string range item")
+
+    async def position(members: SortedSet, bound: bytes, skips_equal: bytes) -> int:
+        if bound in (b"-", b"+"):
+            return 0 if bound == b"-" else len(members)
+        return await members.count_before(bound[1:], or_equal=bound.startswith(skips_equal))
+
+    async def find(members: SortedSet) -> tuple[int, int]:
+        return await position(members, low, b"("), await position(members, high, b"[")
+
+    return find
+
+
+_RANGE_OPTIONS: Final[dict[bytes, ParseRange]] = {b"BYSCORE": _by_score, b"BYLEX": _by_member}
+
+
+@dataclass(slots=True)
+class _Query:
+    """The options of ZRANGE. Older commands preset `by` and `is_reversed`."""
+
+    by: ParseRange | None
+    is_reversed: bool | None
+    with_scores: bool = False
+    offset: int = 0
+    limit: int = -1
+
+    def parse(self, words: list[bytes], *, is_stored: bool = False) -> None:
+        index = 0
+        while index < len(words):
+            option = words[index].upper()
+            if option == b"WITHSCORES" and not is_stored:
+                self.with_scores = True
+            elif option == b"LIMIT" and index + 2 < len(words):
+                self.offset, self.limit = map(parse_int, words[index + 1 : index + 3])
+                index += 2
+            elif option == b"REV" and self.is_reversed is None:
+                self.is_reversed = True
+            elif option in _RANGE_OPTIONS and self.by is None:
+                self.by = _RANGE_OPTIONS[option]
+            else:
+                raise syntax_error()
+            index += 1
+        if self.limit != -1 and self.by in (None, _by_rank):
+            raise RedisError(
+                "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or "
+                "BYLEX"
+            )
+        if self.with_scores and self.by is _by_member:
+            raise RedisError("ERR syntax error, WITHSCORES not supported in combination with BYLEX")
+
+    async def run(self, txn: Transaction, key: bytes, first: bytes, last: bytes) -> list[Scored]:
+        by = self.by or _by_rank
+        find = by(last, first) if self.is_reversed and by is not _by_rank else by(first, last)
+        members = await load(txn, key, SortedSet)
+        length = len(members)
+        start, stop = await find(members)
+        if by is not _by_rank:
+            if self.is_reversed:
+                start, stop = length - stop, length - start
+            start = stop if self.offset < 0 else start + self.offset
+            stop = stop if self.limit < 0 else min(stop, start + self.limit)
+        if not self.is_reversed:
+            return await members.slice(start, stop)
+        return (await members.slice(length - stop, length - start))[::-1]
+
+
+async def _range(
+    by: ParseRange | None, is_reversed: bool | None, txn: Transaction, arguments: list[bytes]
+) -> Reply:
+    query = _Query(by, is_reversed)
+    query.parse(arguments[3:])
+    return scored_reply(await query.run(txn, *arguments[:3]), with_scores=query.with_scores)
+
+
+group.command("ZRANGE", -4, Flag.READONLY)(partial(_range, None, None))
+group.command("ZREVRANGE", -4, Flag.READONLY)(partial(_range, _by_rank, True))
+group.command("ZRANGEBYSCORE", -4, Flag.READONLY)(partial(_range, _by_score, False))
+group.command("ZREVRANGEBYSCORE", -4, Flag.READONLY)(partial(_range, _by_score, True))
+group.command("ZRANGEBYLEX", -4, Flag.READONLY)(partial(_range, _by_member, False))
+group.command("ZREVRANGEBYLEX", -4, Flag.READONLY)(partial(_range, _by_member, True))
+
+
+@group.command("ZRANGESTORE", -5, Flag.WRITE, TWO_KEYS)
+async def _zrangestore(txn: Transaction, arguments: list[bytes]) -> Reply:
+    query = _Query(None, None)
+    query.parse(arguments[4:], is_stored=True)
+    return await store(txn, arguments[0], dict(await query.run(txn, *arguments[1:4])))
+
+
+async def store(txn: Transaction, key: bytes, scores: dict[bytes, float]) -> int:
+    """Replaces `key` with a sorted set, and returns its size."""
+    destination = create(txn, key, SortedSet)
+    await destination.fill(scores)
+    await save(txn, destination)
+    return len(scores)
+
+
+async def _count(by: ParseRange, txn: Transaction, arguments: list[bytes]) -> Reply:
+    find = by(*arguments[1:])
+    start, stop = await find(await load(txn, arguments[0], SortedSet))
+    return max(stop - start, 0)
+
+
+group.command("ZCOUNT", 4, Flag.READONLY)(partial(_count, _by_score))
+group.command("ZLEXCOUNT", 4, Flag.READONLY)(partial(_count, _by_member))
+
+
+async def _remove(by: ParseRange, txn: Transaction, arguments: list[bytes]) -> Reply:
+    find = by(*arguments[1:])
+    members = await load(txn, arguments[0], SortedSet)
+    if removed := await members.remove_range(*await find(members)):
+        await save(txn, members)
+    return len(removed)
+
+
+group.command("ZREMRANGEBYRANK", 4, Flag.WRITE)(partial(_remove, _by_rank))
+group.command("ZREMRANGEBYSCORE", 4, Flag.WRITE)(partial(_remove, _by_score))
+group.command("ZREMRANGEBYLEX", 4, Flag.WRITE)(partial(_remove, _by_member))

@@ -1,0 +1,211 @@
+"""The commands on single members of sorted sets, and those that pop."""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+from typing import Final
+
+from kvstore.redis.collections import sampling
+from kvstore.redis.collections.access import load, save
+from kvstore.redis.collections.arguments import (
+    KEYS_BEFORE_TIMEOUT,
+    MultiPop,
+    counted_keys,
+    end_span,
+    parse_multi_pop,
+)
+from kvstore.redis.core.command import Flag, Group
+from kvstore.redis.core.cursors import parse_cursor
+from kvstore.redis.core.numbers import parse_count, parse_float, parse_timeout_s
+from kvstore.redis.core.replies import (
+    NULL_ARRAY,
+    Pairs,
+    RedisError,
+    Reply,
+    format_double,
+    syntax_error,
+)
+from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.structures.sorted_set import Scored, SortedSet
+
+group: Final = Group[Transaction]("sorted-set")
+
+_ADD_OPTIONS: Final = frozenset([b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"])
+_ENDS: Final = (b"MIN", b"MAX")
+_BLOCKING_WRITE: Final = Flag.WRITE | Flag.BLOCKING
+
+
+def _parse_add(words: list[bytes]) -> tuple[set[bytes], list[Scored]]:
+    """Returns the options of ZADD, and its members with their scores."""
+    first = next(
+        (i for i, word in enumerate(words) if word.upper() not in _ADD_OPTIONS), len(words)
+    )
+    options, pairs = {word.upper() for word in words[:first]}, words[first:]
+    if not pairs or len(pairs) % 2:
+        raise syntax_error()
+    if {b"NX", b"XX"} <= options:
+        raise RedisError("ERR XX and NX options at the same time are not compatible")
+    if len(options & {b"NX", b"GT", b"LT"}) > 1:
+        raise RedisError("ERR GT, LT, and/or NX options at the same time are not compatible")
+    if b"INCR" in options and len(pairs) > 2:
+        raise RedisError("ERR INCR option supports a single increment-element pair")
+    return options, list(zip(pairs[1::2], map(parse_float, pairs[::2]), strict=True))
+
+
+def _new_score(options: set[bytes], old: float | None, score: float) -> float | None:
+    """Returns the score that ZADD gives a member, or None if the options leave it alone."""
+    if old is None:
+        return None if b"XX" in options else score
+    if b"NX" in options:
+        return None
+    if b"INCR" in options:
+        score += old
+        if math.isnan(score):
+            raise RedisError("ERR resulting score is not a number (NaN)")
+    is_refused = (b"GT" in options and score <= old) or (b"LT" in options and score >= old)
+    return None if is_refused else score
+
+
+@group.command("ZADD", -4, Flag.WRITE, difference="A score of -0 is stored as 0.")
+async def _zadd(txn: Transaction, arguments: list[bytes]) -> Reply:
+    options, pairs = _parse_add(arguments[1:])
+    members = await load(txn, arguments[0], SortedSet)
+    await members.prefetch(pairs)
+    before, changed, new = len(members), 0, None
+    for member, score in pairs:
+        old = await members.score(member)
+        new = _new_score(options, old, score)
+        if new is not None and new != old:
+            await members.put(member, new)
+            changed += 1
+    if changed:
+        await save(txn, members)
+    if b"INCR" in options:
+        return new
+    return changed if b"CH" in options else len(members) - before
+
+
+@group.command("ZINCRBY", 4, Flag.WRITE)
+async def _zincrby(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return await _zadd(txn, [arguments[0], b"INCR", *arguments[1:]])
+
+
+@group.command("ZREM", -3, Flag.WRITE)
+async def _zrem(txn: Transaction, arguments: list[bytes]) -> Reply:
+    members = await load(txn, arguments[0], SortedSet)
+    await members.map.prefetch(arguments[1:])
+    if removed := sum([await members.remove(member) for member in arguments[1:]]):
+        await save(txn, members)
+    return removed
+
+
+@group.command("ZCARD", 2, Flag.READONLY)
+async def _zcard(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return len(await load(txn, arguments[0], SortedSet))
+
+
+@group.command("ZSCORE", 3, Flag.READONLY)
+async def _zscore(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return await (await load(txn, arguments[0], SortedSet)).score(arguments[1])
+
+
+@group.command("ZMSCORE", -3, Flag.READONLY)
+async def _zmscore(txn: Transaction, arguments: list[bytes]) -> Reply:
+    members = await load(txn, arguments[0], SortedSet)
+    found = dict(SortedSet.decoded(await members.map.find_all(arguments[1:])))
+    return [found.get(member) for member in arguments[1:]]
+
+
+@group.command("ZRANK", 3, Flag.READONLY)
+async def _zrank(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return await (await load(txn, arguments[0], SortedSet)).rank(arguments[1])
+
+
+@group.command("ZREVRANK", 3, Flag.READONLY)
+async def _zrevrank(txn: Transaction, arguments: list[bytes]) -> Reply:
+    members = await load(txn, arguments[0], SortedSet)
+    rank = await members.rank(arguments[1])
+    return None if rank is None else len(members) - 1 - rank
+
+
+@group.command("ZRANDMEMBER", -2, Flag.READONLY, difference=sampling.SAMPLE_DIFFERENCE)
+async def _zrandmember(txn: Transaction, arguments: list[bytes]) -> Reply:
+    key, *options = arguments
+    size, with_scores = sampling.parse_sample(options or [b"1"], b"WITHSCORES")
+    drawn = await sampling.sample(await load(txn, key, SortedSet), size, SortedSet.decoded)
+    if not options:
+        return drawn[0][0] if drawn else None
+    return scored_reply(drawn, with_scores=with_scores)
+
+
+@group.command("ZSCAN", -3, Flag.READONLY, difference=sampling.SCAN_DIFFERENCE)
+async def _zscan(txn: Transaction, arguments: list[bytes]) -> Reply:
+    start = parse_cursor(arguments[1])
+    members = await load(txn, arguments[0], SortedSet)
+    cursor, items = await sampling.scan(members, start, arguments[2:])
+    found = by_score(SortedSet.decoded(items))
+    return [cursor, [each for member, score in found for each in (member, format_double(score))]]
+
+
+def by_score(members: list[Scored]) -> list[Scored]:
+    """Returns `members` in the order of a sorted set."""
+    return sorted(members, key=lambda scored: scored[::-1])
+
+
+def scored_reply(members: list[Scored], *, with_scores: bool) -> Reply:
+    """Returns the reply that lists `members`."""
+    return Pairs(members) if with_scores else [member for member, _ in members]
+
+
+async def _pop_first(txn: Transaction, pop: MultiPop) -> tuple[bytes, list[Scored]] | None:
+    """Pops from the first sorted set that exists, and returns its key and the members."""
+    for key in pop.keys:
+        if members := await load(txn, key, SortedSet):
+            start, stop = end_span(len(members), pop.amount, from_end=pop.from_end)
+            if popped := await members.remove_range(start, stop):
+                await save(txn, members)
+            return key, popped[::-1] if pop.from_end else popped
+    return None
+
+
+async def _pop(txn: Transaction, arguments: list[bytes], *, from_end: bool) -> Reply:
+    key, *count = arguments
+    if len(count) > 1:
+        raise syntax_error()
+    found = await _pop_first(txn, MultiPop([key], from_end, parse_count(count[0]) if count else 1))
+    if not found:
+        return []
+    return Pairs(found[1]) if count else [*found[1][0]]
+
+
+group.command("ZPOPMIN", -2, Flag.WRITE)(partial(_pop, from_end=False))
+group.command("ZPOPMAX", -2, Flag.WRITE)(partial(_pop, from_end=True))
+
+
+async def _blocking_pop(txn: Transaction, arguments: list[bytes], *, from_end: bool) -> Reply:
+    keys, timeout_s = arguments[:-1], parse_timeout_s(arguments[-1])
+    found = await _pop_first(txn, MultiPop(keys, from_end, 1))
+    return [found[0], *found[1][0]] if found else txn.block(keys, timeout_s)
+
+
+group.command("BZPOPMIN", -3, _BLOCKING_WRITE, KEYS_BEFORE_TIMEOUT)(
+    partial(_blocking_pop, from_end=False)
+)
+group.command("BZPOPMAX", -3, _BLOCKING_WRITE, KEYS_BEFORE_TIMEOUT)(
+    partial(_blocking_pop, from_end=True)
+)
+
+
+@group.command("ZMPOP", -4, Flag.WRITE, counted_keys(0))
+async def _zmpop(txn: Transaction, arguments: list[bytes]) -> Reply:
+    found = await _pop_first(txn, parse_multi_pop(arguments, _ENDS))
+    return [found[0], [[*each] for each in found[1]]] if found else NULL_ARRAY
+
+
+@group.command("BZMPOP", -5, _BLOCKING_WRITE, counted_keys(1))
+async def _bzmpop(txn: Transaction, arguments: list[bytes]) -> Reply:
+    keys = parse_multi_pop(arguments[1:], _ENDS).keys
+    timeout_s = parse_timeout_s(arguments[0])
+    reply = await _zmpop(txn, arguments[1:])
+    return txn.block(keys, timeout_s) if reply is NULL_ARRAY else reply

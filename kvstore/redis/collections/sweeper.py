@@ -1,0 +1,104 @@
+"""Deletes the pages that no collection refers to any more.
+
+Any number of gateways may sweep at the same time, and a sweep may be interrupted at any point.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from contextlib import aclosing, suppress
+from typing import Final
+
+import structlog
+
+from kvstore import AsyncClient, AsyncTransaction, KVStoreError, PermissionDenied
+from kvstore.redis.core.layout import DATABASES, Kind, unpack
+from kvstore.redis.core.store import Store
+from kvstore.redis.tree import layout
+from kvstore.redis.tree.errors import UnreadableCollection
+from kvstore.redis.tree.root import decode_root
+
+PAUSE_S: Final = 5.0
+ROUNDS_PER_FULL_SWEEP: Final = 12
+"""Other rounds skip the databases that are not known to have large collections."""
+_PAUSE_FACTOR: Final = 4
+"""The pause lasts at least this many times as long as the round before it."""
+_DELETES_PER_STEP: Final = 256
+
+_log: Final = structlog.get_logger("kvstore.redis")
+
+
+async def sweep_forever(store: Store) -> None:
+    """Sweeps the databases that the store's user may write, until it is cancelled."""
+    clock = asyncio.get_running_loop().time
+    for number in itertools.count():
+        began_s = clock()
+        if number % ROUNDS_PER_FULL_SWEEP == 0:
+            store.databases_to_sweep.update(store.key(each, b"") for each in range(DATABASES))
+        databases, store.databases_to_sweep = store.databases_to_sweep, set()
+        for database in sorted(databases):
+            try:
+                with suppress(PermissionDenied):
+                    if await sweep(store.client, database):
+                        store.databases_to_sweep.add(database)
+            except KVStoreError as error:
+                _log.warning("sweep failed", database=database, error=str(error))
+                store.databases_to_sweep.add(database)
+        await asyncio.sleep(max(PAUSE_S, _PAUSE_FACTOR * (clock() - began_s)))
+
+
+async def sweep(kv: AsyncClient, database: bytes) -> bool:
+    """Sweeps the database with the given prefix once. Returns whether it had any pages."""
+    has_pages = False
+    records = kv.scan(start=database + layout.GARBAGE, end=database + layout.PAGES)
+    async with aclosing(records):
+        async for record, value in records:
+            has_pages = True
+            if record.startswith(database + layout.GARBAGE):
+                await _sweep_list(kv, database, record)
+            elif record.startswith(database + layout.OWNERS):
+                await _sweep_collection(kv, database, record, value)
+    return has_pages
+
+
+async def _sweep_collection(kv: AsyncClient, database: bytes, record: bytes, key: bytes) -> None:
+    """Deletes all pages of a registered id, if its key no longer holds the collection."""
+    collection_id = record.removeprefix(database + layout.OWNERS)
+
+    async def is_abandoned(txn: AsyncTransaction) -> bool:
+        # RENAME changes the root and the register together, so both must be read together.
+        owner = await txn.get(record)
+        return owner is not None and not _is_root(await txn.get(database + owner), collection_id)
+
+    if not _is_root(await kv.get(database + key), collection_id) and await kv.run(is_abandoned):
+        await kv.delete_range(prefix=database + layout.PAGES + collection_id)
+        await kv.delete(record)
+
+
+def _is_root(stored: bytes | None, collection_id: bytes) -> bool:
+    kind, payload = unpack(stored or b"")
+    try:
+        return kind is not Kind.STRING and decode_root(payload).id == collection_id
+    except UnreadableCollection:
+        return True  # leave the decision to a newer gateway
+
+
+async def _sweep_list(kv: AsyncClient, database: bytes, record: bytes) -> None:
+    """Deletes the pages of a garbage list, unless a transaction may still commit them."""
+    name = record.removeprefix(database + layout.GARBAGE)
+    lease = database + layout.LEASES + name
+
+    async def unleased_pages(txn: AsyncTransaction) -> bytes | None:
+        # A commit deletes the lease and the list together, so both must be read together.
+        found = await txn.get_many([record, lease])
+        return None if lease in found else found.get(record)
+
+    pages = await kv.run(unleased_pages)
+    if pages is None:
+        return
+    collection_id = layout.id_of_list(name)
+    keys = [layout.page_key(database, collection_id, page) for page in layout.decode_list(pages)]
+    for start in range(0, len(keys), _DELETES_PER_STEP):
+        await asyncio.gather(*map(kv.delete, keys[start : start + _DELETES_PER_STEP]))
+    await kv.delete(record)

@@ -1,0 +1,1 @@
+"""How each Redis type arranges its members in the trees of a collection."""

@@ -1,0 +1,186 @@
+"""Hashes and sets, whose entries are sorted by a hash of the member."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import ClassVar, Final
+
+from xxhash import xxh3_64_digest
+
+from kvstore.redis.core.layout import Kind
+from kvstore.redis.structures.structure import Structure
+from kvstore.redis.tree.tree import Tree
+
+HASH_BYTES: Final = 6
+"""Hashes serve as scan cursors, which some clients parse as floats."""
+_NAME_START: Final = HASH_BYTES + 4
+_ORDER_BYTES: Final = 4
+_ENTRIES_PER_LOOKUP: Final = 16
+"""Looking up one name costs about as much as reading this many entries in a row."""
+
+Item = tuple[bytes, bytes]
+
+
+class Map:
+    """Maps names to values. An entry is the name's hash, its length, the name and the value."""
+
+    def __init__(self, tree: Tree) -> None:
+        self._tree = tree
+
+    async def get(self, name: bytes) -> bytes | None:
+        """Returns the value of `name`, or None."""
+        return (await self._find(_key(name)))[1]
+
+    async def prefetch(self, names: Collection[bytes]) -> None:
+        """Reads the pages of `names` together, which is faster than one after the other."""
+        if len(names) > 1:
+            await self._tree.prefetch_keys(map(_key, names))
+
+    async def put(self, name: bytes, value: bytes) -> bytes | None:
+        """Sets the value of `name`, and returns its previous value."""
+        key = _key(name)
+        position, old = await self._find(key)
+        if old != value:
+            await self._tree.splice(position, position + (old is not None), [key + value])
+        return old
+
+    async def remove(self, name: bytes) -> bytes | None:
+        """Removes `name`, and returns its previous value."""
+        position, old = await self._find(_key(name))
+        if old is not None:
+            await self._tree.splice(position, position + 1)
+        return old
+
+    async def find_all(self, names: Collection[bytes]) -> list[Item]:
+        """Returns the items of those `names` that exist, each once."""
+        if self._are_many(names):
+            wanted = set(names)
+            return [item for item in await self.items() if item[0] in wanted]
+        await self.prefetch(names)
+        found = [(name, await self.get(name)) for name in set(names)]
+        return [(name, value) for name, value in found if value is not None]
+
+    async def remove_all(self, names: Collection[bytes]) -> int:
+        """Removes `names`, and returns how many of them existed."""
+        before = len(self._tree)
+        if self._are_many(names):
+            doomed = set(names)
+            kept = [entry for entry in await self._tree.all() if _item(entry)[0] not in doomed]
+            if len(kept) < before:
+                await self._tree.splice(0, before, kept)
+        else:
+            await self.prefetch(names)
+            for name in names:
+                await self.remove(name)
+        return before - len(self._tree)
+
+    def _are_many(self, names: Collection[bytes]) -> bool:
+        return len(names) > 1 and len(names) * _ENTRIES_PER_LOOKUP > len(self._tree)
+
+    async def fill(self, items: Iterable[Item]) -> None:
+        """Fills an empty map with items that have distinct names."""
+        await self._tree.splice(0, 0, sorted(_key(name) + value for name, value in items))
+
+    async def items(self) -> list[Item]:
+        """Returns all names and values."""
+        return list(map(_item, await self._tree.all()))
+
+    async def pick(self, positions: Sequence[int]) -> list[Item]:
+        """Returns the items at `positions`."""
+        return list(map(_item, await self._tree.pick(positions)))
+
+    async def scan(self, cursor: int, count: int) -> tuple[int, list[Item]]:
+        """Returns about `count` items whose hash is ≥ `cursor`, and the next cursor or 0.
+
+        Hashes never change, so a scan finds every item that exists from its start to its end.
+        """
+        if cursor >> 8 * HASH_BYTES:
+            return 0, []
+        start = await self._tree.rank(cursor.to_bytes(HASH_BYTES))
+        entries = await self._tree.slice(start, start + count)
+        while entries and start + len(entries) < len(self._tree):
+            (following,) = await self._tree.pick([start + len(entries)])
+            if following[:HASH_BYTES] != entries[-1][:HASH_BYTES]:
+                return int.from_bytes(following[:HASH_BYTES]), list(map(_item, entries))
+            entries.append(following)
+        return 0, list(map(_item, entries))
+
+    async def _find(self, key: bytes) -> tuple[int, bytes | None]:
+        position, entry = await self._tree.seek(key)
+        return position, entry[len(key) :] if entry and entry.startswith(key) else None
+
+
+def _key(name: bytes) -> bytes:
+    return xxh3_64_digest(name)[:HASH_BYTES] + len(name).to_bytes(4) + name
+
+
+def _item(entry: bytes) -> Item:
+    end = _NAME_START + int.from_bytes(entry[HASH_BYTES:_NAME_START])
+    return entry[_NAME_START:end], entry[end:]
+
+
+class Mapped(Structure):
+    """A type whose first tree is a Map."""
+
+    SEPARATORS: ClassVar[tuple[int, ...]] = (HASH_BYTES,)
+
+    @property
+    def map(self) -> Map:
+        """The members, by name."""
+        return Map(self.tree)
+
+
+class Set(Mapped):
+    """A set: a map with empty values."""
+
+    KIND = Kind.SET
+
+    async def has(self, member: bytes) -> bool:
+        """Returns whether `member` is in the set."""
+        return await self.map.get(member) is not None
+
+    async def add(self, member: bytes) -> bool:
+        """Adds `member`, and returns whether it is new."""
+        return await self.map.put(member, b"") is None
+
+    async def members(self) -> list[bytes]:
+        """Returns all members."""
+        return [member for member, _ in await self.map.items()]
+
+
+class Hash(Mapped):
+    """A hash. Values begin with a serial number, so that fields are listed in insertion order.
+
+    The metadata is the last serial number.
+    """
+
+    KIND = Kind.HASH
+
+    async def get(self, field: bytes) -> bytes | None:
+        """Returns the value of `field`, or None."""
+        stored = await self.map.get(field)
+        return None if stored is None else stored[_ORDER_BYTES:]
+
+    async def update(self, values: Mapping[bytes, bytes]) -> int:
+        """Sets fields, and returns how many are new."""
+        fields, before = self.map, len(self)
+        await fields.prefetch(values)
+        for field, value in values.items():
+            stored = await fields.get(field)
+            await fields.put(field, (stored[:_ORDER_BYTES] if stored else self._serial()) + value)
+        return len(self) - before
+
+    def _serial(self) -> bytes:
+        serial = (int.from_bytes(self.collection.metadata) + 1) % (1 << 8 * _ORDER_BYTES)
+        self.collection.metadata = serial.to_bytes(_ORDER_BYTES)
+        return self.collection.metadata
+
+    @staticmethod
+    def decoded(items: Iterable[Item]) -> list[Item]:
+        """Returns the fields and values of items of the map."""
+        return [(field, stored[_ORDER_BYTES:]) for field, stored in items]
+
+    @classmethod
+    def in_order(cls, items: Iterable[Item]) -> list[Item]:
+        """Like `decoded`, in insertion order."""
+        return cls.decoded(sorted(items, key=lambda item: item[1]))

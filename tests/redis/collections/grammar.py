@@ -1,0 +1,174 @@
+"""Draws random commands on collections, mostly valid, for comparing replies with those of Redis."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Final
+
+_WORDS: Final = {
+    "h": "h1 h2",
+    "l": "l1 l2",
+    "s": "s1 s2 s3",
+    "z": "z1 z2 z3",
+    "zs": "z1 z2 z3 s1",
+    "x": "x1 x2",
+    "y": "y1",
+    "m": " ".join([*"abcdefgh123", "-7", "10", "2.5", *(f"{'long' * 30}{n}" for n in range(12))]),
+    "i": "0 0 1 1 2 3 5 9 100 -1 -1 -2 -3 -9 -100",
+    "n": "0 1 1 2 3 5",
+    "f": "0 1 2 2 3 -1.5 0.1 1e30 inf -inf",
+    "w": "1 2 0.5 3",
+    "from": "-inf -inf 0 1 (1 2 (2 -2 inf",
+    "to": "+inf +inf 0 1 2 (2 3 (3 1e30 -inf",
+    "lex": "- + [a (a [c (c [h (long [m [",
+    "id": "0 1 1-1 2-0 2-5 3 5-5 7-0 9-9 18446744073709551615-18446744073709551615",
+    "bound": "- + - + 0 2 2-1 (2-0 (3 5-5 7 (0-0",
+    "new": "1-* 2-* 2-* 3-* 5-* 7-* 9-* 0-* 2-5 5-5 7 0-0",
+    "end": "LEFT right",
+    "pole": "MIN max",
+    "t": "0.01",
+}
+_WRONG: Final = "h1 l1 s1 z1 x1 absent x -1 0 1.5 nan COUNT LIMIT 9223372036854775808 ( ~"
+
+# <kind> is a word of that kind. A part after `|` is optional, unless it begins with `!`.
+_COMMANDS: Final = """
+HSET <h> <m> <m> | <m> <m> | <m> <i>
+HSET <h> <m> <m> <m> <m> <m> <m> <m> <m>
+HMSET <h> <m> <m>
+HSETNX <h> <m> <m>
+HINCRBY <h> <m> <i>
+HINCRBYFLOAT <h> <m> <f>
+HDEL <h> <m> | <m> | <m>
+HGET <h> <m>
+HMGET <h> <m> | <m> | <m>
+HEXISTS <h> <m>
+HSTRLEN <h> <m>
+HLEN <h>
+HGETALL <h>
+HKEYS <h>
+HVALS <h>
+HRANDFIELD <h> 0 | WITHVALUES
+HSCAN <h> 0 COUNT 1000 | MATCH [a-d]*
+LPUSH <l> <m> | <m> <m> | <m> <m> <m>
+RPUSH <l> <m> <m> <m> <m> <m> <m> <m> <m>
+LPUSHX <l> <m>
+RPUSHX <l> <m> | <m>
+LPOP <l> | <n>
+RPOP <l> | <n>
+LMPOP 2 <l> <l> <end> | COUNT <n>
+BLPOP <l> <l> <t>
+BRPOP <l> <t>
+BLMPOP <t> 1 <l> <end> | COUNT <n>
+LMOVE <l> <l> <end> <end>
+BLMOVE <l> <l> <end> <end> <t>
+RPOPLPUSH <l> <l>
+BRPOPLPUSH <l> <l> <t>
+LLEN <l>
+LINDEX <l> <i>
+LSET <l> <i> <m>
+LRANGE <l> <i> <i>
+LRANGE <l> 0 -1
+LTRIM <l> <n> <i>
+LINSERT <l> BEFORE <m> <m>
+LINSERT <l> after <m> <m>
+LREM <l> <i> <m>
+LPOS <l> <m> | RANK <i> | COUNT <n> | MAXLEN <i>
+SORT <l> ALPHA | DESC | LIMIT <i> <i> | GET # | GET h*->a | STORE <l>
+SORT <l> | BY h*->b | BY nosort | DESC
+SORT_RO <zs> ALPHA | DESC
+SADD <s> <m> | <m> <m> | <m> <m> <m> <m>
+SREM <s> <m> | <m>
+SMOVE <s> <s> <m>
+SPOP <s> 0
+SRANDMEMBER <s> 0
+SCARD <s>
+SISMEMBER <s> <m>
+SMISMEMBER <s> <m> | <m>
+SMEMBERS <s>
+SUNION <s> | <s>
+SINTER <s> | <s> | <s>
+SDIFF <s> | <s> | <s>
+SUNIONSTORE <s> <s> <s>
+SINTERSTORE <s> <s> <s>
+SDIFFSTORE <s> <s> <s>
+SINTERCARD 2 <s> <s> | LIMIT <n>
+SSCAN <s> 0 COUNT 1000
+ZADD <z> <f> <m> <f> <m> <f> <m> <f> <m> <f> <m>
+ZADD <z> | NX | CH | INCR |! <f> <m>
+ZADD <z> | XX | GT | LT | CH | INCR |! <f> <m> | <f> <m>
+ZINCRBY <z> <f> <m>
+ZREM <z> <m> | <m>
+ZCARD <z>
+ZSCORE <z> <m>
+ZMSCORE <z> <m> | <m>
+ZRANK <z> <m>
+ZREVRANK <z> <m>
+ZRANDMEMBER <z> 0 | WITHSCORES
+ZSCAN <z> 0 COUNT 1000
+ZPOPMIN <z> | <n>
+ZPOPMAX <z> | <n>
+BZPOPMIN <z> <z> <t>
+BZPOPMAX <z> <t>
+ZMPOP 2 <z> <z> <pole> | COUNT <n>
+BZMPOP <t> 1 <z> <pole> | COUNT <n>
+ZRANGE <z> <i> <i> | REV | WITHSCORES
+ZRANGE <z> <from> <to> BYSCORE | LIMIT <i> <i> | WITHSCORES
+ZRANGE <z> <to> <from> BYSCORE REV | LIMIT <i> <i>
+ZREVRANGE <z> <i> <i> | WITHSCORES | LIMIT 1 -1
+ZRANGEBYSCORE <z> <from> <to> | WITHSCORES | LIMIT <i> <i>
+ZREVRANGEBYSCORE <z> <to> <from> | WITHSCORES | LIMIT <i> <i>
+ZRANGESTORE <z> <z> <i> <i> | REV
+ZCOUNT <z> <from> <to>
+ZREMRANGEBYRANK <z> <i> <i>
+ZREMRANGEBYSCORE <z> <from> <to>
+ZUNION 2 <zs> <zs> | WEIGHTS <w> <w> | AGGREGATE <pole> | WITHSCORES
+ZINTER 2 <zs> <zs> | WEIGHTS <w> <w> | AGGREGATE <pole> | WITHSCORES
+ZDIFF 2 <zs> <zs> | WITHSCORES
+ZUNIONSTORE <z> 2 <zs> <zs> | WEIGHTS <w> <w>
+ZINTERSTORE <z> 2 <zs> <zs> | AGGREGATE <pole>
+ZDIFFSTORE <z> 2 <zs> <zs>
+ZINTERCARD 2 <zs> <zs> | LIMIT <n>
+!ZADD <y> 0 <m> 0 <m> 0 <m> 0 <m>
+ZRANGEBYLEX <y> <lex> <lex> | LIMIT <i> <i>
+ZREVRANGEBYLEX <y> <lex> <lex> | LIMIT <i> <i>
+ZRANGE <y> <lex> <lex> BYLEX | REV
+ZLEXCOUNT <y> <lex> <lex>
+ZREMRANGEBYLEX <y> <lex> <lex>
+XADD <x> <new> <m> <m> | <m> <m>
+XADD <x> <new> <m> <m>
+XADD <x> | NOMKSTREAM | MAXLEN = 9 | MINID <id> |! <new> <m> <m>
+XTRIM <x> MAXLEN <n> | LIMIT <n>
+XTRIM <x> MINID <id>
+XDEL <x> <id> | <id>
+XSETID <x> <id> | ENTRIESADDED <i> | MAXDELETEDID <id>
+XLEN <x>
+XRANGE <x> <bound> <bound> | COUNT <i>
+XREVRANGE <x> <bound> <bound> | COUNT <i>
+XREAD | COUNT <i> | BLOCK 1 |! STREAMS x1 x2 <id> <id>
+XREAD STREAMS <x> $
+XINFO STREAM <x> | FULL | COUNT <n>
+XINFO GROUPS <x>
+DEL <x>
+RENAME <l> <l>
+RENAMENX <z> <z>
+COPY <h> <h> | DB <i> | REPLACE
+COPY <s> <s> REPLACE
+MOVE <s> <i>
+""".strip().splitlines()
+
+
+def draw_command(random: Random) -> list[bytes]:
+    """One command in six has a wrong, a missing or an extra word, unless it begins with `!`."""
+    template = random.choice(_COMMANDS)
+    first, *others = template.split("|")
+    parts = [first, *(part for part in others if part[0] == "!" or random.random() < 0.5)]
+    words = [
+        random.choice(_WORDS[word[1:-1]].split()) if word[0] == "<" else word
+        for word in " ".join(part.removeprefix("!") for part in parts).split()
+    ]
+    if template[0] != "!" and random.random() < 1 / 6:
+        at = random.randrange(1, len(words))
+        words[at : at + random.randint(0, 1)] = random.choices(
+            _WRONG.split(), k=random.randint(0, 1)
+        )
+    return [word.encode() for word in words]

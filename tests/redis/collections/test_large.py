@@ -1,0 +1,289 @@
+"""Collections with pages: their cost, their limits, and the return of their space."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterable
+from typing import Any
+
+import pytest
+
+from kvstore import PermissionDenied, TransactionConflict, Unavailable
+from kvstore.redis.collections import sweeper
+from kvstore.redis.core.buffer import Buffer
+from kvstore.redis.core.layout import MARKER
+from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.structures import maps
+from kvstore.redis.tree import layout, pages
+from kvstore.redis.tree.cache import PageCache
+from kvstore.redis.tree.changes import LEASE_S
+from tests.redis.conftest import Commands, words_of
+from tests.redis.memory import VALUE_BYTES_MAX, MemoryClient
+from tests.support import virtual_time
+
+ELEMENTS = [b"element-%012d" % number for number in range(3000)]
+
+
+@pytest.fixture
+def redis() -> Commands:
+    """Without a cache, so that a page that is lost is missed."""
+    redis = Commands()
+    redis.store.page_cache = PageCache(0)
+    return redis
+
+
+@pytest.fixture
+def written_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pages, "COMMIT_PAGES_MAX", 4)
+
+
+def stored(redis: Commands) -> set[bytes]:
+    return {key for key in redis.client.records if layout.RESERVED in key}
+
+
+async def sweep(redis: Commands) -> None:
+    for database in (b"redis/0/", b"redis/1/"):
+        await sweeper.sweep(redis.client, database)
+
+
+async def uncommitted(redis: Commands, *request: Any) -> Any:
+    """Runs a command up to its commit, and returns the transaction of the client."""
+    native = redis.client.begin()
+    buffer = Buffer(redis.store, native)
+    await redis.table.parse(words_of(request)).run(Transaction(buffer, 0, 2))
+    await buffer.flush()
+    return native
+
+
+# --- cost
+
+
+class CountingClient(MemoryClient):
+    def __init__(self) -> None:
+        super().__init__()
+        self.cost: Counter[str] = Counter()
+
+    async def get_many_records(self, keys: Iterable[bytes]) -> Any:
+        records = await super().get_many_records(keys)
+        size = sum(len(record.value) for record in records.values())
+        self.cost.update(reads=1, records=len(records), bytes=size)
+        return records
+
+    def write(self, key: bytes, value: bytes | None, *options: Any) -> None:
+        self.cost.update(records=1, bytes=len(value or b""))
+        super().write(key, value, *options)
+
+
+async def cost_of(size: int, fill: str, request: str) -> Counter[str]:
+    redis = Commands(client=CountingClient())
+    members = [b"member:%012d" % (number * 7919 % size) for number in range(size)]
+    pairs = [word for member in members for word in (member[-12:], member)]
+    await redis(fill, "key", *(members if fill == "RPUSH" else pairs))
+    redis.client.cost.clear()
+    commits = redis.client.commits
+    for number in range(20):
+        await redis(request.format(f"{number * 997 % size:012}"))
+    assert redis.client.commits - commits == 20
+    return redis.client.cost
+
+
+@pytest.mark.parametrize(
+    ("fill", "request_"),
+    [
+        ("RPUSH", "LPUSH key member:{}"),
+        ("RPUSH", "RPOP key"),
+        ("HSET", "HSET key {} changed"),
+        ("ZADD", "ZADD key {0} new:{0}"),
+    ],
+)
+async def test_a_change_of_a_large_collection_costs_at_most_five_small_ones(
+    fill: str, request_: str
+) -> None:
+    small, large = await cost_of(100, fill, request_), await cost_of(12_000, fill, request_)
+    assert (small["reads"], small["records"]) == (20, 40)
+    assert all(large[measure] <= 5 * small[measure] for measure in small), (small, large)
+
+
+async def test_deleting_a_large_collection_touches_only_its_root() -> None:
+    redis = Commands(client=CountingClient())
+    await redis("RPUSH key", *ELEMENTS)
+    redis.client.cost.clear()
+    assert await redis("DEL key") == 1
+    assert redis.client.cost["records"] == 2
+
+
+# --- members and cursors
+
+
+async def test_members_may_be_longer_than_keys_and_pages(redis: Commands) -> None:
+    members = [b"x" * 300_000 + bytes([last]) for last in b"cadb"]
+    for member in members:
+        assert await redis("ZADD z 1", member) == 1
+    assert [await redis("ZRANK z", member) for member in members] == [2, 0, 3, 1]
+    assert await redis("ZPOPMAX z 4") == [(member, 1.0) for member in sorted(members)[::-1]]
+    assert not redis.client.records
+
+
+async def test_an_element_that_exceeds_a_value_is_refused(redis: Commands) -> None:
+    assert "exceeds maximum allowed size" in await redis("RPUSH l a", b"x" * VALUE_BYTES_MAX)
+    assert not redis.client.records
+
+
+async def test_a_failed_command_leaves_no_changed_pages(redis: Commands) -> None:
+    await redis("RPUSH l", *ELEMENTS)
+    await redis("SET string value")
+    replies = await redis.multi("LPOP l", "LMOVE l string LEFT LEFT", "RPOP l")
+    assert replies[1].startswith("-WRONGTYPE")
+    assert await redis("LRANGE l 0 -1") == ELEMENTS[1:-1]
+
+
+async def test_a_scan_finds_all_members_that_stay_whichever_gateway_serves_it(
+    redis: Commands,
+) -> None:
+    await redis("SADD s", *ELEMENTS)
+    cursor, found, steps = b"0", [], 0
+    while cursor != b"0" or not steps:
+        cursor, members = await Commands(client=redis.client)("SSCAN s", cursor, "COUNT", 200)
+        assert int(cursor) < 2**53
+        found += members
+        await redis("SREM s", *members[:50])
+        await redis("SADD s", *(b"new:%d:%d" % (steps, n) for n in range(20)))
+        steps += 1
+    assert steps > 10
+    assert sorted(member for member in found if not member.startswith(b"new")) == ELEMENTS
+
+
+async def test_members_with_the_same_hash_are_kept_apart_and_scanned_together(
+    redis: Commands, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(maps, "xxh3_64_digest", lambda name: name[-1:] * 8)
+    assert await redis("SADD s", *ELEMENTS) == len(ELEMENTS)
+    assert await redis("SREM s", ELEMENTS[1500]) == 1
+    cursor, members = await redis("SSCAN s 0 COUNT 1")
+    assert len(members) == 299
+    assert len((await redis("SSCAN s", cursor))[1]) == 300
+
+
+# --- sweeping
+
+
+@pytest.mark.parametrize(
+    "requests",
+    [
+        ["DEL l"],
+        ["SET l string"],
+        ["EXPIRE l 1"],
+        ["DEL l", "RPUSH l small"],
+        ["SET other string", "RENAME other l"],
+        ["RENAME l other", "DEL other"],
+        ["MOVE l 1", "FLUSH"],
+    ],
+    ids=", ".join,
+)
+async def test_the_pages_of_a_collection_that_is_gone_are_swept(
+    redis: Commands, requests: list[str]
+) -> None:
+    await redis("RPUSH l", *ELEMENTS)
+    for request in requests:
+        if request == "FLUSH":
+            start, end = redis.store.layout.key_range(1)
+            await redis.client.delete_range(start=start, end=end)
+        else:
+            await redis(request)
+    redis.client.advance(1)
+    assert stored(redis)
+    await sweep(redis)
+    assert not stored(redis)
+
+
+async def test_a_new_collection_under_an_old_name_survives_the_sweep(redis: Commands) -> None:
+    await redis("RPUSH l", *ELEMENTS)
+    old = stored(redis)
+    await redis("DEL l")
+    await redis("RPUSH l", *ELEMENTS)
+    await sweep(redis)
+    assert not old & stored(redis)
+    assert await redis("LRANGE l 0 -1") == ELEMENTS
+
+
+@pytest.mark.parametrize("commit_pages", [512, 4])
+async def test_renamed_copied_and_moved_collections_are_independent(
+    redis: Commands, monkeypatch: pytest.MonkeyPatch, commit_pages: int
+) -> None:
+    monkeypatch.setattr(pages, "COMMIT_PAGES_MAX", commit_pages)
+    await redis("RPUSH a", *ELEMENTS)
+    await redis.multi(
+        "LPOP a", "RENAME a b", "COPY b c", "COPY b d", "RPOP c", "MOVE d 1", "LPOP b"
+    )
+    await sweep(redis)
+    assert await redis("LRANGE b 0 -1") == ELEMENTS[2:]
+    assert await redis("LRANGE c 0 -1") == ELEMENTS[1:-1]
+    await redis.client.delete_range(prefix=b"redis/0/")
+    redis.database = 1
+    assert await redis("LRANGE d 0 -1") == ELEMENTS[1:]
+
+
+@pytest.mark.parametrize("delay", range(6))
+async def test_a_rename_during_a_sweep_keeps_the_pages(redis: Commands, delay: int) -> None:
+    await redis("RPUSH a", *ELEMENTS)
+    renaming = await uncommitted(redis, "RENAME a b")
+
+    async def commit_late() -> None:
+        for _ in range(delay):
+            await asyncio.sleep(0)
+        await renaming.commit()
+
+    await asyncio.gather(sweep(redis), commit_late())
+    assert await redis("LRANGE b 0 -1") == ELEMENTS
+
+
+async def test_the_pages_of_a_newer_format_are_not_swept(redis: Commands) -> None:
+    await redis("RPUSH l", *ELEMENTS)
+    before = stored(redis)
+    await redis.client.put(b"redis/0/l", MARKER + b"l\x02 and whatever follows")
+    await sweep(redis)
+    assert stored(redis) == before
+    assert "upgrade this gateway" in await redis("LLEN l")
+
+
+@pytest.mark.usefixtures("written_ahead")
+async def test_a_large_change_is_atomic_and_its_old_pages_are_swept(redis: Commands) -> None:
+    await redis("RPUSH l", *ELEMENTS)
+    pushing = await uncommitted(redis, "LPUSH l", *ELEMENTS)
+    await sweep(redis)
+    assert await redis("LRANGE l 0 -1") == ELEMENTS
+    await pushing.commit()
+    await sweep(redis)
+    assert await redis("LRANGE l 0 -1") == ELEMENTS[::-1] + ELEMENTS
+    await redis("LTRIM l 0 0")
+    await sweep(redis)
+    assert list(redis.client.records) == [b"redis/0/l"]
+
+
+@pytest.mark.usefixtures("written_ahead")
+async def test_pages_written_ahead_are_swept_if_the_commit_is_too_late(redis: Commands) -> None:
+    await redis("RPUSH l", *ELEMENTS)
+    before = stored(redis)
+    pushing = await uncommitted(redis, "LPUSH l", *ELEMENTS)
+    redis.client.advance(LEASE_S)
+    await sweep(redis)
+    with pytest.raises(TransactionConflict):
+        await pushing.commit()
+    assert stored(redis) == before
+    assert await redis("LRANGE l 0 -1") == ELEMENTS
+
+
+def test_the_sweeper_outlasts_refusals_and_finds_what_other_gateways_left() -> None:
+    async def scenario() -> None:
+        writer = Commands()
+        task = asyncio.create_task(sweeper.sweep_forever(Commands(client=writer.client).store))
+        await asyncio.sleep(1)
+        await writer("RPUSH l", *ELEMENTS)
+        await writer("DEL l")
+        writer.client.failures += [PermissionDenied("read only"), Unavailable("no leader")]
+        await asyncio.sleep(sweeper.PAUSE_S * (2 * sweeper.ROUNDS_PER_FULL_SWEEP + 2))
+        assert not writer.client.records
+        assert task.cancel()
+
+    virtual_time.run(scenario())
