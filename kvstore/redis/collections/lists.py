@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import groupby
 from typing import Final
 
 from kvstore.redis.collections.access import load, save
@@ -17,6 +18,7 @@ group: Final = Group[Transaction]("list")
 
 _FIRST_SEARCH_STEP: Final = 16
 _SEARCH_STEP_MAX: Final = 8192
+_REMOVAL_STEP: Final = 256
 
 
 @group.command("LLEN", 2, Flag.READONLY)
@@ -107,8 +109,12 @@ async def _lrem(txn: Transaction, arguments: list[bytes]) -> Reply:
     count = parse_int(arguments[1])
     elements = await load(txn, arguments[0], List)
     found = await _search(elements, arguments[2], abs(count), from_end=count < 0)
-    for position in sorted(found, reverse=True):
-        await elements.tree.splice(position, position + 1)
+    # Matches that lie close together are removed in one step.
+    for _, nearby in groupby(sorted(found, reverse=True), lambda at: at // _REMOVAL_STEP):
+        positions = list(nearby)
+        start, stop = positions[-1], positions[0] + 1
+        kept = [each for each in await elements.tree.slice(start, stop) if each != arguments[2]]
+        await elements.tree.splice(start, stop, kept)
     if found:
         await save(txn, elements)
     return len(found)

@@ -33,7 +33,8 @@ class Collection:
         self.metadata = root.metadata
         read = partial(pages.read, place.database, root.id)
         self.trees = [
-            Tree(node, length, read) for node, length in zip(root.nodes, separators, strict=True)
+            Tree(node, length, read, pages.budget)
+            for node, length in zip(root.nodes, separators, strict=True)
         ]
 
     def save(self) -> bytes:

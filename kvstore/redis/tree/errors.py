@@ -1,9 +1,25 @@
-"""The errors of stored collections."""
+"""The errors of stored collections. Their messages are meant for Redis clients."""
 
 from __future__ import annotations
 
 
-class StalePage(Exception):
+class CollectionError(Exception):
+    """One command has failed. Other commands of the transaction are not affected."""
+
+
+class UnreadableCollection(CollectionError):
+    """A root is malformed, or a newer release wrote it."""
+
+
+class ElementTooLarge(CollectionError):
+    """An element does not fit in a value."""
+
+
+class AttemptFailed(Exception):
+    """The transaction as a whole cannot go on."""
+
+
+class StalePage(AttemptFailed):
     """A page is missing, or is not the version that its root refers to.
 
     Usually another transaction has changed the collection since the root was read, and this
@@ -11,13 +27,5 @@ class StalePage(Exception):
     """
 
 
-class CollectionError(Exception):
-    """A command cannot be carried out. The message is meant for the client."""
-
-
-class UnreadableCollection(CollectionError):
-    """A root is malformed, or a newer release wrote it."""
-
-
-class LimitExceeded(CollectionError):
-    """An element does not fit a value, or a transaction needs too many pages."""
+class TooMuchWork(AttemptFailed):
+    """The transaction has exceeded its budget."""

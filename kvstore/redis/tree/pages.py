@@ -9,15 +9,14 @@ from xxhash import xxh3_64_intdigest
 
 from kvstore import AsyncClient, AsyncTransaction
 from kvstore.redis.tree import layout
+from kvstore.redis.tree.budget import Budget
 from kvstore.redis.tree.cache import Page, PageCache
 from kvstore.redis.tree.changes import Changes, Edit
-from kvstore.redis.tree.errors import LimitExceeded, StalePage
+from kvstore.redis.tree.errors import ElementTooLarge, StalePage
 from kvstore.redis.tree.layout import Place
 from kvstore.redis.tree.node import Node, decode_node
 from kvstore.redis.tree.root import decode_root
 
-WORK_BYTES_MAX: Final = 128 << 20
-"""The limit on the pages that a transaction reads and writes, together."""
 COMMIT_PAGES_MAX: Final = 512
 COMMIT_BYTES_MAX: Final = 2 << 20
 """Beyond half of what a partition accepts in one transaction, pages are written ahead."""
@@ -48,7 +47,7 @@ class Pages:
         self._value_bytes_max = value_bytes_max
         self._seen: dict[tuple[bytes, int], Page] = {}
         """The pages that were read or written, by key and checksum."""
-        self._work_bytes = 0
+        self.budget = Budget()
         self.edits: list[Edit] = []
         """The buffered changes. Removing the last edits undoes them."""
 
@@ -59,13 +58,12 @@ class Pages:
         wanted = [(layout.page_key(database, collection_id, n), checksum) for n, checksum in links]
         missing = [version for version in wanted if not self._has(*version)]
         for start in range(0, len(missing), _PAGES_PER_READ):
-            self._check_work()
             batch = missing[start : start + _PAGES_PER_READ]
             found = await self._kv.get_many([key for key, _ in batch])
             for key, checksum in batch:
                 data = found.get(key)
                 if data is None or xxh3_64_intdigest(data) != checksum:
-                    raise StalePage(f"page {key!r} is missing, or does not match its collection")
+                    raise StalePage(f"page {key!r} is missing or damaged; delete its collection")
                 page = Page(decode_node(data)[0], data, checksum)
                 self._cache.put(key, page)
                 self._keep(key, page)
@@ -80,24 +78,16 @@ class Pages:
         return page is not None
 
     def _keep(self, key: bytes, page: Page) -> None:
-        self._work_bytes += len(page.data)
+        self.budget.hold(len(page.data))
         self._seen[key, page.checksum] = page
 
-    def _check_work(self) -> None:
-        if self._work_bytes > WORK_BYTES_MAX:
-            raise LimitExceeded(
-                f"the command or transaction reads and writes more than {WORK_BYTES_MAX >> 20} MiB "
-                "of collections; work on smaller ranges, or use HSCAN, SSCAN or ZSCAN"
-            )
-
     def write(self, edit: Edit) -> None:
-        """Buffers `edit`, or raises LimitExceeded."""
+        """Buffers `edit`, or raises ElementTooLarge."""
         if any(len(page.data) > self._value_bytes_max for page in edit.written.values()):
-            raise LimitExceeded(
+            raise ElementTooLarge(
                 f"element exceeds maximum allowed size ({self._value_bytes_max} bytes with its "
                 "header, the cluster's --value-bytes-max)"
             )
-        self._check_work()
         for number, page in edit.written.items():
             self._keep(layout.page_key(edit.place.database, edit.id, number), page)
         self.edits.append(edit)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from bisect import bisect_left, bisect_right
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from itertools import accumulate
 from typing import Final
 
 from kvstore.redis.tree import layout
+from kvstore.redis.tree.budget import Budget
 from kvstore.redis.tree.cache import Page
 from kvstore.redis.tree.node import PAGE_BYTES, Node
 from kvstore.redis.tree.pages import Link, links_below
@@ -16,7 +16,6 @@ from kvstore.redis.tree.pages import Link, links_below
 ROOT_BYTES: Final = 2 * PAGE_BYTES
 """A tree has no pages until its entries weigh more."""
 _MERGE_BELOW: Final = PAGE_BYTES // 4
-_STEPS_PER_TURN: Final = 256
 
 ReadPages = Callable[[Sequence[Link]], Awaitable[list[Page]]]
 
@@ -27,14 +26,14 @@ class Tree:
     Branches store only the first `separator_bytes` of an entry, so entries may be of any length.
     """
 
-    def __init__(self, root: Node, separator_bytes: int, read: ReadPages) -> None:
+    def __init__(self, root: Node, separator_bytes: int, read: ReadPages, budget: Budget) -> None:
         self.root = root
         self._separator_bytes = separator_bytes
         self._read = read
+        self._budget = budget
         self._changed: dict[int, Node] = {}
         """Private copies of pages, by number."""
         self._deleted: list[int] = []
-        self._steps = 0
 
     def __len__(self) -> int:
         return self.root.count
@@ -60,11 +59,10 @@ class Tree:
             first, last, offset = _children_between(level, start, stop)
             start, stop = start - offset, stop - offset
             level = _joined(await self._load(links_below([level.part(first, last + 1)])))
-        return level.entries[start:stop]
+        return await self._visited(level.entries[start:stop])
 
     async def seek(self, key: bytes) -> tuple[int, bytes | None]:
         """Returns the position of the first entry ≥ `key` in a sorted tree, and that entry."""
-        await self._pace()
         node, position = self.root, 0
         while node.height:
             index = await self._child_for(node, key)
@@ -72,9 +70,8 @@ class Tree:
             node = await self._child(node, index)
         index = bisect_left(node.entries, key)
         position += index
-        if index < len(node.entries):
-            return position, node.entries[index]
-        following = await self.slice(position, position + 1)
+        following = await self._visited(node.entries[index : index + 1])
+        following = following or await self.slice(position, position + 1)
         return position, following[0] if following else None
 
     async def rank(self, key: bytes) -> int:
@@ -106,7 +103,11 @@ class Tree:
             level = _joined(
                 await self._load([(level.pages[i], level.checksums[i]) for i in needed])
             )
-        return [level.entries[position] for position in positions]
+        return await self._visited([level.entries[position] for position in positions])
+
+    async def _visited(self, entries: list[bytes]) -> list[bytes]:
+        await self._budget.visit(entries)
+        return entries
 
     async def _child_for(self, branch: Node, key: bytes) -> int:
         """Returns the last child whose first entry is ≤ `key`, or else the first child."""
@@ -122,12 +123,6 @@ class Tree:
             else:
                 high = middle
         return max(low - 1, 0)
-
-    async def _pace(self) -> None:
-        """Lets other connections proceed during a command with many members."""
-        self._steps += 1
-        if self._steps % _STEPS_PER_TURN == 0:
-            await asyncio.sleep(0)
 
     async def _child(self, branch: Node, index: int) -> Node:
         number = branch.pages[index]
@@ -146,7 +141,7 @@ class Tree:
         """Replaces the entries from `start` to `stop`, where 0 ≤ start ≤ stop ≤ len(self)."""
         if start == stop and not entries:
             return
-        await self._pace()
+        await self._budget.visit(entries)
         root = self.root
         await self._splice(root, start, stop, entries)
         while root.weight > (PAGE_BYTES if root.height else ROOT_BYTES):

@@ -15,9 +15,10 @@ from kvstore.redis.core.buffer import Buffer
 from kvstore.redis.core.layout import MARKER
 from kvstore.redis.core.transaction import Transaction
 from kvstore.redis.structures import maps
-from kvstore.redis.tree import layout, pages
+from kvstore.redis.tree import budget, layout, pages
 from kvstore.redis.tree.cache import PageCache
 from kvstore.redis.tree.changes import LEASE_S
+from kvstore.redis.tree.errors import TooMuchWork
 from tests.redis.conftest import Commands, words_of
 from tests.redis.memory import VALUE_BYTES_MAX, MemoryClient
 from tests.support import virtual_time
@@ -111,6 +112,15 @@ async def test_deleting_a_large_collection_touches_only_its_root() -> None:
     redis.client.cost.clear()
     assert await redis("DEL key") == 1
     assert redis.client.cost["records"] == 2
+
+
+async def test_repeating_a_key_does_not_buy_unlimited_work(
+    redis: Commands, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(budget, "VISITED_BYTES_MAX", 1 << 20)
+    await redis("SADD s", *ELEMENTS[:100])
+    with pytest.raises(TooMuchWork):
+        await redis("SUNION", *["s"] * 1000)
 
 
 # --- members and cursors

@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from kvstore.codec.tags import routing_key
-from kvstore.redis.tree import layout, node, pages, tree
-from kvstore.redis.tree.errors import LimitExceeded, StalePage, UnreadableCollection
+from kvstore.redis.tree import budget, layout, node, pages, tree
+from kvstore.redis.tree.errors import StalePage, TooMuchWork, UnreadableCollection
 from kvstore.redis.tree.layout import Place
 from kvstore.redis.tree.node import Node, decode_node
 from kvstore.redis.tree.root import decode_root
@@ -153,8 +153,8 @@ async def test_pages_of_an_aborted_transaction_in_the_cache_are_ignored() -> Non
 
 async def test_a_transaction_reads_a_bounded_amount(monkeypatch: pytest.MonkeyPatch) -> None:
     memory = await filled(50_000)
-    monkeypatch.setattr(pages, "WORK_BYTES_MAX", 100_000)
-    with pytest.raises(LimitExceeded):
+    monkeypatch.setattr(budget, "PAGE_BYTES_MAX", 100_000)
+    with pytest.raises(TooMuchWork):
         await memory.open().trees[0].all()
 
 

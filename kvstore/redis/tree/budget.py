@@ -1,0 +1,47 @@
+"""Bounds the memory and the time that one transaction spends on collections."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from kvstore.redis.tree.errors import TooMuchWork
+
+PAGE_BYTES_MAX: Final = 128 << 20
+"""The pages that a transaction reads and writes. It keeps them in memory."""
+VISITED_BYTES_MAX: Final = 512 << 20
+"""The entries that a transaction looks at, counting repetitions."""
+_ENTRY_BYTES: Final = 32
+_CALL_BYTES: Final = 256
+_BYTES_PER_TURN: Final = 128 << 10
+
+
+class Budget:
+    """What a transaction has spent. Its methods raise TooMuchWork beyond the limits."""
+
+    def __init__(self) -> None:
+        self._page_bytes = 0
+        self._visited_bytes = 0
+
+    def hold(self, size: int) -> None:
+        """Counts a page of `size` bytes."""
+        self._page_bytes += size
+        if self._page_bytes > PAGE_BYTES_MAX:
+            raise _exceeded(f"needs more than {PAGE_BYTES_MAX >> 20} MiB of pages")
+
+    async def visit(self, entries: Sequence[bytes]) -> None:
+        """Counts one step of a command, and lets other connections proceed now and then."""
+        turn = self._visited_bytes // _BYTES_PER_TURN
+        self._visited_bytes += _CALL_BYTES + _ENTRY_BYTES * len(entries) + sum(map(len, entries))
+        if self._visited_bytes > VISITED_BYTES_MAX:
+            raise _exceeded(f"looks at more than {VISITED_BYTES_MAX >> 20} MiB of members")
+        if self._visited_bytes // _BYTES_PER_TURN != turn:
+            await asyncio.sleep(0)
+
+
+def _exceeded(problem: str) -> TooMuchWork:
+    return TooMuchWork(
+        f"the command or transaction {problem}; nothing was applied. Work on smaller ranges, or "
+        "use HSCAN, SSCAN or ZSCAN"
+    )
