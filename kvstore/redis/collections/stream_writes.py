@@ -163,8 +163,6 @@ async def _xsetid(txn: Transaction, arguments: list[bytes]) -> Reply:
     if not stream.collection.exists:
         raise RedisError("ERR no such key")
     old = stream.history
-    if last_id < old.max_deleted_id:
-        raise _too_small("current max_deleted_entry_id")
     if await stream.count_below(last_id + 1) < len(stream):
         raise _too_small("the target stream top item")
     if added is not None and added < len(stream):
