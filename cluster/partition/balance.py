@@ -37,7 +37,7 @@ def place_for(outlook: Outlook, info: PartitionInfo, old: MemberId) -> ReplicaId
     roomy = [replica for replica in others if outlook.has_room(replica, info)]
     if not roomy:
         is_known = all(outlook.nodes[replica].free_bytes is not None for replica in others)
-        known = "has room" if is_known else "has said that it has room"
+        known = "has room" if is_known else "has reported free space"
         outlook.waits(sake, f"no other node {known} for partition {info.partition}")
         return None
     zones = [outlook.zones[replica] for replica in info.replicas if replica != replica_of(old)]
@@ -110,7 +110,7 @@ def _move_to(receiver: ReplicaId, movable: Container[PartitionId], outlook: Outl
             break
     if best is None:
         if too_large is not None and outlook.nodes[receiver].free_bytes is not None:
-            outlook.waits(receiver, f"it has no room for partition {too_large}")
+            outlook.waits(receiver, f"it has no space for partition {too_large}")
         return None
     _, _, info, giver = best
     return outlook.move(info, info.members[info.replicas.index(giver)], receiver)

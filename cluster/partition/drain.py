@@ -35,7 +35,7 @@ def check_drain(
     if known is not None and known.silent_s > SILENT_AFTER_S:
         reason = last_copy(state, node.replica)
         if reason:
-            return f"node {node_id} is silent, and {reason}"
+            return f"node {node_id} is unreachable, and {reason}"
     return _why_no_room(state, nodes, groups, settings)
 
 
@@ -90,6 +90,6 @@ def _why_no_room(
             return f"no other node can take partition {partition}: too few answer"
         free_bytes[best] -= size_bytes(partition)
         if free_bytes[best] < 0:
-            return f"no other node has room for partition {partition}"
+            return f"no other node has space for partition {partition}"
         taken.add((partition, best))
     return ""

@@ -272,7 +272,9 @@ def _check_plain(cluster_map: ClusterMap) -> None:
         or any(node.zone or node.weight != 1 or node.is_draining for node in cluster_map.nodes)
         or any(info.is_moving or max(info.members) > REPLICA_MAX for info in cluster_map.partitions)
     ):
-        raise InvalidMap("a map of level 0 has zones, weights, stays or other parts of level 1")
+        raise InvalidMap(
+            "a map of level 0 has zones, weights, member epochs or other parts of level 1"
+        )
 
 
 def _check_nodes(nodes: Sequence[NodeInfo], level: int) -> None:

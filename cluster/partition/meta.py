@@ -128,7 +128,7 @@ def apply(state: ClusterMap | None, command: MetaCommand) -> MetaResult:
     if isinstance(command, BootstrapCluster):
         return _bootstrap(state, command)
     if state is None:
-        return refused(state, "the cluster has not begun")
+        return refused(state, "the cluster is not bootstrapped yet")
     if not state.level and type(command) not in _AT_ANY_LEVEL:
         return refused(state, "this needs newer releases of kvstore on every node of the cluster")
     try:
@@ -139,7 +139,7 @@ def apply(state: ClusterMap | None, command: MetaCommand) -> MetaResult:
 
 def _bootstrap(state: ClusterMap | None, command: BootstrapCluster) -> MetaResult:
     if state is not None:
-        reason = f"cluster {state.cluster_id} has already begun"
+        reason = f"cluster {state.cluster_id} is already bootstrapped"
         same = state.cluster_id == command.map.cluster_id
         return unchanged(state, reason) if same else refused(state, reason)
     if command.map.epoch != FIRST_EPOCH:
@@ -192,7 +192,7 @@ def _set_meta_voters(state: ClusterMap, command: SetMetaVoters) -> MetaResult:
 
 def _pause_balance(state: ClusterMap, command: PauseBalance) -> MetaResult:
     if command.is_paused == state.is_paused:
-        return unchanged(state, "it is so already")
+        return unchanged(state, "nothing changes")
     return changed(state, is_paused=command.is_paused)
 
 

@@ -91,7 +91,7 @@ def _why_not_from(info: PartitionInfo, old: MemberId, new: ReplicaId) -> str:
     if old and old not in info.members:
         return f"member {old} does not hold partition {info.partition}"
     if not new and not old:
-        return f"nobody comes to partition {info.partition}, and nobody goes"
+        return f"the move of partition {info.partition} adds and removes no member"
     if not new and len(info.members) == 1:
         return f"member {old} is the only one that holds partition {info.partition}"
     return ""
@@ -123,7 +123,7 @@ def cancel_move(state: ClusterMap, command: CancelMove) -> MetaResult:
     staying = [each for each in info.members if each != member]
     members = [*staying, *info.leaving]
     if not members:
-        return refused(state, f"nobody else holds partition {info.partition}")
+        return refused(state, f"no other node holds partition {info.partition}")
     back = info.leaving[0] if info.leaving else NOBODY
     info = replace(info, cancelled_at=state.epoch + 1)
     return _with_members(state, info, members, _those(member), back)
@@ -139,7 +139,7 @@ def end_move(state: ClusterMap, command: EndMove) -> MetaResult:
     if (info.leaving, info.coming) != (_those(command.old), command.new):
         return refused(state, f"another move of partition {info.partition} is under way")
     if info.cancelled_at != command.cancelled_at:
-        return refused(state, f"a move of partition {info.partition} was taken back since")
+        return refused(state, f"a move of partition {info.partition} was cancelled since")
     leader = _least_burdened(state, info)
     return _with_members(state, info, with_first(info.members, leader), (), NOBODY)
 

@@ -86,7 +86,7 @@ def record_incarnations(state: ClusterMap, command: RecordIncarnations) -> MetaR
         if node is None:
             return refused(state, f"replica {replica} does not belong to the cluster")
         if incarnation == 0 or node.incarnation not in (0, incarnation):
-            return refused(state, f"replica {replica} is known by other data")
+            return refused(state, f"replica {replica} is registered with another incarnation")
     return _with_nodes(
         state,
         [
@@ -120,7 +120,7 @@ def add_node(state: ClusterMap, command: AddNode) -> MetaResult:
     if state.node(command.node_id) is not None:
         return refused(state, f"another node is called {command.node_id}")
     if command.incarnation == 0:
-        return refused(state, f"node {command.node_id} does not say which data it has")
+        return refused(state, f"node {command.node_id} does not send its incarnation")
     newcomer = NodeInfo(
         replica=state.next_replica,
         node_id=command.node_id,
@@ -217,7 +217,7 @@ def replace_replica(state: ClusterMap, command: ReplaceReplica) -> MetaResult:
     if old is None:
         return refused(state, f"the cluster has no node {command.node_id}")
     if old.incarnation == command.incarnation:
-        return unchanged(state, "its place was given to it already")
+        return unchanged(state, "it has its new replica id already")
     if old.replica != command.replica or command.incarnation == 0:
         return refused(state, f"node {command.node_id} is replica {old.replica} by now")
     reason = last_copy(state, old.replica)

@@ -42,7 +42,7 @@ class Plan:
     commands: tuple[MetaCommand, ...]
     """The commands, each of which is valid whether or not the others are applied."""
     waiting: Mapping[ReplicaId, str]
-    """Why work is blocked, by node, such as "no other node has room for partition 7". Key 0
+    """Why work is blocked, by node, such as "no other node has space for partition 7". Key 0
     (WHOLE_CLUSTER) holds a reason that concerns the whole cluster."""
 
 
@@ -96,12 +96,12 @@ def _note_silence(outlook: Outlook) -> None:
     for node in outlook.missed:
         if len(names) > 1:
             reason = (
-                f"{', '.join(names)} are silent at once: that looks like a network that is cut, so"
-                " none is replaced"
+                f"{', '.join(names)} are unreachable at once, which looks like a network"
+                f" partition, so none is replaced"
             )
         elif node not in outlook.dead:
             after_s = outlook.settings.replace_after_s
-            reason = f"it is silent; after {after_s:g} s others get its partitions"
+            reason = f"it is unreachable; after {after_s:g} s its partitions move to other nodes"
         else:
             continue
         outlook.waits(node.replica, reason)
@@ -184,6 +184,6 @@ def _balance(outlook: Outlook) -> list[Move]:
         return []
     moves = balancing_moves(outlook)
     if moves and outlook.map.is_paused:
-        outlook.waits(WHOLE_CLUSTER, "partitions are not moved for balance: that is paused")
+        outlook.waits(WHOLE_CLUSTER, "rebalancing is paused")
         return []
     return moves

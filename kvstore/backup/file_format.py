@@ -151,9 +151,9 @@ def _inflate(stored: bytes) -> bytes:
     try:
         payload = inflater.decompress(stored, PAYLOAD_BYTES_MAX + 1)
     except zlib.error as problem:
-        raise CodecError(f"a frame cannot be unpacked: {problem}") from problem
+        raise CodecError(f"a frame cannot be decompressed: {problem}") from problem
     if len(payload) > PAYLOAD_BYTES_MAX or not inflater.eof or inflater.unused_data:
-        raise CodecError("a frame unpacks to more, or to less, than a frame has")
+        raise CodecError("a frame decompresses to an invalid size")
     return payload
 
 

@@ -132,7 +132,7 @@ class BackupReader:
         except CodecError as problem:
             raise self._damaged(0, str(problem)) from problem
         if version is None:
-            raise ConfigurationError(f"{self._name} is no backup that kvstore wrote")
+            raise ConfigurationError(f"{self._name} is not a kvstore backup")
         if version != file_format.FORMAT_VERSION:
             raise ConfigurationError(
                 f"{self._name} is a backup of format {version}, and this version of kvstore reads"

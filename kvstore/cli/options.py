@@ -71,12 +71,12 @@ _SHARED: Final[dict[str, dict[str, Any]]] = {
     },
     "--tls-cert": {
         "metavar": "FILE",
-        "help": "Certificate that the nodes are shown. [KVSTORE_TLS_CERT]",
+        "help": "Client certificate to present to the nodes. [KVSTORE_TLS_CERT]",
     },
     "--tls-key": {"metavar": "FILE", "help": "The key of that certificate. [KVSTORE_TLS_KEY]"},
     "--token-file": {
         "metavar": "FILE",
-        "help": "File with the login token that says who you are. "
+        "help": "File with your login token. "
         "[KVSTORE_TOKEN_FILE; or KVSTORE_TOKEN with the token itself]",
     },
 }
@@ -131,7 +131,7 @@ class Options:
             if self.tls_cert or self.tls_key:
                 raise ConfigurationError(
                     "tls-ca is missing: without the CA's certificate (--tls-ca, KVSTORE_TLS_CA)"
-                    " nobody can tell whether a node is genuine"
+                    " nodes cannot be verified"
                 )
             return None
         cert, key = (each and with_home(Path(each)) for each in self.own_certificate)

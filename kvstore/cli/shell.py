@@ -38,7 +38,7 @@ _LINE_BYTES_MAX: Final = 64 << 20
 
 
 def add_shell(parser: Parser) -> None:
-    """Give commands at a prompt, over one connection.
+    """Run commands at a prompt, over one connection.
 
     Type commands as usual, without the word kvstore. Quote words as in a POSIX shell. Lines that
     begin with # are comments. Every result ends with a newline.

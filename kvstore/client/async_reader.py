@@ -242,8 +242,8 @@ class AsyncReader(ClientView[V]):
         except InvalidArgument as problem:
             if f"section kind {TtlReads.wire} is not known" in str(problem):
                 raise Unavailable(
-                    f"key {key!r} is led by a node of an earlier release, which does not say what "
-                    "is left of a TTL: upgrade the nodes"
+                    f"key {key!r} is led by a node of an earlier release, which does not report"
+                    f" remaining TTLs: upgrade the nodes"
                 ) from problem
             raise
         return 0.0 if found is None else record_of(key, found).expiry_ms / 1000 or None
@@ -394,7 +394,7 @@ class AsyncReader(ClientView[V]):
         dispatcher, _ = await self._core.begin(timeout_s)
         found, cluster_id = decoded_cursor(cursor), dispatcher.routing.header[0]
         if not found.view:
-            raise InvalidArgument("the cursor is of no consistent scan that was pinned")
+            raise InvalidArgument("the cursor does not belong to a pinned consistent scan")
         if found.cluster_id != cluster_id:
             raise InvalidArgument(f"the cursor is of cluster {found.cluster_id}, not {cluster_id}")
         closing = close_views(dispatcher, found.view, dispatcher.partitions)

@@ -48,7 +48,7 @@ class ClientMetrics:
             lines_of(
                 "kvstore_client_call_duration_seconds",
                 MetricKind.HISTOGRAM,
-                "Duration of calls to nodes. One carries what many tasks have asked for.",
+                "Duration of calls to nodes. One call carries the operations of many tasks.",
                 ("call",),
                 durations,
             ),
@@ -62,7 +62,7 @@ class ClientMetrics:
             lines_of(
                 "kvstore_client_refusals_total",
                 MetricKind.COUNTER,
-                "Groups of operations that a node did not do. Most are asked for again.",
+                "Groups of operations that a node refused. Most are retried.",
                 ("reason",),
                 dict(self.refusals),
             ),

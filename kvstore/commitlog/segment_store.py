@@ -217,7 +217,7 @@ class SegmentStore:
         if max(used, used - freed + self._plain_bytes) + capacity > most:
             raise ResourceExhausted(
                 f"the commit log in {self._folder} has {used} bytes of at most {most}, and has no"
-                f" room for another segment of {capacity} bytes"
+                f" space for another segment of {capacity} bytes"
             )
         spare = self._spare
         if spare is not None and spare.size < capacity and self.bytes_on_disk + capacity > most:

@@ -137,7 +137,7 @@ class DiskGuard:
         space, state = now
         if space is not had:
             if space is Space.ENOUGH:
-                _log.info("there is room again: writes are taken")
+                _log.info("space is available again: writes are accepted")
             else:
                 self._host.refuse_writes()
                 if space is Space.SHORT:

@@ -142,7 +142,9 @@ class IntentResolver:
             if txn_status is None and age_ms >= min(intent.step.timeout_ms, INTENT_MS_MAX):
                 txn_status = await abort(self._client, primary, name, _ASK_S)
         except KVStoreError as problem:
-            detail = f"a transaction holds the key, and its home does not answer: {problem}"
+            detail = (
+                f"a transaction holds the key, and its primary partition does not answer: {problem}"
+            )
             return SectionResult(Status.UNAVAILABLE, detail=detail), Index(0)
         if txn_status is None:
             return None, Index(0)

@@ -68,7 +68,7 @@ class MembershipReconciler:
         except ProposalRefused:
             return
         _log.info(
-            "group is given other members",
+            "changing the members of a group",
             group=replica.group,
             voters=sorted(map(replica_of, step.voters)),
             learners=sorted(map(replica_of, step.learners)),

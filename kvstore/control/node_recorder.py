@@ -49,7 +49,7 @@ class NodeRecorder:
                 self._host.propose_meta(command)
             except ProposalRefused:
                 return  # the next tick tries again
-            _log.info("the map is given what nodes say of themselves", command=command)
+            _log.info("recording the details of nodes in the map", command=command)
 
     def _missing(self, cluster_map: ClusterMap) -> Sequence[MetaCommand]:
         """Returns the next commands needed to bring the map up to date."""

@@ -24,8 +24,8 @@ async def change(client: AsyncClient, name: str, node_id: str) -> str:
     of = node_id if name in _OF_NODES else ""
     await client.reshape(cast("ShapeChange", name), of, timeout_s=_TIMEOUT_S)
     return {
-        "drain": f"{node_id} gives what it holds to other nodes",
+        "drain": f"{node_id} is moving its partitions to other nodes",
         "undrain": f"{node_id} gets its share of the data again",
-        "pause": "Partitions do not move for balance any more",
-        "resume": "Partitions move for balance again",
+        "pause": "Rebalancing is paused",
+        "resume": "Rebalancing has resumed",
     }[name]

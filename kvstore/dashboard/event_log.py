@@ -129,7 +129,7 @@ def _shape(before: Shape | None, now: Shape | None) -> Iterator[_News]:
     for name, own in now.nodes.items():
         old = before.nodes.get(name)
         if old is not None and old.is_draining != own.is_draining:
-            change = "is being emptied" if own.is_draining else "gets its share of the data again"
+            change = "is draining" if own.is_draining else "gets its share of the data again"
             yield Mood.NOTICE, f"{name} {change}"
     if before.is_paused != now.is_paused:
         yield Mood.NOTICE, f"Balance {'is paused' if now.is_paused else 'goes on'}"

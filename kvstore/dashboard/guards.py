@@ -35,7 +35,7 @@ def stranger(request: HttpRequest, name: str) -> Response | None:
     if origin not in (None, f"http://{host}") or (
         site not in ("same-origin", "none") and not visits
     ):
-        return refusal(HTTPStatus.FORBIDDEN, "another web site asks, and gets no answer")
+        return refusal(HTTPStatus.FORBIDDEN, "requests from other web sites are refused")
     return None
 
 

@@ -54,7 +54,7 @@ def verdict_on(
     `is_refused` means that the nodes denied this user access.
     """
     if is_refused:
-        return Verdict(Mood.UNKNOWN, "The cluster does not let you look", (problem or "",))
+        return Verdict(Mood.UNKNOWN, "The cluster denies you access", (problem or "",))
     if status is None or problem is not None:
         return _silence(status, problem)
     found = _availability(status)
@@ -145,10 +145,10 @@ def _some_silent(status: ClusterStatus) -> Verdict:
     if electing:
         usable = "Their reads and writes wait a moment."
     rest = electing or _short(status) or "no partition lacks a replica"
-    todo = "Start these nodes again, and they catch up by themselves."
+    todo = "Start these nodes again, and they catch up automatically."
     if len(silent) == 1:
         todo = (
-            f"Start {silent[0]} again, and it catches up by itself. If it will not come back:"
+            f"Start {silent[0]} again, and it catches up automatically. If it will not come back:"
             f" {_replacement(status, silent[0])}"
         )
     return Verdict(Mood.WARNING, f"{_down(status)}; nothing was lost; {rest}", (usable, todo))

@@ -120,7 +120,7 @@ class Site:
         except asyncio.LimitOverrunError:
             return refusal(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, "the request is too long")
         except ValueError:
-            return refusal(HTTPStatus.BAD_REQUEST, "this is no request that a browser sends")
+            return refusal(HTTPStatus.BAD_REQUEST, "malformed HTTP request")
         if not 0 <= length <= _BODY_BYTES_MAX:
             return refusal(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "the body is too long")
         body = await reader.readexactly(length)

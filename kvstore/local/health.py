@@ -54,4 +54,4 @@ class HealthProbe:
 
     async def _close(self) -> None:
         for link in self._links.values():
-            link.lose("there are no more questions")
+            link.lose("no further probes are sent")

@@ -108,7 +108,7 @@ def how_it_ended(process: ProcessIdentity) -> str:
     """Describes the exit, as in "exit code 2" or "SIGKILL". It is known only for our children."""
     code = _exit_codes.get(process.pid)
     if code is None:
-        return "nobody knows how"
+        return "cause unknown"
     return signal.Signals(-code).name if code < 0 else f"exit code {code}"
 
 

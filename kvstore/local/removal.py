@@ -50,7 +50,7 @@ def _wait_until_empty(
         if watch.held != held:
             held, deadline_s = watch.held, time.monotonic() + timeout_s
         if time.monotonic() > deadline_s:
-            raise Unavailable(f"the drain of {node_id} does not go on: {left}")
+            raise Unavailable(f"the drain of {node_id} is stuck: {left}")
         if progress is not None:
             progress(left)
         time.sleep(_POLL_S)

@@ -124,7 +124,7 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         Family(
             "kvstore_refusals_total",
             MetricKind.COUNTER,
-            "Groups of operations that ended undone, by the reason.",
+            "Groups of operations that were refused, by reason.",
             _refusals,
             ("reason",),
             "`overloaded`, `queue_full` or `unavailable` rise for minutes. `not_leader` is normal "
@@ -216,7 +216,7 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         Family(
             "kvstore_silent_nodes",
             MetricKind.GAUGE,
-            "Nodes of the cluster from which this one hears nothing.",
+            "Nodes that are unreachable from this node.",
             _silent_nodes,
             worry="More than 0 for longer than a minute.",
         ),
@@ -243,7 +243,7 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         Family(
             "kvstore_partitions_short_of_replicas",
             MetricKind.GAUGE,
-            "Partitions that the node leads and that have a replica on a silent node.",
+            "Partitions that the node leads and that have a replica on an unreachable node.",
             _short_of_replicas,
             worry="More than 0 for longer than it takes to restart a node.",
         ),
@@ -287,7 +287,7 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         Family(
             "kvstore_raft_messages_sent_total",
             MetricKind.COUNTER,
-            "Messages to other nodes. One carries what there is for all groups.",
+            "Messages to other nodes. One message carries the traffic of all groups.",
             lambda sources: sources.view.host.messages_sent,
         ),
         Family(
@@ -366,7 +366,7 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         Family(
             "kvstore_disk_full",
             MetricKind.GAUGE,
-            "1 while the node refuses writes for want of space.",
+            "1 while the node refuses writes for lack of space.",
             lambda sources: int(sources.view.host.space.space is not Space.ENOUGH),
             worry="1.",
         ),
@@ -393,7 +393,7 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         Family(
             "kvstore_engine_refusing",
             MetricKind.GAUGE,
-            "1 while the engine takes no writes, because it has no room or cannot keep up.",
+            "1 while the engine takes no writes, because it has no space or cannot keep up.",
             lambda sources: int(sources.view.host.applies.is_refused),
             worry="1 for longer than a few seconds.",
         ),
@@ -427,14 +427,14 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         Family(
             "kvstore_scrubs_total",
             MetricKind.COUNTER,
-            "Comparisons of replicas that have ended.",
+            "Completed scrubs.",
             lambda sources: sources.view.host.scrubber.ended,
-            worry="It stands still for days, unless `--scrub-bytes-per-s` is 0.",
+            worry="It does not change for days, unless `--scrub-bytes-per-s` is 0.",
         ),
         Family(
             "kvstore_scrub_mismatches_total",
             MetricKind.COUNTER,
-            "Comparisons in which replicas differed.",
+            "Scrubs in which replicas differed.",
             lambda sources: sources.view.host.scrubber.mismatches,
             worry="It rises: a disk or memory is damaged.",
         ),
@@ -448,7 +448,7 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         Family(
             "kvstore_state_streams",
             MetricKind.GAUGE,
-            "Copies of partitions under way from this node and to it.",
+            "Snapshots in transfer from and to this node.",
             lambda sources: {
                 ("out",): sources.view.host.sender.streams,
                 ("in",): len(sources.view.host.receiver.streams),
@@ -458,7 +458,7 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         Family(
             "kvstore_state_sent_bytes_total",
             MetricKind.COUNTER,
-            "Bytes of copies of partitions sent to other nodes.",
+            "Bytes of snapshots sent to other nodes.",
             lambda sources: sources.view.host.sender.sent_bytes,
         ),
     ),

@@ -66,7 +66,7 @@ async def find_local_member(
         query = RejoinQuery(directory.node_id, None, 0, directory.incarnation, seams.level)
         await _begin_incarnation(settings, directory, seams, query, "its data are lost")
     elif settings.rejoin:
-        _log.info("rejoin is without effect: this node has its data")
+        _log.info("rejoin is ignored: this node has its data")
     elif settings.join:
         await join_cluster(settings, directory, seams)
     names = sorted(map(NodeId, settings.initial_nodes), key=natural_order)
@@ -78,7 +78,7 @@ async def find_local_member(
         return LocalMember(directory.replica_id, founders, dict(directory.members), has_data)
     if settings.join:
         raise ConfigurationError(
-            f"the data directory {settings.data_dir} is of a node with which the cluster began:"
+            f"the data directory {settings.data_dir} belongs to one of the cluster's initial nodes:"
             " start it with the initial-nodes that it was first started with, and not with join"
         )
     named = ReplicaId(names.index(NodeId(settings.node_id)) + 1)
@@ -110,10 +110,10 @@ def incarnation_ended(reason: str, directory: DataDirectory, folder: Path) -> In
     """Returns the error for a node that its peers know by another incarnation than `folder` has."""
     if directory.cluster_id is None:
         advice = f"this node's data in {folder} were lost. Start it with --rejoin"
-        advice += " to take its place anew"
+        advice += " to replace them"
     else:
         advice = f"the data in {folder} are of no more use. Empty it, and start with --rejoin"
-        advice += " to take its place anew, or with --join if the node was removed"
+        advice += " to replace them, or with --join if the node was removed"
     return IncarnationEnded(f"{reason}: {advice}")
 
 
@@ -123,8 +123,8 @@ async def _replace_damaged(settings: NodeSettings, directory: DataDirectory, sea
         return
     check_rebuilds(directory, settings.rebuilds_max)
     _log.critical(
-        "this node's data are damaged and will not be used: it asks the cluster for a new place,"
-        " and gets its data from the others",
+        "this node's data are damaged and will not be used: it asks the cluster for a new replica"
+        " id, and gets its data from the others",
         damage=damage.reason,
         replica=directory.replica_id,
     )
@@ -156,7 +156,7 @@ async def _begin_incarnation(
         ) from None
     directory.begin_incarnation(place.cluster_id, place.replica, place.members, place.level)
     _log.warning(
-        "a new life begins",
+        "a new incarnation begins",
         cluster=place.cluster_id,
         replica=place.replica,
         in_place_of=query.replica,

@@ -381,7 +381,7 @@ class Node:
         if not self._has_compared:
             self._has_compared = True
             for reason in passed_over(self._settings, cluster_map):
-                _log.warning("a setting is passed over", reason=reason)
+                _log.warning("a setting is ignored", reason=reason)
 
     def _on_failure(self, problem: BaseException) -> None:
         if isinstance(problem, MemoryLost):

@@ -168,4 +168,4 @@ class KeptIncarnations:
             known = sorted(
                 replica for replica, incarnation in self._incarnations.items() if incarnation
             )
-            _log.info("lives are on stable storage", replicas=known)
+            _log.info("incarnations are on stable storage", replicas=known)

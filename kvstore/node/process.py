@@ -261,7 +261,7 @@ def _watch(settings: NodeSettings) -> CertificateWatch | None:
         return CertificateWatch(files, settings.tls_version_min, settings.node_id)
     if not _LOOPBACK.match(settings.listen):
         _log.warning(
-            "connections are not encrypted, and others than this machine can reach the node: run it"
+            "connections are not encrypted, and other machines can reach the node: run it"
             " only in a network that you trust, or give --tls-cert, --tls-key and --tls-ca",
             listen=settings.listen,
         )

@@ -177,7 +177,8 @@ async def check_newcomer(settings: NodeSettings, open_channel: OpenChannel) -> N
         known = [] if answer is None else [node.node_id for node in answer.map.nodes]
         if known and settings.node_id not in known:
             raise ConfigurationError(
-                f"initial-nodes names {name}, whose cluster began without {settings.node_id} (it"
+                f"initial-nodes names {name}, whose cluster was founded without"
+                f" {settings.node_id} (it"
                 f" has {', '.join(known)}): to join it, start this node with"
                 f" --join {settings.initial_nodes[name]} in place of --initial-nodes"
             )

@@ -318,7 +318,7 @@ def refusal(what: str, answer: ChangeAnswer) -> KVStoreError:
             return condition_failed(what, number)
         case ChangeStatus.NOT_A_NUMBER:
             return NotANumber(
-                f"{what}: the value is no decimal number of 64 bits; nothing was changed"
+                f"{what}: the value is not a 64-bit decimal number; nothing was changed"
             )
         case ChangeStatus.OVERFLOW:
             return CounterOverflow(
@@ -328,7 +328,7 @@ def refusal(what: str, answer: ChangeAnswer) -> KVStoreError:
             )
         case ChangeStatus.FENCED:
             return Fenced(
-                f"{what}: a holder of the lock with token {number} has been here since; "
+                f"{what}: a newer holder of the lock, with token {number}, has written since; "
                 "nothing was changed",
                 number,
             )

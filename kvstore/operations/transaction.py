@@ -178,7 +178,7 @@ def encoded_operation(
     change = checked(operation, fence)
     if change.returns_previous:
         raise InvalidArgument(
-            "return_previous does not stand inside a transaction: let a Get come before"
+            "return_previous is not supported in a transaction: put a Get before the write"
         )
     kind, argument = encoded(key, change, limits)
     return kind, key, argument

@@ -29,7 +29,7 @@ PARTITION_REQUESTS_MIN: Final = 64
 _PACE_SHARE: Final = 1 / 8
 """The weight of the last tick in the moving average of the completion rate."""
 
-STOPPED: Final = SectionResult(Status.UNAVAILABLE, detail="this node takes no further part")
+STOPPED: Final = SectionResult(Status.UNAVAILABLE, detail="this node has stopped participating")
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,6 +204,6 @@ class Admission:
         return SectionResult(
             Status.OVERLOADED,
             detail=f"this partition is short of space: {full} of its {len(voters)} replicas are on"
-            " disks that are full or do not answer, and without them there is no majority; make"
-            " room there, and writes are taken again; reads go on",
+            " disks that are full or do not answer, and without them there is no majority; free"
+            " some space there, and writes are accepted again; reads go on",
         )

@@ -164,7 +164,7 @@ class KeyExpirer:
             return
         if state.term != replica.core.term:
             # Earlier leaders may have committed later times, at which more keys have expired.
-            raise ProposalRefused("the state is not yet that of this leadership")
+            raise ProposalRefused("the leader has not yet applied an entry of its own term")
         clock_ms = self._reign(replica).clock_ms
         if not state.expiries.may_be_due(clock_ms):
             return

@@ -86,19 +86,19 @@ class SpaceWatch:
         """The error message: why space is short, where, and what to do."""
         if self._shortage and (self._refused_by is not None or not self._log_has_room):
             return (
-                f"{self._where} takes no writes for now: {self._shortage}; it tries again by"
-                " itself, and reads go on"
+                f"{self._where} takes no writes for now: {self._shortage}; it retries"
+                f" automatically, and reads continue"
             )
         if self._refused_by is not None:
             reason = f"{self._refused_by} has no room"
         elif not self._log_has_room:
-            reason = "the commit log has no room for another segment"
+            reason = "the commit log has no space for another segment"
         else:
-            reason = f"{self.free_bytes} bytes are free, of {self._reserve_bytes} to be kept back"
+            reason = f"{self.free_bytes} bytes are free, and the reserve is {self._reserve_bytes}"
         allowed = "reads and deletes" if self.space is Space.SHORT else "reads"
         return (
-            f"{self._where} is short of space: {reason}; make room there, and writes are taken"
-            f" again; {allowed} go on"
+            f"{self._where} is short of space: {reason}; free some space there, and writes are"
+            f" accepted again; {allowed} go on"
         )
 
     def _judge(self) -> None:

@@ -91,7 +91,7 @@ class User:
         if len(self.tokens) > TOKENS_OF_USER_MAX:
             raise InvalidArgument(
                 f"user {self.name} has {TOKENS_OF_USER_MAX} tokens, and that is the limit: revoke"
-                " those that nobody uses"
+                f" unused tokens"
             )
 
 

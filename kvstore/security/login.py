@@ -126,7 +126,7 @@ def _token_headers(text: str) -> Headers:
     token = text.strip()
     if hash_of(token) is None:
         raise InvalidArgument(
-            f"what is given as a token is none: tokens begin with {TOKEN_START}_, and kvstore user"
+            f"the token is malformed: tokens begin with {TOKEN_START}_, and kvstore user"
             " token makes them"
         )
     return ((TOKEN_HEADER, BEARER + token),)

@@ -118,7 +118,7 @@ def _check_readable(path: Path | None) -> None:
 
 def _refuse_to_ask() -> NoReturn:
     raise ConfigurationError(
-        "the key is encrypted, and nobody is there to type its password: store it without one, in a"
+        "the key is encrypted, and no password can be entered: store it without one, in a"
         " file that only this user can read"
     )
 

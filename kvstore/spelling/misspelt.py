@@ -62,4 +62,4 @@ def unknown_variables(environment: Mapping[str, str], settings: Collection[str])
 
 def _nothing(variable: str, meant: str | None) -> str:
     hint = "" if meant is None else f": did you mean {PREFIX}{meant}?"
-    return f"{variable} is no setting and does nothing{hint}"
+    return f"{variable} is not a setting, and is ignored{hint}"

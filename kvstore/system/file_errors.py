@@ -90,5 +90,5 @@ def refusal(problem: OSError, undone: str) -> ResourceExhausted | None:
         return None
     reason = os.strerror(problem.errno or 0) + advice(problem)
     if trouble is Trouble.SPACE:
-        return ResourceExhausted(f"the disk has no room for {undone}: {reason}")
+        return ResourceExhausted(f"the disk has no space for {undone}: {reason}")
     return Shortage(f"the system does not let the node write {undone}: {reason}")

@@ -96,7 +96,7 @@ def test_every_truncation_is_refused_with_advice(whole: bytes) -> None:
         with pytest.raises((CorruptionError, ConfigurationError)) as refusal:
             read(whole[:length])
         if length < len(MAGIC):
-            assert str(refusal.value) == "some.backup is no backup that kvstore wrote"
+            assert str(refusal.value) == "some.backup is not a kvstore backup"
         else:
             assert str(refusal.value).startswith("some.backup")
             assert "use another" in str(refusal.value)
@@ -119,7 +119,7 @@ def test_bytes_after_the_end_are_refused(whole: bytes) -> None:
 
 @pytest.mark.parametrize("file", [b"", b"\x1f\x8b\x08\0rest of a gzip file", b'{"key": "a"}\n'])
 def test_a_foreign_file_is_no_backup(file: bytes) -> None:
-    with pytest.raises(ConfigurationError, match="is no backup that kvstore wrote"):
+    with pytest.raises(ConfigurationError, match="is not a kvstore backup"):
         read(file)
 
 
@@ -221,7 +221,7 @@ def test_a_frame_that_unpacks_to_more_than_a_frame_is_refused() -> None:
     file += encode_frame(FrameKind.SECTION_START, bytes(28)) + bytes(bomb)
     peak, problem = fuzz.peak_and_outcome(file)
     assert problem is not None
-    assert "unpacks to more" in problem
+    assert "decompresses to an invalid size" in problem
     assert peak < 48 << 20
 
 

@@ -122,9 +122,9 @@ async def test_nodes_whose_data_nobody_else_has_wait_and_touch_nothing(
         for node in victims:
             said = cluster.logs(node)
             assert "this node's data are damaged and will not be used" in said
-            assert "waits for the cluster to give it a place" in said
+            assert "waiting for the cluster to assign a replica id" in said
             assert (data_of(cluster, node) / DAMAGED_NAME).exists()
-            assert "a new life begins" not in said
+            assert "a new incarnation begins" not in said
         got = await command(cluster, "get", "key/000")
         assert got.returncode == 3, got.stderr
         assert all(each.state is ProcessState.RUNNING for each in cluster.status())

@@ -105,7 +105,7 @@ CASES: list[Case] = [
     (("get", "k", "l", "--consistency", "eventual"), "consistency is 'eventual'", REFUSED),
     (("scan", "--consistency", "eventual"), "consistency is 'eventual'; it must be", REFUSED),
     (("scan", "--consistency", "stale"), "needs --max-staleness TIME", REFUSED),
-    (("scan", "--consistent", "--consistency", "session"), "leave one of the two out", REFUSED),
+    (("scan", "--consistent", "--consistency", "session"), "give only one of them", REFUSED),
     (("scan", "--token", "nonsense"), "the session token cannot be used", REFUSED),
     # Ranges.
     (("scan", "--cursor", "nonsense"), "the cursor cannot be used", REFUSED),

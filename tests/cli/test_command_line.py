@@ -90,8 +90,8 @@ def test_ctrl_c_while_modules_load_ends_like_any_other(tmp_path: Path) -> None:
         (("scan", "user/"), "unexpected argument 'user/'; write --prefix user/"),
         (("get", "a", "--recipt"), "no such option: --recipt; did you mean --receipt?"),
         (("delete-range",), "needs --prefix, --start or --end"),
-        (("delete-range", "--start", "a"), "needs --yes where nobody is asked"),
-        (("delete-range", "--prefix", ""), "needs --yes where nobody is asked"),
+        (("delete-range", "--start", "a"), "needs --yes when it is not run on a terminal"),
+        (("delete-range", "--prefix", ""), "needs --yes when it is not run on a terminal"),
         (("--output", "yaml", "get", "a"), "--output is 'yaml'; it must be one of simple, table"),
         (("--timeout", "0", "get", "a"), "--timeout is '0'; it must be a time above 0"),
         (("--endpoints", "nowhere", "get", "a"), "endpoint 'nowhere' is not host:port"),
@@ -205,7 +205,7 @@ def test_a_misspelt_variable_is_named_before_the_command_goes_elsewhere(
     monkeypatch.setenv("KVSTORE_ENDPOINT", NOBODY)
     said = command("get", "a", "--endpoints", "wrong").err
     assert (
-        "KVSTORE_ENDPOINT is no setting and does nothing: did you mean KVSTORE_ENDPOINTS?" in said
+        "KVSTORE_ENDPOINT is not a setting, and is ignored: did you mean KVSTORE_ENDPOINTS?" in said
     )
 
 

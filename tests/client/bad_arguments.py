@@ -177,8 +177,8 @@ CASES: Final[list[Case]] = [
     ("append", (K, 5), {}, "suffix must be bytes or str, not int"),
     *(("get_many", ([K, key],), {}, words) for key, words in BAD_KEYS),
     *(("get_many_records", ([K, key],), {}, words) for key, words in BAD_KEYS),
-    ("get_many", (K,), {}, "keys must be several, in a list or the like, not str"),
-    ("get_many", (5,), {}, "keys must be several, in a list or the like, not int"),
+    ("get_many", (K,), {}, "keys must be a list or another iterable, not str"),
+    ("get_many", (5,), {}, "keys must be a list or another iterable, not int"),
     *(
         ("put_many", ({K: "v", key: "v"},), {}, words)
         for key, words in BAD_KEYS
@@ -209,7 +209,7 @@ CASES: Final[list[Case]] = [
         "transaction",
         ([], [Put(K, "v", return_previous=True)]),
         {},
-        "then[0]: return_previous does not stand inside a transaction",
+        "then[0]: return_previous is not supported in a transaction",
     ),
     ("run", (5,), {}, "function is 5"),
     ("run", (len,), {"fence": 5}, "fence"),
@@ -252,11 +252,14 @@ CASES: Final[list[Case]] = [
     *_named(SCANS, "consistent", BAD_FLAGS),
     *_named(SCANS, "consistency", BAD_LEVELS),
     *_named(SCANS, "cursor", BAD_CURSORS),
-    *((n, (), {"consistent": True, "consistency": "session"}, "leave one of the") for n in SCANS),
+    *(
+        (n, (), {"consistent": True, "consistency": "session"}, "give only one of them")
+        for n in SCANS
+    ),
     *((n, (), {"cursor": BAD_CURSORS[3][0], "prefix": K}, "give it alone") for n in SCANS),
     *(("unpin", (bad,), {}, words) for bad, words in BAD_CURSORS[:3]),
     *_named(["snapshot"], "timeout_s", BAD_TIMEOUTS),
-    ("unpin", (BAD_CURSORS[3][0],), {}, "the cursor is of no consistent scan that was pinned"),
+    ("unpin", (BAD_CURSORS[3][0],), {}, "the cursor does not belong to a pinned consistent scan"),
     ("scan", (), {"cursor": _place("fake-cluster", {0: 1})}, "it is of a watch; only `watch`"),
     # Changes.
     *((name, (key,), {}, words) for name in WATCHES for key, words in BAD_KEYS if key is not None),

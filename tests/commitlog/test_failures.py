@@ -124,7 +124,7 @@ def test_a_disk_without_room_for_a_segment_refuses_and_the_log_goes_on(operation
     log.append([record("waits")])
     for _ in range(2):
         files.fail(operation, errno.ENOSPC)
-        with pytest.raises(ResourceExhausted, match="no room for a log segment of") as failure:
+        with pytest.raises(ResourceExhausted, match="no space for a log segment of") as failure:
             log.append(LARGE)
         assert failure.value.outcome is Outcome.DEFINITE
     log.append([record("small")])
@@ -207,7 +207,7 @@ def test_a_write_without_room_leaves_the_log_as_it_was() -> None:
     log.append([record("waits")])
     for _ in range(2):  # the second goes to a new segment
         files.fail("write", errno.ENOSPC)
-        with pytest.raises(ResourceExhausted, match="no room") as failure:
+        with pytest.raises(ResourceExhausted, match="no space") as failure:
             log.append([record("a"), record("b")])
         assert failure.value.outcome is Outcome.DEFINITE
         assert log.bytes_on_disk == sum(

@@ -141,7 +141,7 @@ def test_where_all_are_full_writes_are_refused_for_certain_and_reads_go_on(world
     assert refused.status is Status.OVERLOADED, "at once"
     assert refused.answer is not None
     assert f"n{leader(world)}" in refused.answer.detail
-    assert "make room" in refused.answer.detail
+    assert "free some space" in refused.answer.detail
     assert get(world, b"k") == b"1"
     world.crash(leader(world))  # an election, and what the new leader begins its term with
     world.until(lambda: world.leader_of(GROUP) is not None)

@@ -93,7 +93,7 @@ def test_the_map_comes_to_have_the_incarnations_that_were_met(world: Counted) ->
     assert world.proposed == [RecordIncarnations({ONE: 11, THREE: 33})], "in one command, and once"
 
 
-def test_a_incarnation_that_is_in_the_map_stays(world: Counted) -> None:
+def test_an_incarnation_that_is_in_the_map_stays(world: Counted) -> None:
     world.says(ONE, incarnation=11)
     world.count()
     world.says(ONE, incarnation=99)

@@ -90,7 +90,7 @@ def test_moves_are_no_reason_to_worry() -> None:
     moving = replace(status, shape=replace(status.shape, nodes=nodes, moves=5))
     verdict = verdict_on(moving)
     assert verdict.mood is Mood.GOOD
-    assert verdict.sentence == "All is well; n3 is being emptied; partitions move between nodes"
+    assert verdict.sentence == "All is well; n3 is draining; partitions move between nodes"
 
 
 def test_a_follower_that_lacks_much_catches_up() -> None:

@@ -280,7 +280,7 @@ async def test_a_connection_to_itself_is_refused(monkeypatch: pytest.MonkeyPatch
     with monkeypatch.context() as context:
         context.setattr(loop, "create_connection", create_from_there)
         assert not await dialer.connected(20)
-    assert dialer.problem == f"cannot connect to 127.0.0.1:{port}: nobody listens there"
+    assert dialer.problem == f"cannot connect to 127.0.0.1:{port}: connection refused"
     await dialer.close()
     await asyncio.sleep(0)
     with socket.socket() as free:  # without SO_REUSEADDR: nothing lingers there

@@ -111,7 +111,7 @@ async def test_a_folder_of_another_cluster_stays_untouched() -> None:
 
 
 async def test_who_began_the_cluster_does_not_join_it() -> None:
-    with pytest.raises(ConfigurationError, match="is of a node with which the cluster began"):
+    with pytest.raises(ConfigurationError, match="belongs to one of the cluster's initial nodes"):
         await Newcomer().start(lambda data: data.record_identity("the cluster", ReplicaId(1)))
 
 

@@ -287,7 +287,7 @@ async def test_a_refusal_leaves_all_as_it_was_and_says_where_to_look(nodes: str)
     assert bool(start.others.asked) == ("n1" in nodes), "it never asks itself"
 
 
-# What is said when others know it by other data
+# What is said when others know it by another incarnation
 
 
 @pytest.mark.parametrize(
@@ -295,18 +295,22 @@ async def test_a_refusal_leaves_all_as_it_was_and_says_where_to_look(nodes: str)
     [
         (
             False,
-            "this node's data in /data/n2 were lost. Start it with --rejoin to take its place anew",
+            "this node's data in /data/n2 were lost. Start it with --rejoin to replace them",
         ),
         (
             True,
-            "the data in /data/n2 are of no more use. Empty it, and start with --rejoin to take its"
-            " place anew, or with --join if the node was removed",
+            "the data in /data/n2 are of no more use. Empty it, and start with --rejoin to"
+            " replace them, or with --join if the node was removed",
         ),
     ],
 )
-def test_a_incarnation_that_is_over_says_how_to_begin_another(took_part: bool, advice: str) -> None:
+def test_an_incarnation_that_is_over_says_how_to_begin_another(
+    took_part: bool, advice: str
+) -> None:
     start = Start()
     if took_part:
         start.took_part_as(2)
-    over = incarnation_ended("replica 2 is known by other data", start.open(), Path(PATH))
-    assert str(over) == f"replica 2 is known by other data: {advice}"
+    over = incarnation_ended(
+        "replica 2 is registered with another incarnation", start.open(), Path(PATH)
+    )
+    assert str(over) == f"replica 2 is registered with another incarnation: {advice}"

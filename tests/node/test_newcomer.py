@@ -63,7 +63,9 @@ async def test_a_cluster_that_knows_the_node_is_its_own() -> None:
 
 
 async def test_a_cluster_that_began_without_the_node_takes_it_in_no_more() -> None:
-    with pytest.raises(ConfigurationError, match=r"n1, whose cluster began without n2 \(it has n1"):
+    with pytest.raises(
+        ConfigurationError, match=r"n1, whose cluster was founded without n2 \(it has n1"
+    ):
         await check(a=["n1"])
 
 

@@ -85,7 +85,7 @@ def test_a_node_that_nobody_needs_can_always_go() -> None:
 def test_a_dead_node_with_the_last_copy_is_not_drained() -> None:
     cluster = settled(elastic(4, 4, 1))
     cluster.fail(2)
-    assert "n2 is silent, and partition" in cluster.check_drain(TWO)
+    assert "n2 is unreachable, and partition" in cluster.check_drain(TWO)
     assert "may be the last copy" in cluster.check_drain(TWO)
 
 
@@ -95,7 +95,7 @@ def test_a_drain_needs_room_for_what_all_drained_nodes_have() -> None:
     cluster.free_bytes = dict.fromkeys(cluster.map.members, SETTINGS.reserve_bytes + 2 * MIB)
     assert cluster.check_drain(TWO) == ""
     cluster.drain(TWO)
-    assert cluster.check_drain(THREE).startswith("no other node has room for partition")
+    assert cluster.check_drain(THREE).startswith("no other node has space for partition")
     cluster.fail(1, 4, 5, 6)
     assert "too few answer" in cluster.check_drain(TWO)
 

@@ -63,7 +63,7 @@ def test_a_later_bootstrap_changes_nothing() -> None:
     assert (again.state, again.effect) == (state, Effect.UNCHANGED)
     other = apply(state, BootstrapCluster(map_of(cluster_id="c-2")))
     assert (other.state, other.effect) == (state, Effect.REFUSED)
-    assert "c-1 has already begun" in other.reason
+    assert "c-1 is already bootstrapped" in other.reason
 
 
 def test_a_cluster_begins_with_epoch_one() -> None:
@@ -124,7 +124,7 @@ def test_who_has_only_come_is_not_preferred_as_leader() -> None:
 def test_before_the_cluster_begins_there_are_no_leaders_to_prefer() -> None:
     result = apply(None, leaders((0, 1)))
     assert (result.state, result.effect) == (None, Effect.REFUSED)
-    assert "has not begun" in result.reason
+    assert "is not bootstrapped" in result.reason
 
 
 @settings(max_examples=60)

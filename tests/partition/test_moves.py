@@ -93,13 +93,13 @@ def test_a_late_end_does_not_count_for_a_move_that_was_taken_back_twice() -> Non
     """The group may have followed the map in between, so that the leaving member votes again."""
     again = applied(BEGUN, move(3, 1), cancel(COMING), cancel(3))
     assert parts(again) == parts(applied(BEGUN, move(3, 1)))
-    assert "was taken back since" in refusal(again, end(3, COMING))
+    assert "was cancelled since" in refusal(again, end(3, COMING))
     assert parts(applied(again, end(3, COMING, again.epoch))) == ({4, 2, COMING}, (), 0)
 
 
 def test_a_late_end_does_not_count_for_a_second_try_to_shrink() -> None:
     again = applied(BEGUN, move(3, 0), cancel(0), end(0, 3, 8), move(3, 0))
-    assert "was taken back since" in refusal(again, end(3, 0))
+    assert "was cancelled since" in refusal(again, end(3, 0))
 
 
 def test_a_group_grows_and_shrinks() -> None:
@@ -128,7 +128,7 @@ def added(number: int) -> AddNode:
         (move(3, 5), "replica 5 does not belong to the cluster"),
         (move(3, 2), "replica 2 holds partition 0 already"),
         (move(3, 3), "replica 3 holds partition 0 already"),
-        (move(0, 0), "nobody comes to partition 0, and nobody goes"),
+        (move(0, 0), "the move of partition 0 adds and removes no member"),
         (cancel(3), "member 3 does not come to partition 0"),
         (cancel(0), "member 0 does not come to partition 0"),
     ],

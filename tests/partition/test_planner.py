@@ -134,7 +134,7 @@ def test_nothing_goes_to_a_node_that_is_silent_or_unknown_or_has_no_room() -> No
     cluster.rest()
     cluster.heal()
     cluster.free_bytes[newcomer] = SETTINGS.reserve_bytes + MIB - 1
-    assert "it has no room for partition" in cluster.rest().waiting[newcomer]
+    assert "it has no space for partition" in cluster.rest().waiting[newcomer]
     assert cluster.moves == []
     cluster.free_bytes[newcomer] += 1
     cluster.rest()

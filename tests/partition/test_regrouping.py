@@ -43,7 +43,7 @@ def members(voters: Iterable[int], learners: Iterable[int] = ()) -> Members:
         ({1}, {2, 3}, {1, 2, 3}, {1: 0, 2: 0, 3: 99}, {1, 2}, {3}),
         ({1, 2, 3}, set(), {1, 2}, {1: 0, 2: 0, 3: 0}, {1, 2}, set()),
         ({1, 2, 3}, {9}, {1, 2, 3}, {1: 0, 2: 0, 3: 0, 9: 0}, {1, 2, 3}, set()),
-        # A learner that was not heard of lately is not ready, however little it lacks.
+        # A learner that has not responded lately is not ready, however little it lacks.
         ({1, 2, 3}, {4}, {1, 4, 3}, {1: 0, 2: 0, 3: 0}, None, None),
     ],
 )

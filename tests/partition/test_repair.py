@@ -27,7 +27,9 @@ def test_a_node_that_only_restarts_is_not_replaced() -> None:
     """Taken for dead, its replicas would be gone when it is back (consul#8118)."""
     cluster = settled(elastic(5))
     cluster.fail(TWO, silent_s=DEAD_S - 2)
-    assert cluster.rest().waiting == {TWO: "it is silent; after 1800 s others get its partitions"}
+    assert cluster.rest().waiting == {
+        TWO: "it is unreachable; after 1800 s its partitions move to other nodes"
+    }
     assert cluster.moves == []
 
 
@@ -37,7 +39,7 @@ def test_while_two_nodes_are_silent_at_once_nothing_is_replaced() -> None:
     cluster.fail(5, silent_s=21)
     waiting = cluster.rest().waiting
     assert waiting[TWO] == waiting[ReplicaId(5)]
-    assert waiting[TWO].startswith("n2, n5 are silent at once: that looks like a network")
+    assert waiting[TWO].startswith("n2, n5 are unreachable at once, which looks like a network")
     assert cluster.moves == []
     del cluster.silent_s[ReplicaId(5)]
     cluster.rest()
@@ -69,7 +71,7 @@ def test_where_no_place_is_left_that_is_said() -> None:
     assert cluster.rest().waiting == {TWO: "no other node can take partition 0"}
     newcomer = cluster.join("newcomer")
     cluster.free_bytes[newcomer] = 0
-    assert cluster.rest().waiting == {TWO: "no other node has room for partition 0"}
+    assert cluster.rest().waiting == {TWO: "no other node has space for partition 0"}
     cluster.free_bytes.clear()
     assert cluster.rest().waiting == {}
     assert loads(cluster) == {1: 16, 2: 0, 3: 16, newcomer: 16}
@@ -81,7 +83,7 @@ def test_a_node_that_has_not_said_what_is_free_gets_nothing_yet() -> None:
     nodes = {replica: NodeReport(0) for replica in cluster.map.members}
     planned = plan(cluster.map, nodes, cluster.group_reports(), SETTINGS, hash64)
     assert not [command for command in planned.commands if isinstance(command, Move)]
-    assert planned.waiting[TWO].startswith("no other node has said that it has room for partition")
+    assert planned.waiting[TWO].startswith("no other node has reported free space for partition")
 
 
 def test_a_dead_replica_is_replaced_in_a_group_of_full_size() -> None:

@@ -157,7 +157,7 @@ async def test_where_all_disks_are_full_writes_are_refused_and_all_else_goes_on(
             writers = Writers(client)
             await writers.fill(lambda: writers.refused is not None)
             assert "is short of space" in str(writers.refused)
-            assert "make room" in str(writers.refused)
+            assert "free some space" in str(writers.refused)
             assert not [p for p in writers.problems if not isinstance(p, OutcomeUnknown)]
             assert len(writers.acknowledged) * VALUE_BYTES > 5 << 20
             await eventually(client, lambda s: all(n.short_of_space for n in s.nodes))

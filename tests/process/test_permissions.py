@@ -107,11 +107,11 @@ async def test_users_read_and_write_their_own_keys_and_no_others(cluster: Guarde
         await denied(Users(alice).list())
         await denied(Users(alice).grant("alice", "all"))
     async with cluster.client(None) as nobody:
-        with pytest.raises(Unauthenticated, match="show a token"):
+        with pytest.raises(Unauthenticated, match="present a token"):
             await nobody.get("app/1")
     cluster.tokens["stranger"] = new_token()
     async with cluster.client("stranger") as stranger:
-        with pytest.raises(Unauthenticated, match="nobody's"):
+        with pytest.raises(Unauthenticated, match="token is unknown"):
             await stranger.get("app/1")
 
 
@@ -333,7 +333,7 @@ async def test_only_nodes_of_the_cluster_speak_for_users(cluster: Guarded) -> No
         try:
             request = kv_pb2.GetRequest(key=b"app/1").SerializeToString()
             call = link.unary(GET, request, 20, bytes, passed_on_for("root").headers)
-            with pytest.raises(CallFailed, match="only nodes of this cluster pass calls on"):
+            with pytest.raises(CallFailed, match="only nodes of this cluster may forward calls"):
                 await call
         finally:
             link.lose("the test is over")
@@ -360,7 +360,7 @@ async def test_a_node_that_joins_knows_the_users(own_cluster: Guarded) -> None:
 
     try:
         assert await ask(with_token(own_cluster.tokens["alice"]).headers) == ""
-        assert "show a token" in await ask()
+        assert "present a token" in await ask()
     finally:
         link.lose("the test is over")
 

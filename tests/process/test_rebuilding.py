@@ -42,7 +42,7 @@ async def until(condition: Callable[[], bool], within_s: float = 60.0) -> None:
 
 async def all_incarnations_are_recorded(cluster: LocalCluster) -> None:
     """On stable storage everywhere: before, nobody can be refused (docs/running-nodes.md)."""
-    said = re.compile(r"lives are on stable storage.*\[1, 2, 3\]")
+    said = re.compile(r"incarnations are on stable storage.*\[1, 2, 3\]")
     await until(lambda: all(said.search(cluster.logs(node)) for node in cluster.node_ids))
 
 
@@ -66,7 +66,7 @@ async def test_a_wiped_node_is_refused_and_takes_its_place_anew_under_load(tmp_p
             with pytest.raises(Unavailable, match="n2 is down"):
                 await asyncio.to_thread(cluster.start, "n2")
             said = cluster.logs("n2")
-            assert "knows replica 2 by other data" in said
+            assert "knows replica 2 by another incarnation" in said
             assert "Start it with --rejoin" in said
             await load.acknowledges_more(2 * REGISTERS)
 
@@ -162,7 +162,7 @@ async def test_a_damaged_node_rebuilds_itself_and_nothing_is_lost(
                 assert await client.get(key) == value
             said = cluster.logs("n2")
             assert "this node's data are damaged and will not be used" in said
-            await until(lambda: "a new life begins" in cluster.logs("n2"))
+            await until(lambda: "a new incarnation begins" in cluster.logs("n2"))
             assert (data / SET_ASIDE_FOLDER / "log").exists()
             assert not (data / DAMAGED_NAME).exists()
             await asyncio.to_thread(cluster.wait_ready)

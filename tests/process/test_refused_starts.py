@@ -173,5 +173,5 @@ def test_a_new_node_beside_a_cluster_that_began_without_it(
     command += ["--data-dir", str(tmp_path / "data"), "--initial-nodes", nodes]
     finished = subprocess.run(command, capture_output=True, text=True, timeout=90, check=False)
     assert finished.returncode == 2
-    assert "n1, whose cluster began without n2" in finished.stderr
+    assert "n1, whose cluster was founded without n2" in finished.stderr
     assert not (tmp_path / "data").exists()

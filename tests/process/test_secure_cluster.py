@@ -135,7 +135,7 @@ def test_commands_take_the_files_from_options_and_variables(
     options = [word for name, file in files.items() for word in (f"--tls-{name.lower()}", file)]
     assert command(*options, "put", "a", "b").code == 0
     assert "takes encrypted connections only" in command("put", "a", "b", "--timeout", "1").err
-    assert "show a token or a certificate" in command(*options[:2], "get", "a").err
+    assert "present a token or a certificate" in command(*options[:2], "get", "a").err
     set_variables(monkeypatch, secure)
     with monkeypatch.context() as patch:
         patch.setattr(cli_words, "run", None)  # these do not load the client

@@ -171,7 +171,7 @@ def test_a_learner_that_was_not_heard_of_lately_is_not_promoted() -> None:
     for _ in range(solo.config.election_ticks_min):
         solo.step(solo.beats(TWO))
         solo.tick()
-    with pytest.raises(LearnerNotReady, match="learner 4 was not heard of lately"):
+    with pytest.raises(LearnerNotReady, match="learner 4 has not responded lately"):
         solo.raft.propose_membership(change((1, 2, 3, 4)))
     solo.step(solo.beats(TWO), solo.beats(FOUR))
     solo.raft.propose_membership(change((1, 2, 3, 4)))
@@ -180,7 +180,7 @@ def test_a_learner_that_was_not_heard_of_lately_is_not_promoted() -> None:
 def test_a_learner_that_was_never_heard_is_not_promoted() -> None:
     solo = Solo(group=THREE_AND_A_LEARNER)
     solo.lead(caught_up=(TWO,))
-    with pytest.raises(LearnerNotReady, match="learner 4 was not heard of lately"):
+    with pytest.raises(LearnerNotReady, match="learner 4 has not responded lately"):
         solo.raft.propose_membership(change((1, 2, 3, 4)))
 
 
@@ -205,7 +205,7 @@ def test_a_quiet_group_wakes_before_it_judges_a_learner() -> None:
     solo = leader(THREE_AND_A_LEARNER)
     solo.tick(solo.config.heartbeat_ticks)
     assert solo.raft.status().is_quiet
-    with pytest.raises(LearnerNotReady, match="not heard of lately"):
+    with pytest.raises(LearnerNotReady, match="responded lately"):
         solo.raft.propose_membership(change((1, 2, 3, 4)))
     assert not solo.raft.is_quiet
     solo.tick()

@@ -36,11 +36,11 @@ def test_space_as_it_goes_and_comes(steps: list[tuple[int, bool, str | None, Spa
 def test_the_reason_names_what_is_missing() -> None:
     watch = SpaceWatch(RESERVE, WHERE)
     watch.measured(10, log_has_room=True)
-    assert "10 bytes are free, of 1000 to be kept back" in watch.reason
+    assert "10 bytes are free, and the reserve is 1000" in watch.reason
     assert watch.reason.startswith("the disk of node n1 at /data is short of space: ")
-    assert "make room" in watch.reason
+    assert "free some space" in watch.reason
     watch.measured(5000, log_has_room=False)
-    assert "the commit log has no room for another segment" in watch.reason
+    assert "the commit log has no space for another segment" in watch.reason
     watch.refused("the engine")
     assert "the engine has no room" in watch.reason
 
@@ -50,7 +50,7 @@ def test_what_is_short_may_be_something_else_than_space() -> None:
     watch.refused("the commit log", "too many open files")
     assert watch.space is NONE
     assert "takes no writes for now: too many open files" in watch.reason
-    assert "make room" not in watch.reason
+    assert "free some space" not in watch.reason
     watch.refused(None)
     assert watch.space is ENOUGH
 

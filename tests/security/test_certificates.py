@@ -85,7 +85,7 @@ def test_a_ca_without_its_key_signs_nothing(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        ((), "nobody is named: give --nodes n1,n2,n3 or --users NAME"),
+        ((), "no names were given: pass --nodes n1,n2,n3 or --users NAME"),
         (("--nodes", "../n1"), "'../n1' is no name for a certificate"),
         (("--nodes", "ca"), "'ca' is no name for a certificate"),
         (("--nodes", "n1", "--users", "n1"), "n1 is both a node and a user"),

@@ -212,7 +212,7 @@ async def test_callers_that_are_turned_away_are_logged_once(
     with capture_logs() as logs:
         for tls in (Credentials(mixed), None, None):
             await problem_of(secure, tls)
-    assert [each["event"] for each in logs] == ["a caller is turned away"]
+    assert [each["event"] for each in logs] == ["a caller is rejected"]
     assert "the certificate of the caller was not signed by a CA in" in logs[0]["reason"]
 
 
@@ -350,7 +350,10 @@ async def test_a_caller_reads_its_files_again_too(tmp_path: Path) -> None:
         (("ada.key",), "ada.key has no certificate in PEM form"),
         (("ca.pem", "ada.pem", "n1.key"), "n1.key is not the key of the certificate in .*ada.pem"),
         (("ca.pem", "ada.pem"), "ada.pem has no private key in PEM form: name its file, too"),
-        (("ca.pem", "ada.pem", "locked.key"), "the key is encrypted, and nobody is there to type"),
+        (
+            ("ca.pem", "ada.pem", "locked.key"),
+            "the key is encrypted, and no password can be entered",
+        ),
     ],
 )
 def test_files_that_cannot_be_used_are_named(

@@ -135,7 +135,7 @@ async def test_a_visitor_that_says_nothing_is_sent_away(
     for said in (b"", OPENING[:10], OPENING[:-1]):
         reader, writer = await visit(door)
         writer.write(said)
-        assert b"nothing was said" in await ends(reader)
+        assert b"nothing was received" in await ends(reader)
         writer.close()
     await until(lambda: not door.server.links)
 

@@ -36,7 +36,7 @@ def test_an_error_without_a_number_is_damage() -> None:
 def test_a_refusal_says_what_to_do() -> None:
     over_quota = refusal(OSError(errno.EDQUOT, ""), "a log segment")
     assert type(over_quota) is ResourceExhausted
-    assert "no room for a log segment" in str(over_quota)
+    assert "no space for a log segment" in str(over_quota)
     assert "raise the quota" in str(over_quota)
     few_files = refusal(OSError(errno.EMFILE, ""), "a log segment")
     assert isinstance(few_files, Shortage)

@@ -139,7 +139,7 @@ def moved(draw: st.DrawFn) -> PeerMessage:
         for at in range(0, len(message.numbers), ROW):
             if draw(FLAG):
                 members = member_of(ME, draw(MEMBER_EPOCH)), member_of(PEER, draw(MEMBER_EPOCH))
-                message.stays[at] = members
+                message.member_epochs[at] = members
     else:
         message.sender, message.to = (
             member_of(ME, draw(MEMBER_EPOCH)),
@@ -266,7 +266,7 @@ def test_member_epochs_that_belong_to_no_message_are_refused(member_epochs: list
     received = encode_round(ME, PEER, SAID, [(GroupId(1), MOVED)])
     del received.common.stays[:]
     received.common.stays.extend(member_epochs)
-    with pytest.raises(CodecError, match="do not fit to 1 messages"):
+    with pytest.raises(CodecError, match="do not fit 1 messages"):
         decode_round(received)
 
 

@@ -90,7 +90,7 @@ class Membership:
         for replica in sorted(change.voters - current.voters):
             self._require_caught_up(replica, progress.get(replica))
             if not is_active(replica):
-                raise LearnerNotReady(f"learner {replica} was not heard of lately")
+                raise LearnerNotReady(f"learner {replica} has not responded lately")
         if change.voters != current.voters and not is_majority(
             Configuration(change.voters), is_active
         ):

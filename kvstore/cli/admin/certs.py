@@ -19,7 +19,7 @@ _DAYS_MAX = 3650
 
 
 def add_create(parser: Parser) -> None:
-    """Make certificates of nodes and users, and a CA that signs them.
+    """Create certificates for nodes and users, and a CA that signs them.
 
     DIR gets ca.pem, ca.key, and two files for each name: n1.pem and n1.key. If DIR already has a
     CA, that CA signs, and the files of the names given here are replaced. Nodes reload replaced
@@ -36,7 +36,7 @@ def add_create(parser: Parser) -> None:
     parser.option("--nodes NAME,…", "Names of nodes, as in --node-id.")
     parser.option("--users NAME,…", "Names of users.")
     text = (
-        "Host names and addresses by which clients of other makers reach the nodes. Clients of"
+        "Host names and addresses by which other gRPC clients reach the nodes. Clients of"
         " kvstore do not need them."
     )
     parser.option("--hosts HOST,…", text)
@@ -52,7 +52,7 @@ def _create(_options: Options, typed: Namespace) -> None:
         split_list(each or "") for each in (typed.nodes, typed.users, typed.hosts)
     )
     if not nodes and not users:
-        raise ConfigurationError("nobody is named: give --nodes n1,n2,n3 or --users NAME")
+        raise ConfigurationError("no names were given: pass --nodes n1,n2,n3 or --users NAME")
     folder = with_home(typed.folder)
     is_new = create(folder, nodes, users, hosts, typed.days or DAYS_DEFAULT)
     if is_new:

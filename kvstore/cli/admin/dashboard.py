@@ -33,7 +33,7 @@ def add_dashboard(parser: Parser) -> None:
     text = "Where to serve the page. [default: 127.0.0.1:7070, or the next free port]"
     parser.option("--listen HOST:PORT", text)
     parser.switch("--no-browser", "Only print the address, and open no browser.")
-    text = "Let the page drain nodes, pause balance and spread leaders."
+    text = "Let the page drain nodes, pause rebalancing and spread leaders."
     parser.switch("--allow-changes", text)
     parser.set_defaults(run=_dashboard)
 
@@ -55,7 +55,7 @@ def _dashboard(options: Options, typed: Namespace) -> None:
             if typed.listen is None and DEFAULT_LISTEN not in address:
                 say(f"{DEFAULT_LISTEN} is taken: the page has the next free port")
             if not any(here in address for here in _HERE):
-                say("whoever reaches this address sees the page")
+                say("anyone who can reach this address can see the page")
             say("the dashboard runs until Ctrl-C")
             if not typed.no_browser and _has_screen():
                 await asyncio.to_thread(_open, whole)
@@ -64,7 +64,7 @@ def _dashboard(options: Options, typed: Namespace) -> None:
     try:
         options.run(serve)
     except KeyboardInterrupt:
-        say("the dashboard has ended")
+        say("the dashboard has stopped")
 
 
 def _has_screen() -> bool:

@@ -14,7 +14,7 @@ from kvstore.codec.text import to_cell, to_json
 
 
 def add_locate(parser: Parser) -> None:
-    """Show where a key lives.
+    """Show the partition and the nodes of a key.
 
     Prints the key's partition, the node that leads it, and the nodes that hold it. The key need not
     exist.
@@ -52,7 +52,7 @@ def add_explain(parser: Parser) -> None:
       kvstore explain greeting --token "$TOKEN" --max-staleness 5s --output json
     """
     parser.add_argument("key", metavar="KEY", type=from_argument, help="Which key.")
-    text = "For session reads: the session token of a receipt, which says what was seen."
+    text = "For session reads: the session token of a receipt, which records what was seen."
     parser.option("--token TOKEN", text)
     text = "For stale reads: how old an answer may be, such as 5 or 500ms."
     parser.option("--max-staleness TIME", text, duration(or_zero=True))

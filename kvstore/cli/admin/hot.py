@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def add_hot(parser: Parser) -> None:
-    """Show the keys that are asked for most.
+    """Show the most requested keys.
 
     The figures are estimates for the last minute or two: nodes only sample operations.
 

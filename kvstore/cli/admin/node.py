@@ -31,7 +31,9 @@ def add_drain(parser: Parser) -> None:
       kvstore node drain n4 --dry-run
     """
     _add_node(parser)
-    parser.switch("--dry-run", "Only say whether it can be done, and how much would move.")
+    parser.switch(
+        "--dry-run", "Only report whether the drain is possible, and how much would move."
+    )
     parser.switch("--wait", "Return when the node holds nothing.")
     parser.set_defaults(run=_drain)
 
@@ -60,7 +62,7 @@ def _drain(options: Options, typed: Namespace) -> None:
 
 
 def add_undrain(parser: Parser) -> None:
-    """End the drain of a node. It gets its share of the data again.
+    """Cancel the drain of a node. It gets its share of the data again.
 
     examples:
       kvstore node undrain n4
@@ -75,7 +77,7 @@ def _undrain(options: Options, typed: Namespace) -> None:
 
 
 def add_remove(parser: Parser) -> None:
-    """Forget a node that holds nothing, or one that will not come back.
+    """Remove a drained node, or one that will not come back.
 
     The cluster never accepts the data of a removed node again. A node of the same name can join
     with an empty folder.
@@ -85,7 +87,7 @@ def add_remove(parser: Parser) -> None:
       kvstore node remove n4 --dead
     """
     _add_node(parser)
-    text = "The node will not come back. Others take over what it held first."
+    text = "The node will not come back. Other nodes take over its partitions first."
     parser.switch("--dead", text)
     parser.set_defaults(run=_remove)
 
@@ -97,7 +99,12 @@ def _remove(options: Options, typed: Namespace) -> None:
         while not await client.reshape("remove-dead" if typed.dead else "remove", name):
             await _until_empty(client, name)
 
-    _run(options, remove, f"others go on to take over what {name} held; then remove it again")
+    _run(
+        options,
+        remove,
+        f"other nodes are still taking over the partitions of {name}; repeat the command"
+        f" afterwards",
+    )
     _report(options, f"{name} is removed", node=name)
 
 

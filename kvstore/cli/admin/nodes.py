@@ -86,7 +86,7 @@ def shape_of(found: ClusterStatus) -> Shape:
     if found.shape is None and found.meta.leader is not None:
         raise Unavailable(
             f"node {found.meta.leader} leads the meta group and runs an older release, which does"
-            " not tell: upgrade all nodes first"
+            f" not report moves: upgrade all nodes first"
         )
     if found.shape is None:
         raise Unavailable(
@@ -127,7 +127,7 @@ def _status(options: Options, _typed: Namespace) -> int:
         write_json(_balance(shape))
     else:
         state = "settled" if shape.is_settled else f"moves under way: {shape.moves}"
-        write_line(f"{state}{'; balance is paused' if shape.is_paused else ''}")
+        write_line(f"{state}{'; rebalancing is paused' if shape.is_paused else ''}")
         for reason in waiting_reasons(shape):
             write_line(f"waiting: {reason}")
     return ExitCode.DONE if shape.is_settled else ExitCode.NO
@@ -162,7 +162,7 @@ def add_pause(parser: Parser) -> None:
 
 
 def add_resume(parser: Parser) -> None:
-    """Move partitions for balance again.
+    """Resume rebalancing.
 
     examples:
       kvstore rebalance resume

@@ -27,12 +27,12 @@ def add_set(parser: Parser) -> None:
       kvstore role set reports --read app/ --read web/
       kvstore role set root --read '' --write '' --admin
     """
-    add_name(parser, "role", "A name, as of users.")
-    text = "They may read keys that begin so."
+    add_name(parser, "role", "A name of letters, digits, '.', '_', '@' and '-'.")
+    text = "Allow reading keys with this prefix."
     parser.option("--read PREFIX", text, from_argument, action="append", default=[])
-    text = "They may write keys that begin so."
+    text = "Allow writing keys with this prefix."
     parser.option("--write PREFIX", text, from_argument, action="append", default=[])
-    parser.switch("--admin", "They may manage the cluster, users included.")
+    parser.switch("--admin", "Allow managing the cluster, including its users.")
     parser.set_defaults(run=_set)
 
 

@@ -90,8 +90,11 @@ def add_token(parser: Parser) -> None:
       kvstore user token alice --revoke 0123456789abcdef
     """
     add_name(parser, "user", "Which user.")
-    parser.switch("--revoke-others", "All earlier tokens of the user end.")
-    text = "Make no token, but revoke one, given by its id or in full; all: every one."
+    parser.switch("--revoke-others", "Revoke all earlier tokens of the user.")
+    text = (
+        "Revoke a token, given by its id or in full, instead of creating one; all revokes"
+        " every token."
+    )
     parser.option("--revoke ID", text)
     parser.set_defaults(run=_token)
 
@@ -106,7 +109,7 @@ def _token(options: Options, typed: Namespace) -> None:
     try:
         token = options.run(lambda client: users_of(client).new_token(user, revoke_others=others))
     except KeyboardInterrupt:
-        say(f"if {user} has a new token now, nobody knows it: kvstore user list shows its id")
+        say(f"if {user} has a new token now, it was not delivered: kvstore user list shows its id")
         raise
     try:
         with reporting_change():
@@ -117,7 +120,7 @@ def _token(options: Options, typed: Namespace) -> None:
     except OutputLost as lost:
         token_id = token.split("_")[1]
         options.run(lambda client: users_of(client).revoke_token(user, token_id))
-        say("the token could not be written, and was ended again")
+        say("the token could not be written, and was revoked")
         raise OutputLost(lost.cause) from lost
 
 

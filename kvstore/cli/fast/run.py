@@ -96,7 +96,7 @@ def _read(argv: Sequence[str]) -> tuple[list[str], dict[str, str]]:
 
 def _health(door: Door, address: str) -> int:
     if len(door.nodes) > 1 or not short_call.serves(door):
-        raise NotDone("the usual way says what is wrong")
+        raise NotDone("the full client reports the error")
     say(f"{address} serves")
     return ExitCode.DONE
 
@@ -147,7 +147,7 @@ def _change(action: int, options: dict[str, str]) -> Change:
         raise NotDone("the conditions exclude each other")
     if "if-revision" in options:
         if not re.fullmatch("[0-9]{1,18}", options["if-revision"]):
-            raise NotDone("the usual way reads this revision")
+            raise NotDone("the full client parses this revision")
         change.if_revision = int(options["if-revision"])
     if "if-value" in options:
         change.if_value = os.fsencode(options["if-value"])
@@ -155,7 +155,7 @@ def _change(action: int, options: dict[str, str]) -> Change:
         found = re.fullmatch("([0-9]{1,9})([smhd]?)", options["ttl"])
         change.ttl_ms = int(found[1]) * _UNITS_MS[found[2]] if found else 0
         if not 0 < change.ttl_ms <= 365 * _UNITS_MS["d"]:
-            raise NotDone("the usual way reads this TTL")
+            raise NotDone("the full client parses this TTL")
     return change
 
 

@@ -80,7 +80,7 @@ def add_export(parser: Parser) -> None:
     """
     _add_layout(parser, _FORMATS)
     parser.switch("--spreadsheet", "Put an apostrophe before cells that look like formulas.")
-    parser.option("--prefix P", "Only keys that begin with P.", from_argument)
+    parser.option("--prefix P", "Only keys with the prefix P.", from_argument)
     parser.surplus = "--prefix {}"
     parser.set_defaults(run=_export, quotes=None)
 

@@ -199,7 +199,7 @@ async def _room() -> None:
 
 def add_range_options(parser: Parser) -> None:
     """Adds --prefix, --start and --end."""
-    parser.option("--prefix P", "Only keys that begin with P.", from_argument)
+    parser.option("--prefix P", "Only keys with the prefix P.", from_argument)
     parser.option("--start K", "Only keys from K on, K included.", from_argument)
     parser.option("--end K", "Only keys before K.", from_argument)
     parser.surplus = "--prefix {}"
@@ -291,7 +291,9 @@ def _delete_range(options: Options, typed: Namespace) -> int:
 def _is_confirmed(start: bytes | None, end: bytes | None) -> bool:
     """Asks the user; raises ConfigurationError if standard input is no terminal."""
     if not sys.stdin.isatty():
-        raise ConfigurationError("without --prefix, delete-range needs --yes where nobody is asked")
+        raise ConfigurationError(
+            "without --prefix, delete-range needs --yes when it is not run on a terminal"
+        )
     span = f"from {shortened(start)!r} on" if start else "from the first one on"
     span += f", up to {shortened(end)!r}" if end is not None else ", to the last one"
     sys.stderr.write(f"delete all keys {span}? [y/N] ")

@@ -49,7 +49,7 @@ def _quoted(names: Iterable[str], incomplete: str) -> list[str]:
 
 
 def add_txn(parser: Parser) -> None:
-    """Do several operations on any keys: all of them, or none.
+    """Run several operations on any keys, as one transaction.
 
     Quote each condition and each operation as one word. Prints the branch that was done, and a line
     for each of its operations: revision, sum, length, yes or no, or the value. The exit code is 1

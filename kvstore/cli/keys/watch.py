@@ -51,11 +51,11 @@ def add_watch(parser: Parser) -> None:
     """
     parser.add_argument("key", metavar="KEY", nargs="?", type=from_argument, help="Only this key.")
     add_range_options(parser)
-    parser.option("--cursor C", "Go on where an earlier watch ended.")
-    parser.switch("--snapshot", "First print all keys that there are, as puts.")
+    parser.option("--cursor C", "Resume where an earlier watch ended.")
+    parser.switch("--snapshot", "First print all existing keys, as puts.")
     parser.switch("--previous", "Print the replaced values, too.")
     parser.switch("--keys-only", "Print no values.")
-    parser.option("--limit N", "End after N changes; 0: only print a cursor.", whole())
+    parser.option("--limit N", "Exit after N changes; 0: only print a cursor.", whole())
     parser.set_defaults(run=_watch)
 
 
@@ -64,8 +64,8 @@ def _watch(options: Options, typed: Namespace) -> int:
 
     if typed.cursor is not None and typed.snapshot:
         raise ConfigurationError(
-            "--cursor goes on where a watch ended, and --snapshot begins with what there is: leave "
-            "one of the two out"
+            "--cursor resumes a watch, and --snapshot starts with the existing keys: give only"
+            " one of them"
         )
     if (typed.prefix or b"").endswith(b"*"):
         plain = shortened(typed.prefix.rstrip(b"*"))

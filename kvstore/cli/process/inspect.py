@@ -31,7 +31,7 @@ _ROWS_A_TABLE: Final = 1000
 
 
 def add_inspect(parser: Parser) -> None:
-    """Look into the data directory of a node that does not run.
+    """Inspect the data directory of a stopped node.
 
     Prints which node the data belong to, what the commit log and the engine hold of each partition,
     and which files are damaged. The command changes nothing, and refuses a directory that a running
@@ -117,7 +117,7 @@ def _print(output: Output | None, node: StoppedNode) -> None:
 def _owner(node: StoppedNode) -> str:
     identity = node.identity
     if identity is None:
-        return "whose data this is cannot be told"
+        return "the node that owns this data is unknown"
     if identity.replica_id is None:
         member = "not yet a member of a cluster"
     else:
@@ -132,7 +132,7 @@ def _batches(segment: SurveyedSegment) -> str | None:
 def _meaning(finding: LogFinding) -> str:
     if finding.is_damage:
         return (
-            "A node that starts here does not use these data: it copies them anew from the other"
+            "A node that starts here does not use these data: it copies them again from the other"
             " nodes. If they may have no copy, it does not start."
         )
     return "Harmless: the node never acknowledged this write, and cuts it off at its next start."

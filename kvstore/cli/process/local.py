@@ -46,8 +46,8 @@ def add_up(parser: Parser) -> None:
     parser.option("--zones NAME,…", text)
     parser.switch(
         "--secure",
-        "Encrypt all connections, and ask who calls. The command makes certificates and a user, "
-        "and says how other commands use them.",
+        "Require TLS and users. The command creates certificates and a user, and prints how other"
+        " commands use them.",
     )
     text = "Port of n1; n2 gets the next one, and so on. 0: any free ports. [default: 7001]"
     parser.option("--base-port PORT", text, whole(0, 65535))
@@ -104,7 +104,7 @@ def _without_effect(partitions: int | None, replicas: int | None, nodes: int) ->
         yield too_many
     for name, given in (("PARTITIONS", partitions), ("REPLICAS", replicas)):
         if given is None and os.environ.get(f"KVSTORE_{name}"):
-            yield f"KVSTORE_{name} does not count for a local cluster: use --{name.lower()}"
+            yield f"KVSTORE_{name} is ignored for a local cluster: use --{name.lower()}"
     yield from unknown_variables(os.environ, NodeSettings.model_fields)
 
 

@@ -73,8 +73,10 @@ def add_serve(parser: Parser) -> None:
             parser.add_argument(
                 "--election-timeout-ms",
                 metavar="MIN-MAX",
-                help="How long a leader may be silent before others stand for election; each waits "
-                f"a random time between the two. [default: {ends}]",
+                help=(
+                    f"Election timeout. Each follower draws a random time from this range."
+                    f" [default: {ends}]"
+                ),
             )
         elif name not in _ELECTION:
             is_switch = field.annotation is bool

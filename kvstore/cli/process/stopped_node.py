@@ -102,7 +102,7 @@ class StoppedNode:
         if IDENTITY_NAME not in names and LOG_FOLDER not in names:
             # `kvstore local` keeps the data directory in data/, next to the node's log.
             meant = posixpath.join(path, "data") if "data" in names else "the node's --data-dir"
-            raise ConfigurationError(f"{path} is no data directory of a node: name {meant}")
+            raise ConfigurationError(f"{path} is not a node's data directory: name {meant}")
         self.check_unused()
         self.identity = self._read_identity()
         self.format = FORMAT_NEWEST if self.identity is None else self.identity.format
@@ -188,7 +188,7 @@ class StoppedNode:
             else:
                 group.other_kinds[record.kind] += 1
         except CodecError as problem:
-            self._find_at(position, f"a record that is none: {problem}")
+            self._find_at(position, f"an invalid record: {problem}")
 
     def _take_entries(self, group: GroupSurvey, payload: bytes, position: LogPosition) -> None:
         """Adds a record of entries to the log of `group`. After a gap, the log restarts there."""

@@ -120,7 +120,7 @@ def _add_load(
     the parsed arguments.
     """
     add = parser.add_argument
-    text = "Operations that each process has under way at once."
+    text = "Concurrent operations per process."
     add("--callers", metavar="N", type=whole(1, 65_536), default=callers, help=text)
     text = "Number of client processes."
     add("--processes", metavar="N", type=whole(1, 256), default=processes, help=text)
@@ -133,7 +133,7 @@ def _add_load(
     add("--warm-up", metavar="TIME", type=type_, default=1.0, help=text)
     text = (
         "Operations that are due each second, in all. Latency then counts from when an operation"
-        " was due, and so includes waiting. [default: each caller asks again once it is answered]"
+        " was due, and so includes waiting. [default: each caller waits for its previous response]"
     )
     add("--rate", metavar="N", type=number(0.001, 10_000_000), help=text)
     add("--seed", metavar="N", type=whole(), default=0, help="Chooses keys and operations.")

@@ -55,7 +55,8 @@ def add_verify(parser: Parser) -> None:
         "history",
         metavar="HISTORY",
         type=Path,
-        help="A file of JSON lines, perhaps packed by gzip or xz; - for standard input; or the "
+        help="A file of JSON lines, optionally compressed with gzip or xz; - for standard input;"
+        " or the "
         "folder of a chaos run.",
     )
     parser.add_argument(
@@ -118,7 +119,7 @@ def _read(path: Path) -> History:
             raise ConfigurationError(f"{file.name}: {what}") from problem
         except DAMAGED as problem:
             raise ConfigurationError(
-                f"{file.name}: its packed data are damaged: {problem}"
+                f"{file.name}: its compressed data is damaged: {problem}"
             ) from problem
 
 

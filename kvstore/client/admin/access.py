@@ -118,7 +118,7 @@ class Users:
         token = self._make_token()
         kept = hash_of(token)
         if kept is None:
-            raise InvariantViolation("a token was made that is none")
+            raise InvariantViolation("an invalid token was created")
         asked = pb.UserToken(
             user=user, token_id=kept.id, token_hash=kept.hash, revoke_others=revoke_others
         )

@@ -89,7 +89,7 @@ async def ask_hot_keys(
             if failure.verdict in (Verdict.DENIED, Verdict.STRANGER):
                 raise failure.error()
         reasons = "; ".join(sorted({failure.detail for failure in failures}))
-        raise Unavailable(f"no node says which keys are hot: {reasons}")
+        raise Unavailable(f"no node reports its hot keys: {reasons}")
     all_per_s = sum(answer.total_per_s for answer in answers)
     per_s: dict[bytes, float] = {}
     for answer in answers:
@@ -173,5 +173,7 @@ def advice_on(keys: Sequence[HotKey], per_s: float, *, is_read: bool) -> str:
     tags = [routing_key(each.key) for each in keys[:_KEYS_NAMED]]
     if len(tags) > 1 and len(set(tags)) == 1:
         tag = to_cell(tags[0])
-        return f"its hot keys share the tag {{{tag}}}, which keeps them together: use finer tags"
+        return (
+            f"its hot keys share the hash tag {{{tag}}}, which keeps them together: use finer tags"
+        )
     return "none of its keys stands out"

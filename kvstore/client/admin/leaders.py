@@ -81,7 +81,7 @@ class ChangeRun:
                 problem = "; ".join(islice(self._problems, _REASONS_MAX)) or _NOBODY_LEADS
                 if self._may_be_taken:
                     raise OutcomeUnknown(
-                        f"{problem}. It may hold from now on; asking again is harmless"
+                        f"{problem}. The change may have taken effect; it is safe to retry"
                     )
                 raise Unavailable(f"{problem}; nothing was changed")
             await asyncio.sleep(POLL_S)

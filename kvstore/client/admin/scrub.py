@@ -215,9 +215,7 @@ class ScrubRun:
     def _scrub_of(self, group: GroupId, result: admin_pb2.ScrubResult) -> GroupScrub:
         verdict = _VERDICTS.get(result.outcome)
         if verdict is None:
-            return GroupScrub(
-                group, ScrubVerdict.UNAVAILABLE, None, problem="an answer that is not known here"
-            )
+            return GroupScrub(group, ScrubVerdict.UNAVAILABLE, None, problem="an unknown response")
         replicas = tuple(
             ReplicaScrub(
                 self._names.get(ReplicaId(each.replica_id)),

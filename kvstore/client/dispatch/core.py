@@ -154,7 +154,7 @@ class Core:
         if self._is_inherited:
             raise RuntimeError(
                 "this AsyncClient was used before the process was forked, and its connections are "
-                "the parent's; make one in the child, or use Client, which goes on in both"
+                "the parent's; make one in the child, or use Client, which works in both"
             )
         loop = get_running_loop()
         deadline_s = loop.time() + self.checked_timeout_s(timeout_s)

@@ -47,9 +47,7 @@ async def get_each(
     receipts = checked_receipts(receipts)
     is_plain = kind is ReceiptReads and receipts is None
     if isinstance(keys, bytes | str) or not isinstance(keys, Iterable):
-        raise InvalidArgument(
-            f"keys must be several, in a list or the like, not {type(keys).__name__}"
-        )
+        raise InvalidArgument(f"keys must be a list or another iterable, not {type(keys).__name__}")
     wanted = dict.fromkeys([prefix + as_bytes("key", key) for key in keys], b"")
     dispatcher, deadline_s = await core.begin(timeout_s)
     for key in wanted:
@@ -88,7 +86,7 @@ async def put_each(
         prefix + as_bytes("key", key): as_bytes("value", value) for key, value in items.items()
     }
     if len(pairs) != len(items):
-        raise InvalidArgument("a key stands in items twice, as bytes and as str")
+        raise InvalidArgument("a key appears in items twice, as bytes and as str")
     ttl_ms = checked_ttl_ms(ttl)
     receipts = checked_receipts(receipts)
     dispatcher, deadline_s = await core.begin(timeout_s)

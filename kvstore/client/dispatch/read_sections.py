@@ -57,7 +57,7 @@ class ReceiptReads(ReadSection):
 
     def _answers(self, records: list[bytes | None]) -> Sequence[Any]:
         if self.receipt is None:
-            raise CodecError("the answer does not say where it stands: its node is older than this")
+            raise CodecError("the response has no log position: its node runs an older release")
         return [(record, self.receipt) for record in records]
 
 
@@ -224,7 +224,7 @@ def kind_of_scans(consistency: object, *, consistent: bool) -> tuple[type[Sectio
     kind, bound = kind_of_reads(consistency)
     if consistent and kind is not ReceiptReads:
         raise InvalidArgument(
-            f"consistent is given together with consistency={consistency!r}; a consistent scan is "
-            "linearizable as of its beginning: leave one of the two out"
+            f"consistent is given together with consistency={consistency!r}; a consistent scan is"
+            f" linearizable as of its start: give only one of them"
         )
     return _SCANS[kind], bound

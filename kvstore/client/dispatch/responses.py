@@ -298,8 +298,8 @@ class AnsweredLane(Lane):
             self._end(queue, section, partial(OutcomeUnknown, problem))
         elif is_unknown and section.doubt is not None:
             words = (
-                f"the session of this client in partition {queue.partition} was forgotten while "
-                f"the outcome of the write was open ({section.doubt}); it may have been applied, "
+                f"the session of this client in partition {queue.partition} was evicted while the"
+                f" outcome of the write was unknown ({section.doubt}); it may have been applied, "
                 "and is not sent again because it could then be applied twice"
             )
             self._end(queue, section, partial(SessionExpired, words))

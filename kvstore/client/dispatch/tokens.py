@@ -74,8 +74,7 @@ async def confirm(
         if index < claims[partition]:
             raise InvalidArgument(
                 f"the session token names index {claims[partition]} of partition {partition}, "
-                f"which is at {index}: it is forged, or older data have taken the place of those "
-                "that it was made of"
+                f"which is at {index}: the token is forged, or the data were rolled back"
             )
     for partition, claim in claims.items():
         dispatcher.routing.note_index(partition, claim)

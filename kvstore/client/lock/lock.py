@@ -86,7 +86,9 @@ class Lock:
         self.name = as_bytes("name", name)
         ttl_ms = checked_ttl_ms(ttl)
         if ttl_ms is None:
-            raise InvalidArgument("ttl is None; a lock needs one, to end when its holder is gone")
+            raise InvalidArgument(
+                "ttl is None; a lock needs a TTL, so that it expires when its holder is gone"
+            )
         if ttl_ms < _TTL_MS_MIN:
             raise InvalidArgument(f"ttl is {ttl}; a lock needs {_TTL_MS_MIN} ms at least")
         self._client = client
@@ -154,7 +156,7 @@ class Lock:
         token = self.token
         if self.is_lost:
             why = self._lost or "it was not renewed in time"
-            raise LockLost(f"lock {self.name!r}, token {token}, is held no more: {why}")
+            raise LockLost(f"lock {self.name!r}, token {token}, was lost: {why}")
 
     async def __aenter__(self) -> Self:
         await self.acquire()

@@ -146,8 +146,8 @@ class Merge:
         cluster_id = dispatcher.routing.header[0]
         if since.cluster_id not in ("", cluster_id):
             raise InvalidArgument(
-                f"the cursor is of cluster {since.cluster_id}, not {cluster_id}: it says nothing "
-                "about where a scan of this one stands"
+                f"the cursor is of cluster {since.cluster_id}, not {cluster_id}, and cannot"
+                f" continue a scan here"
             )
         if len(since.revisions) not in (0, partitions):
             raise InvalidArgument(

@@ -86,8 +86,8 @@ class Background:
             while more:
                 if self.process is not process:
                     raise RuntimeError(
-                        "this scan is the parent's, from which the process was forked; begin "
-                        "another one here, which may go on behind its cursor"
+                        "this scan belongs to the parent of this forked process; start a new scan"
+                        " here, which can resume from its cursor"
                     )
                 step = self.run(next_of(source, SCAN_STEP))
                 more = len(step) == SCAN_STEP

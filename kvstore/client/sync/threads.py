@@ -364,8 +364,8 @@ class SyncWatch(Generic[V]):
         """
         if self._background.process is not self._process:
             raise RuntimeError(
-                "this watch is the parent's, from which the process was forked; begin another one "
-                "here, which may go on behind its cursor"
+                "this watch belongs to the parent of this forked process; start a new watch here,"
+                " which can resume from its cursor"
             )
         until_s = math.inf if wait_s is None else time.monotonic() + wait_s
         while True:

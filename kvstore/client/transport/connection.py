@@ -120,7 +120,7 @@ class Connection:
         if not await self._reached(timeout_s):
             raise CallFailed(
                 Code.UNAVAILABLE,
-                f"nobody answers at {self.address}, and no endpoint leads to that node",
+                f"no node answers at {self.address}, and no endpoint leads to that node",
             )
         return await self._channel.call(method, request, max(0.001, end_s - loop.time()))
 

@@ -149,7 +149,7 @@ class AsyncTransaction(TransactionWrites[V]):
     async def _read_named(self, keys: Iterable[bytes | str]) -> dict[bytes, bytes]:
         """Reads the `keys` that are not known yet. Maps each key to its form with the prefix."""
         if isinstance(keys, bytes | str):
-            raise InvalidArgument(f"keys must be several, in a list or the like, not {keys!r}")
+            raise InvalidArgument(f"keys must be a list or another iterable, not {keys!r}")
         named = {as_bytes("key", key): self._client._full(key) for key in keys}
         await self._read([full for full in named.values() if full not in self._found])
         return named

@@ -135,8 +135,8 @@ class Inbox:
         """Waits until a change is ready or the stream has ended."""
         if asyncio.get_running_loop() is not self._loop:
             raise RuntimeError(
-                "this watch began on another event loop, or before the process was forked; begin "
-                "one here, which may go on behind its cursor"
+                "this watch began on another event loop, or before the process was forked; start"
+                " a new watch here, which can resume from its cursor"
             )
         while self.first() is None and self.problem is None and not self.is_closed:
             if not self._items:

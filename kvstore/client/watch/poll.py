@@ -21,7 +21,7 @@ from kvstore.net.status import CallFailed, Code
 EVENTS: Final = Method(pb.EventsRequest, pb.EventsResponse)
 LATE_S: Final = 1.0
 """A poll times out this long after its requested wait has passed."""
-NOBODY_CAN_WATCH: Final = "nobody can watch this cluster"
+NOBODY_CAN_WATCH: Final = "watches are disabled in this cluster"
 """In every release, a node that keeps no history begins its refusal with these words."""
 _OK: Final = pb.PartitionEvents.STATUS_OK
 _GONE: Final = pb.PartitionEvents.STATUS_GONE
@@ -95,7 +95,9 @@ class PollRequests:
             raise failure.error() from error
         problem = failure.detail
         if isinstance(error, CallFailed) and error.code is Code.UNIMPLEMENTED:
-            problem = f"{address} is of an earlier release, which tells no changes: upgrade it"
+            problem = (
+                f"{address} is of an earlier release, which does not support watches: upgrade it"
+            )
         self.sources.failed(positions, replica, problem)
         self._dispatcher.refresher.request(avoid=address)
         routing.require_own_cluster()
@@ -122,7 +124,9 @@ class PollRequests:
         is_served = said.status in (_OK, _GONE)
         if not is_served:
             name = dispatcher.routing.nodes[replica].node_id
-            sources.failed([partition], replica, f"{name} cannot tell of partition {partition}")
+            sources.failed(
+                [partition], replica, f"{name} cannot report the changes of partition {partition}"
+            )
         # If the last node did not respond, this one may still name it as the leader.
         is_believed = not is_served or not sources.is_in_doubt(partition)
         if (
@@ -141,8 +145,8 @@ class PollRequests:
         gone, keeps_some = "", said.HasField("since_revision")
         if not keeps_some:
             gone = (
-                f"partition {partition} keeps no history of changes: it begins just now, or its "
-                "nodes run with history_s = 0"
+                f"partition {partition} keeps no history of changes: the history is just"
+                f" starting, or its nodes run with history_s = 0"
             )
         elif said.status == _GONE and said.since_revision <= said.through_revision < after:
             gone = rolled_back(partition, said.through_revision, after)

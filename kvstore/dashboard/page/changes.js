@@ -41,13 +41,13 @@ export const balanceButtons = (parent, { is_paused: isPaused }) => {
     change: "pause",
     label: "Pause balance",
     title: "Pause balance?",
-    text: "Partitions do not move for balance any more. Lost replicas are still replaced.",
+    text: "Rebalancing is paused. Lost replicas are still replaced.",
   };
   const resume = {
     change: "resume",
     label: "Resume balance",
     title: "Resume balance?",
-    text: "Partitions move for balance again.",
+    text: "Rebalancing has resumed.",
   };
   const spread = {
     change: "spread",

@@ -327,7 +327,7 @@ class ClientLink(Link):
     def on_new_stream(self, number: int, block: bytes, *, is_last: bool) -> None:
         """Ignores late headers of a finished call. Raises ValueError for an unopened stream."""
         if not number or self.is_new(number):
-            raise ValueError(f"headers on stream {number}, which nobody opened")
+            raise ValueError(f"headers on stream {number}, which is not open")
 
     def on_settings(self) -> None:
         """Completes `opened`."""

@@ -124,7 +124,7 @@ async def _begin(link: ClientLink, protocol: asyncio.Protocol, place: Place) -> 
     try:
         if _is_own_end(transport):
             transport.abort()
-            raise ConnectionRefusedError("nobody listens there")
+            raise ConnectionRefusedError("connection refused")
         await link.opened
         if link.farewell:
             raise ConnectionError(link.farewell)

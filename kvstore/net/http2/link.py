@@ -259,7 +259,7 @@ class Link(asyncio.Protocol):
         if flags & frames.ACK:
             if payload:
                 raise ProtocolViolation(
-                    ErrorCode.FRAME_SIZE_ERROR, "what confirms SETTINGS says something"
+                    ErrorCode.FRAME_SIZE_ERROR, "a SETTINGS acknowledgement has a payload"
                 )
             return
         self._count_control()

@@ -163,7 +163,7 @@ class ServerLink(ServerEnd):
     def refuse_idle(self) -> None:
         """Closes a silent or refused connection, unless it has open streams."""
         if not self.streams:
-            reason = self._refusal or f"nothing was said for {_HANDSHAKE_S:g} s"
+            reason = self._refusal or f"nothing was received for {_HANDSHAKE_S:g} s"
             self.go_away(reason)
             self.lose(reason)
 

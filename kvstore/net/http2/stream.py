@@ -72,7 +72,7 @@ class Stream:
 
     def unpacked(self, message: bytes) -> bytes:
         """Decompresses a message. By default, compressed messages raise CallFailed."""
-        raise CallFailed(Code.INTERNAL, "a message is compressed, which nobody asked for")
+        raise CallFailed(Code.INTERNAL, "a message is compressed, which was not negotiated")
 
     def take_data(self, data: bytes, message_bytes_max: int) -> None:
         """Passes the messages that `data` completes to `on_message`. Raises CallFailed if a message

@@ -146,7 +146,7 @@ def decode_member_epochs(
     if not member_epochs:
         return {}
     if len(member_epochs) % _MEMBER_EPOCHS or max(member_epochs[::_MEMBER_EPOCHS]) >= places:
-        raise CodecError(f"the stays {list(member_epochs)} do not fit to {places} messages")
+        raise CodecError(f"the member epochs {list(member_epochs)} do not fit {places} messages")
     return {
         member_epochs[at]: (
             member_of(sender, member_epochs[at + 1]),

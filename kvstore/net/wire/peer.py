@@ -151,7 +151,7 @@ def decode_round(message: pb.Round) -> list[GroupMessage]:
             each.stays if each.stays and each.kind not in _OF_MANY_GROUPS else _NO_MEMBER_EPOCHS
         )
         if len(member_epochs) != len(_NO_MEMBER_EPOCHS):
-            raise CodecError(f"a message has the stays {list(member_epochs)}, not two")
+            raise CodecError(f"a message has the member epochs {list(member_epochs)}, not two")
         sender, to = member_of(sending, member_epochs[0]), member_of(receiving, member_epochs[1])
         decoded.append((GroupId(each.group_id), decoder(sender, to, each)))
     for entry in message.traced[:]:

@@ -100,8 +100,8 @@ def checked_identity(files: FileSystem, path: str, node_id: NodeId) -> Identity 
         if has_lost_it:
             return Lost(f"{file_path} is damaged: {problem}")
         raise ConfigurationError(
-            f"{file_path} is damaged ({problem}): restore it from a backup, or let this node start"
-            " anew with an empty data directory"
+            f"{file_path} is damaged ({problem}): restore it from a backup, or start this node"
+            f" with an empty data directory"
         ) from problem
     except NewerFormat as newer:
         raise unknown_format(path, newer) from newer
@@ -131,7 +131,8 @@ def unusable(path: str, problem: OSError) -> ConfigurationError:
     place = problem.filename or path
     if trouble_of(problem) is Trouble.SPACE:
         return ConfigurationError(
-            f"the data directory {path} cannot be used ({place}: {reason}): make room on its disk"
+            f"the data directory {path} cannot be used ({place}: {reason}): free some space on"
+            f" its disk"
             " and start again"
         )
     return ConfigurationError(

@@ -48,7 +48,7 @@ class RebuildWatch:
         self._left_ticks -= 1
         if self._left_ticks == 0 and self._directory.rebuilds:
             self._directory.forget_rebuilds()
-            _log.info("no damage for a long time: rebuilds are counted anew", hours=_hours())
+            _log.info("no damage for a long time: the count of rebuilds is reset", hours=_hours())
 
 
 def _hours() -> int:

@@ -75,7 +75,7 @@ class NodeSettings(BaseModel):
     zone: str = Field(
         "",
         max_length=NAME_LENGTH_MAX,
-        description="What fails together with this node, such as a rack. Copies of a partition "
+        description="The node's failure domain, such as a rack. Copies of a partition "
         "go to different zones.",
     )
     weight: int = Field(
@@ -103,8 +103,8 @@ class NodeSettings(BaseModel):
 
     auth: Literal["off", "on"] = Field(
         "off",
-        description="Whether callers must show who they are, and may do only what their roles "
-        "allow. Make users first: kvstore user add. Without this option, the node inherits on "
+        description="Whether callers must authenticate, and may do only what their roles allow."
+        " Create users first: kvstore user add. Without this option, the node inherits on "
         "from its last start or from any other node.",
     )
 
@@ -112,7 +112,8 @@ class NodeSettings(BaseModel):
         1800,
         ge=SILENT_AFTER_S,
         le=1e9,
-        description="How long a node may be silent before others take over what it held: 90, 30m, "
+        description="How long a node may be unreachable before other nodes take over its"
+        " partitions: 90, 30m, "
         "2h.",
     )
     rebuilds_max: int = Field(
@@ -167,17 +168,19 @@ class NodeSettings(BaseModel):
         100, ge=5, le=60_000, description="How often a leader sends a heartbeat to its followers."
     )
     election_timeout_ms_min: int = Field(
-        600, ge=20, le=600_000, description="Shortest silence of a leader before an election."
+        600, ge=20, le=600_000, description="Shortest election timeout."
     )
     election_timeout_ms_max: int = Field(
-        1200, ge=20, le=600_000, description="Longest silence of a leader before an election."
+        1200, ge=20, le=600_000, description="Longest election timeout."
     )
     lease_reads: int = Field(
         0,
         ge=0,
         le=500_000,
-        description="Serve linearizable reads without a word from other nodes, if the clock of no "
-        "node is faster or slower than this many millionths; 1000 suits most machines. 0: off.",
+        description=(
+            "Serve linearizable reads from a leader lease, if no node's clock drifts by"
+            " more than this many ppm; 1000 suits most machines. 0: off."
+        ),
     )
 
     commit_log_segment_bytes: Size = Field(
@@ -241,7 +244,7 @@ class NodeSettings(BaseModel):
         ge=0,
         le=1 << 31,
         description="How long partitions keep their latest changes for watchers that come back. "
-        "They keep none while nobody has watched for that long. 0: nobody can watch.",
+        "They keep none if there was no watch for that long. 0 disables watches.",
     )
     history_bytes: Size = Field(
         256 * _MIB,

@@ -26,8 +26,8 @@ def _check_ways(settings: NodeSettings) -> None:
     strangers = [node for node in settings.peer_via if node not in settings.initial_nodes]
     if strangers:
         raise ValueError(
-            f"peer-via names {', '.join(strangers)}, not in initial-nodes ({names}): a way is "
-            "to one of those"
+            f"peer-via names {', '.join(strangers)}, not in initial-nodes ({names}): it can only"
+            f" name initial nodes"
         )
 
 
@@ -39,7 +39,7 @@ def _check_cluster(settings: NodeSettings) -> None:
     elif settings.join:
         if names:
             raise ValueError(
-                "initial-nodes begins a cluster, and join joins one that runs: give one of the two"
+                "initial-nodes founds a cluster, and join joins a running one: give one of the two"
             )
     elif not names:
         raise ValueError(f"initial-nodes names 0 nodes; the limit is 1 to {INITIAL_NODES_MAX}")
@@ -81,8 +81,8 @@ def _check_tls(settings: NodeSettings) -> None:
 
     if settings.auth == "on" and (settings.tls_files is None or settings.tls == "optional"):
         raise ValueError(
-            "auth is on, which needs tls required: otherwise others can read tokens on the way,"
-            " and pass for nodes"
+            "auth is on, which needs tls required: otherwise others can read tokens in transit,"
+            " and impersonate nodes"
         )
 
 
@@ -101,7 +101,8 @@ def _check_timers(settings: NodeSettings) -> None:
     if settings.election_timeout_ms_max < settings.election_timeout_ms_min + 2 * settings.tick_ms:
         raise ValueError(
             f"election-timeout-ms ends at {settings.election_timeout_ms_max}; it must be at least "
-            f"{settings.election_timeout_ms_min + 2 * settings.tick_ms} (its begin and two ticks), "
+            f"{settings.election_timeout_ms_min + 2 * settings.tick_ms} (its minimum plus two"
+            f" ticks), "
             "or elections tie"
         )
 

@@ -158,7 +158,7 @@ def decode_bounds(payload: bytes) -> Bounds:
 def decode_member_epoch(payload: bytes) -> MemberEpoch:
     """Decodes the member epoch in a record's payload."""
     if len(payload) != _MEMBER_EPOCH.size:
-        raise CodecError(f"a stay has {_MEMBER_EPOCH.size} bytes, not {len(payload)}")
+        raise CodecError(f"a member epoch has {_MEMBER_EPOCH.size} bytes, not {len(payload)}")
     member, has_left = _MEMBER_EPOCH.unpack(payload)
     return MemberEpoch(MemberId(member), has_left != 0)
 

@@ -50,7 +50,7 @@ _LEFT: Final = SectionResult(
     Status.UNAVAILABLE, detail="this node's replica is no member of the partition's group"
 )
 _INSTALLING: Final = SectionResult(
-    Status.UNAVAILABLE, detail="this replica is taking over a state from another one"
+    Status.UNAVAILABLE, detail="this replica is installing a snapshot"
 )
 _HELD: Final = SectionResult(
     Status.BEHIND,

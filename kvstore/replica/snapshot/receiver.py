@@ -178,10 +178,10 @@ class SnapshotReceiver:
     def _check(self, group: GroupId, stream: _Stream, state_hash: int) -> None:
         """Raises CorruptionError unless the received snapshot matches what was sent."""
         if stream.partial or stream.digest.intdigest() != state_hash:
-            raise CorruptionError("a state has not arrived as it was sent")
+            raise CorruptionError("a snapshot was corrupted in transit")
         position = load_position_of(self._engine, group, stream.generation)
         if position.applied_index != stream.request.snapshot.index:
-            raise CorruptionError("a state that has arrived is not the one that was announced")
+            raise CorruptionError("a received snapshot is not the announced one")
 
     def _clear(self, group: GroupId, generation: int) -> None:
         batch = self._engine.new_batch()

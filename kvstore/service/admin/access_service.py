@@ -90,7 +90,7 @@ def _change_of(access: Access, request: pb.ChangeAccessRequest) -> AccessChange 
     Raises InvalidArgument."""
     name = request.WhichOneof("change")
     if name is None:
-        raise InvalidArgument("change says nothing that is known here")
+        raise InvalidArgument("the change is of an unknown kind")
     return _CHANGES[name](access, getattr(request, name))
 
 

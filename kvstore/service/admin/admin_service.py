@@ -153,7 +153,7 @@ class AdminService:
                 await self._prefer(request.node_id)
         except TimeoutError:
             raise OutcomeUnknown(
-                "no majority answered in time: it may hold from now on, or not; ask again"
+                "no majority answered in time: the change may or may not have taken effect; retry"
             ) from None
         return pb.PreferLeadersResponse(map=self._view.map_message())
 

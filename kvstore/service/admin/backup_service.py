@@ -94,7 +94,7 @@ class BackupService:
                     async with asyncio.timeout(self._silence_s_max):
                         await context.write(chunk)
         except TimeoutError:
-            sentence = f"nobody took a chunk for {self._silence_s_max:g} s"
+            sentence = f"the client read no chunk for {self._silence_s_max:g} s"
             raise Refusal(Code.ABORTED, sentence) from None
         except SnapshotExpired as problem:
             raise Refusal(Code.NOT_FOUND, str(problem)) from None

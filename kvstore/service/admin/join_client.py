@@ -69,7 +69,7 @@ class Asking:
                 problems.append(f"{endpoint}: {answer}")
             now = "; ".join(sorted(problems))
             if now != said or loop.time() - said_at_s >= _REMIND_S:
-                _log.warning("waits for the cluster to give it a place", why=now)
+                _log.warning("waiting for the cluster to assign a replica id", why=now)
                 said, said_at_s = now, loop.time()
             await asyncio.sleep(_PAUSE_S * random.uniform(0.5, 1.5))
 
@@ -85,7 +85,7 @@ class Asking:
             if error.code is Code.FAILED_PRECONDITION:
                 raise ConfigurationError(f"{self._no}: {error.details}") from None
             if error.code is Code.UNIMPLEMENTED:
-                return "runs an older release, which gives no places"
+                return "runs an older release, which assigns no replica ids"
             return error.details
         except InvalidMap as problem:
             return str(problem)

@@ -72,8 +72,8 @@ def require_elastic(cluster_map: ClusterMap, levels: Mapping[ReplicaId, int]) ->
         )
     unheard = [n.node_id for n in cluster_map.nodes if n.replica not in levels]
     raise Unavailable(
-        "the nodes of a cluster can only change when all have said that they run the new release"
-        + (f"; not heard of yet: {', '.join(unheard)}" if unheard else "")
+        "the nodes of a cluster can only change when all have reported that they run the new"
+        " release" + (f"; no report yet from: {', '.join(unheard)}" if unheard else "")
     )
 
 
@@ -130,7 +130,7 @@ class JoinService:
                 said = self._met.get(node.replica)
                 if said is None or said.address != node.address:
                     # That node may have moved, and left its address to the newcomer.
-                    raise Unavailable(f"node {node.node_id} has yet to say where it is now")
+                    raise Unavailable(f"node {node.node_id} has not reported its new address yet")
                 raise never(f"node {node.node_id} is reached at {node.address}: use another port")
 
     def _taken(self, namesake: NodeInfo) -> str:
@@ -138,7 +138,7 @@ class JoinService:
         if not self._is_silent(namesake):
             return f"another node is called {name}, and it runs: give this one another name"
         return (
-            f"it has a node {name}, which is silent. If its data are lost, start this one with"
+            f"it has a node {name}, which is unreachable. If its data are lost, start this one with"
             f" --rejoin to take its place; else give this one another name"
         )
 

@@ -53,7 +53,7 @@ async def ask_for_place(
         new_life=query.new_incarnation,
         level=query.level,
     )
-    no = "the cluster gives this node no new place"
+    no = "the cluster assigns this node no new replica id"
     return await Asking(REJOIN, request, open_channel, no).ask(endpoints, random)
 
 
@@ -118,13 +118,13 @@ class RejoinService:
             if request.life != node.incarnation:
                 raise never(
                     f"cluster {cluster_map.cluster_id} knows replica {node.replica} of node"
-                    f" {node.node_id} by other data"
+                    f" {node.node_id} by another incarnation"
                 )
             return
         # The identity cannot be proved, so at least no running node may be using that name.
         host = self._view.host
         if host.admission.silence_ticks(node.replica) < host.config.election_ticks_min:
-            raise Unavailable(f"replica {node.replica} of node {node.node_id} was heard just now")
+            raise Unavailable(f"replica {node.replica} of node {node.node_id} is still running")
 
     async def _check_copies(self, cluster_map: ClusterMap, node: NodeInfo) -> None:
         """Raises unless enough other replicas of each group have all committed entries."""
@@ -149,7 +149,7 @@ class RejoinService:
             others = voters & (set(replicas) - {node.replica})
             # A voter that is being replaced has given up its data, too.
             if status.is_changing_members or 2 * len(others) <= len(voters):
-                raise Unavailable(f"{name} is being given other members")
+                raise Unavailable(f"{name} is changing its members")
 
     async def _take_back_vote(self, cluster_map: ClusterMap, replica: ReplicaId) -> None:
         """Corrects the map if only the map lists `replica` as a voter, and has the node retry.
@@ -162,7 +162,7 @@ class RejoinService:
         if set(voters) <= set(cluster_map.members) - {replica}:
             command = SetMetaVoters(tuple(voters))
             await self._calls.propose(command, lambda _newest: True)
-            raise Unavailable("the meta group is being given other members")
+            raise Unavailable("the meta group is changing its members")
 
     async def _ask_leaders(self, cluster_map: ClusterMap, but: NodeInfo) -> Leaders:
         """Returns the status of each group whose leader responds."""

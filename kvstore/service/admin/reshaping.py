@@ -77,8 +77,8 @@ class ReshapeService:
         if change in _REMOVALS:
             if request.replica_id not in (0, node.replica):
                 raise InvalidArgument(
-                    f"node {node.node_id} has begun anew since it was to be removed. Ask again if"
-                    " the new one is to go, too"
+                    f"node {node.node_id} has rejoined since its removal was requested. Repeat"
+                    f" the request to remove the new incarnation"
                 )
             return await self._remove(cluster_map, node, is_dead=change == pb.CHANGE_REMOVE_DEAD)
         is_draining = change == pb.CHANGE_DRAIN

@@ -80,7 +80,7 @@ class AuthInterceptor:
         """Returns `methods` with each handler wrapped in its permission check."""
         missing = methods.keys() - NEEDS.keys()
         if missing:
-            raise InvariantViolation(f"nobody says who may call {', '.join(sorted(missing))}")
+            raise InvariantViolation(f"no permission is defined for {', '.join(sorted(missing))}")
         return {path: self._guarded(path, handler) for path, handler in methods.items()}
 
     def _guarded(self, path: str, handler: Handler) -> Handler:
@@ -168,16 +168,16 @@ class AuthInterceptor:
         if passed_on is not None:
             is_believed = caller.node is not None and is_member(caller.node, cluster_map)
             if self._is_on and not is_believed:
-                problem = f"only nodes of this cluster pass calls on, by {USER_HEADER}"
+                problem = f"only nodes of this cluster may forward calls, by {USER_HEADER}"
             elif not passed_on:
-                problem = "a node has passed on a call without a token or certificate"
+                problem = "a node has forwarded a call without a token or certificate"
             caller = replace(caller, user=None if problem else passed_on, node=None)
         elif authorization is not None:
             user = access.user_of(token_in(authorization))
             caller, is_guess = replace(caller, user=user, node=None), user is None
-            problem = "this token is nobody's: it is wrong, or was revoked" if is_guess else ""
+            problem = "this token is unknown: it is wrong, or was revoked" if is_guess else ""
         elif caller.user is None and caller.node is None:
-            problem = "show a token or a certificate: this cluster wants to know who calls"
+            problem = "this cluster requires authentication: present a token or a certificate"
         if caller.user is not None and caller.user not in access.users:
             problem = f"there is no user {caller.user} (any more)"
         rights = None

@@ -234,7 +234,7 @@ def _level_read(reply: Reply, slot: int, kind: int, body: bytes, limits: Limits)
         bound, encoded = split_bound(body)
         query = decode_scan(encoded)
         if query.view_action is not ViewAction.NONE:
-            raise InvalidArgument("a scan of a view is linearizable; it has no lesser level")
+            raise InvalidArgument("a scan of a view is linearizable; it has no weaker level")
     else:
         bound, query = decode_level_read(body)
         for key in query:

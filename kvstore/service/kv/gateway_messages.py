@@ -108,11 +108,11 @@ def operations_of(name: str, messages: Iterable[pb.Operation]) -> list[Operation
 def _part_of(message: pb.Operation) -> Operation:
     which = message.WhichOneof("operation")
     if which is None:
-        raise InvalidArgument("says no operation")
+        raise InvalidArgument("names no operation")
     request = getattr(message, which)
     for field, _ in request.ListFields():
         if field.name not in _TAKEN:
-            raise InvalidArgument(f"{field.name} does not stand inside a transaction")
+            raise InvalidArgument(f"{field.name} is not supported in a transaction")
     operation: Operation = Get(request.key) if which == "get" else operation_of(request)
     return operation
 

@@ -29,7 +29,7 @@ close silent streams.
 """
 TIMEOUT_S: Final = 2.0
 """If a caller takes longer to read a message, its watch is closed until it reads again."""
-_STOPPING: Final = "this node stops: go on at another one, with the last cursor"
+_STOPPING: Final = "this node is stopping: resume at another node, with the last cursor"
 _KINDS: Final = {
     ChangeKind.PUT: pb.KeyChange.KIND_PUT,
     ChangeKind.DELETE: pb.KeyChange.KIND_DELETE,

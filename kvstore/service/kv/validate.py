@@ -150,7 +150,9 @@ def _check_step(
         transaction = prepare.transaction
         limits.check_key(prepare.primary)
         if partition_of_hash(key_hash(prepare.primary), partitions) == partition:
-            raise InvalidArgument("the home of a transaction decides, and does not prepare")
+            raise InvalidArgument(
+                "the primary partition of a transaction decides, and does not prepare"
+            )
     elif kind == OperationKind.COMMIT:
         commit = decode_commit(argument)
         transaction = commit.transaction
@@ -231,5 +233,7 @@ def names_in(body: bytes) -> list[bytes]:
     """Decodes and checks a section that is a list of transaction ids."""
     names, end = decode_list(body, 0, SECTION_OPERATIONS_MAX)
     if end != len(body) or not names or any(len(each) != ID_BYTES for each in names):
-        raise CodecError("a question about transactions is a list of their ids, and nothing else")
+        raise CodecError(
+            "a request for transaction statuses is a list of their ids, and nothing else"
+        )
     return names

@@ -133,10 +133,10 @@ class Introductions:
             reason = "nodes were started with different --initial-nodes"
             return Objection(
                 f"this is replica {self._me} and takes nothing from {sender} for {to}:"
-                f" {'that one is elsewhere by now' if has_moved else reason}"
+                f" {'that node has another address now' if has_moved else reason}"
             )
         if said.receiver_incarnation not in (0, self._incarnation):
-            sentence = f"cluster {said.cluster} knows replica {to} by other data"
+            sentence = f"cluster {said.cluster} knows replica {to} by another incarnation"
             self._on_unknown(sentence)
             return Objection(sentence)
         return self._objection_to_incarnation(sender, said) or self._objection_to_process(
@@ -163,8 +163,8 @@ class Introductions:
         before = self.met.get(sender)
         if before is not None and before.process != said.process and self._is_heard(sender):
             return Objection(
-                f"replica {sender} is at work in another process: one with the same data has to"
-                " wait until that one is silent"
+                f"replica {sender} is running in another process: a process with the same data"
+                f" must wait until that one has stopped"
             )
         return None
 
@@ -177,6 +177,8 @@ class Introductions:
             return Objection(sentence, is_final=True)
         node = cluster_map.replica(sender)
         if node is not None and node.incarnation not in (0, said.incarnation):
-            sentence = f"cluster {cluster_map.cluster_id} knows replica {sender} by other data"
+            sentence = (
+                f"cluster {cluster_map.cluster_id} knows replica {sender} by another incarnation"
+            )
             return Objection(sentence, is_final=True)
         return None

@@ -196,7 +196,7 @@ class Strangers:
         host = peer.rpartition(":")[0]
         if host not in self._told and len(self._told) < _HOSTS_TOLD_MAX:
             self._told[host] = None
-            _log.warning("a caller is turned away", peer=peer, reason=reason)
+            _log.warning("a caller is rejected", peer=peer, reason=reason)
 
 
 class Refusals:
@@ -225,6 +225,6 @@ class Refusals:
             self._end.cancel()
 
     def _over(self) -> None:
-        _log.info("clients are taken again", refused=self._count)
+        _log.info("clients are accepted again", refused=self._count)
         self._count = 0
         self._end = None

@@ -340,7 +340,7 @@ class RocksEngine:
             raise self._write_error(problem) from problem
         if self._wants_reopening:
             raise EngineStopped(
-                f"the engine in {self._path} has to be opened anew: after a full disk, it does not"
+                f"the engine in {self._path} has to be reopened: after a full disk, it does not"
                 " give back the space of deleted keys otherwise"
             )
 
@@ -416,8 +416,8 @@ class RocksEngine:
         error = self.error(problem)
         if isinstance(error, ResourceExhausted) and self._recovery.is_over(str(problem)):
             return EngineStopped(
-                f"the engine in {self._path} has to be opened anew: it has room again, and does not"
-                f" get over what it met: {problem}"
+                f"the engine in {self._path} has to be reopened: it has space again, but cannot"
+                f" recover from this error: {problem}"
             )
         return error
 

@@ -37,7 +37,7 @@ class EngineRecovery:
             return False
         self._refusals += 1
         if self._refusals == 1:
-            _log.warning("the engine refuses writes until it is opened anew", reason=message)
+            _log.warning("the engine refuses writes until it is reopened", reason=message)
         return self._refusals % _REFUSALS_PER_LOOK == 0 and self._has_room()
 
     def _has_room(self) -> bool:

@@ -178,4 +178,4 @@ class HistoryChanges:
 
 def _gone(after: int, since: int | None) -> str:
     what = "no changes" if since is None else f"only the changes after revision {since}"
-    return f"revision {after} was asked for, and {what} are kept: begin anew with a snapshot"
+    return f"revision {after} was asked for, and {what} are kept: start again with a snapshot"

@@ -152,7 +152,7 @@ class _IntentForm:
     def decode(self, data: bytes) -> Intent:
         """Decodes an intent; raises CodecError if `data` is invalid."""
         if len(data) < _INTENT.size:
-            raise CodecError(f"a hold of {len(data)} bytes is cut short")
+            raise CodecError(f"an intent of {len(data)} bytes is cut short")
         number, clock_ms = _INTENT.unpack_from(data)
         step = decode_prepare(data[_INTENT.size :])
         return Intent(number, clock_ms, step, claims_of(step.transaction))

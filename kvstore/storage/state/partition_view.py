@@ -26,7 +26,7 @@ class OnlyEnded(Exception):
     """A scan has passed many consecutive expired keys, up to `last`, and should yield."""
 
     def __init__(self, last: bytes) -> None:
-        super().__init__(f"nothing but ended keys up to {last!r}")
+        super().__init__(f"only expired keys up to {last!r}")
         self.last = last
 
 

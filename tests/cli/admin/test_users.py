@@ -90,7 +90,7 @@ def test_a_token_that_is_none_is_not_repeated(
 ) -> None:
     monkeypatch.setenv("KVSTORE_TOKEN", "hunter2")
     said = one_sentence(at_cluster("get", "a"))
-    assert "what is given as a token is none" in said
+    assert "the token is malformed" in said
     assert "hunter2" not in said
     monkeypatch.delenv("KVSTORE_TOKEN")
     assert "cannot be read" in one_sentence(at_cluster("get", "a", "--token-file", "/nowhere"))
@@ -108,6 +108,6 @@ def test_a_token_that_could_not_be_written_does_not_count(
             [*words, "user", "token", "cli-eve"], stdout=full, stderr=subprocess.PIPE, check=False
         )
     assert lost.returncode == 8
-    assert b"was ended again" in lost.stderr
+    assert b"was revoked" in lost.stderr
     assert "cli-eve roles=- tokens=-" in at_cluster("user", "list").out.decode()
     assert at_cluster("user", "remove", "cli-eve").code == 0

@@ -252,8 +252,8 @@ def test_a_value_that_the_cluster_does_not_take_is_named_before_anything_is_writ
     [
         (("restore", "absent.backup"), "absent.backup: No such file or directory"),
         (("restore", "--check", "absent.backup"), "absent.backup: No such file or directory"),
-        (("restore", "README.md"), "README.md is no backup that kvstore wrote"),
-        (("restore", "--check", "README.md"), "README.md is no backup that kvstore wrote"),
+        (("restore", "README.md"), "README.md is not a kvstore backup"),
+        (("restore", "--check", "README.md"), "README.md is not a kvstore backup"),
         (("restore", "--check", "--resume", "a"), "--check writes nothing"),
         (("backup", "absent/a.backup"), "absent/a.backup.partial: No such file or directory"),
     ],

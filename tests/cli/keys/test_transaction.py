@@ -77,7 +77,9 @@ def test_a_refused_operation_undoes_the_others(kvstore: Command, background: Bac
     kvstore("put", "{a}", "text")
     finished = kvstore("txn", "--then", "put {a}/b 1", "--then", "increment {a}")
     assert finished.code == 5
-    assert "operation 1 of the transaction: the value is no decimal number" in finished.err
+    assert (
+        "operation 1 of the transaction: the value is not a 64-bit decimal number" in finished.err
+    )
     assert background.cluster.data == {b"{a}": b"text"}
 
 
@@ -137,7 +139,7 @@ def test_the_shell_has_it_with_help_and_completion(
     assert out.startswith("then\n")
     assert "\nb c\n" in out
     assert "mod-revision KEY == N" in out
-    assert "txn           Do several operations on any keys" in out
+    assert "txn           Run several operations on any keys" in out
 
     def offered(before: str, text: str) -> list[str]:
         return completions(before.split(), text)

@@ -154,7 +154,7 @@ def test_a_pattern_is_said_to_be_none(kvstore: Command) -> None:
     ("arguments", "code", "problem"),
     [
         (("--cursor", "AwAE"), 5, "the cursor cannot be used"),
-        (("--cursor", "AwAE", "--snapshot"), 2, "leave one of the two out"),
+        (("--cursor", "AwAE", "--snapshot"), 2, "give only one of them"),
         (("a", "--prefix", "b"), 5, "key is given together with prefix"),
         (("--prefx", "b"), 2, "did you mean --prefix?"),
         (("--limit", "-1"), 2, "--limit"),

@@ -329,7 +329,7 @@ def test_a_node_can_start_after_a_look_at_its_directory(inspect: Inspect) -> Non
 def test_what_is_no_data_directory_is_refused(command: Command, tmp_path: Path, name: str) -> None:
     (tmp_path / "file").write_text("text")
     finished = command("inspect", str(tmp_path / name))
-    assert "is no data directory" in one_sentence(finished)
+    assert "is not a node's data directory" in one_sentence(finished)
     assert finished.code == 2
     assert sorted(os.listdir(tmp_path)) == ["file"]
 
@@ -396,7 +396,7 @@ def test_damage_is_told_with_file_and_byte_and_exit_code_1(
     assert finding["byte"] == place.offset
     text = inspect(code=1)
     assert f"damaged {finding['file']}, byte {place.offset}: " in text
-    assert "copies them anew from the other nodes" in text
+    assert "copies them again from the other nodes" in text
     inspect("--entries", "3", code=1)
     assert "damage was found" in inspect.err
 
@@ -423,7 +423,7 @@ def test_a_damaged_or_missing_identity_is_damage_and_the_rest_is_shown(
     assert found["findings"][0]["file"] == str(path)
     assert found["node"] is None
     assert len(found["groups"]) == 2
-    assert "whose data this is cannot be told" in inspect(code=1)
+    assert "the node that owns this data is unknown" in inspect(code=1)
 
 
 def test_state_ahead_of_its_log_is_damage(inspect: Inspect) -> None:

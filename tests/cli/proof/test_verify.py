@@ -174,7 +174,7 @@ def test_a_history_may_be_packed(
     packed.write_bytes(pack(Path(good).read_bytes()))
     assert command("verify", str(packed)).out == command("verify", good).out
     packed.write_bytes(packed.read_bytes()[:-20])
-    assert "its packed data are damaged" in one_sentence(command("verify", str(packed)))
+    assert "its compressed data is damaged" in one_sentence(command("verify", str(packed)))
 
 
 def test_what_cannot_be_read_is_said_in_one_sentence(

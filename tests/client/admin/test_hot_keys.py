@@ -73,7 +73,7 @@ async def test_a_key_that_is_hot_on_several_nodes_is_named_once() -> None:
 
 
 async def test_without_any_answer_there_is_a_reason() -> None:
-    with pytest.raises(Unavailable, match="no node says which keys are hot: down"):
+    with pytest.raises(Unavailable, match="no node reports its hot keys: down"):
         await ask_hot_keys(cast("Any", Nodes()), MAP, "reads", 1, 1.0)
 
 

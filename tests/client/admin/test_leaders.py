@@ -137,7 +137,7 @@ def test_a_refusal_for_now_is_tried_again_at_the_next_leader() -> None:
         (
             failing(Code.DEADLINE_EXCEEDED, "no majority", "unknown"),
             OutcomeUnknown,
-            "It may hold from now on; asking again is harmless",
+            "The change may have taken effect; it is safe to retry",
         ),
         (
             lambda _request: pb.PreferLeadersResponse(),

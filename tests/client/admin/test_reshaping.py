@@ -135,7 +135,7 @@ def test_a_refusal_ends_it(code: Code) -> None:
     ("outcome", "error", "said"),
     [
         ("definite", Unavailable, "no leader; nothing was changed"),
-        ("unknown", OutcomeUnknown, "no leader. It may hold from now on"),
+        ("unknown", OutcomeUnknown, "no leader. The change may have taken effect"),
     ],
 )
 def test_without_an_answer_it_says_whether_it_may_hold(
@@ -162,9 +162,9 @@ def test_a_drain_tells_how_much_is_left_and_for_how_long(monkeypatch: pytest.Mon
     now.s += 40
     assert watch.left(status_with(8)) == "n4: 8 of 12 partitions are left, for about 80 s"
     now.s += 400
-    said = watch.left(status_with(4, "no other node has room for partition 7"))
+    said = watch.left(status_with(4, "no other node has space for partition 7"))
     assert said == (
-        "n4: 4 of 12 partitions are left, for about 4 min; waiting: no other node has room for"
+        "n4: 4 of 12 partitions are left, for about 4 min; waiting: no other node has space for"
         " partition 7"
     )
     assert watch.left(status_with(0, votes=True)), "the meta group still needs it"

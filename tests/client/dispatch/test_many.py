@@ -198,7 +198,7 @@ async def test_one_wrong_key_or_value_and_nothing_is_sent(
 
 @pytest.mark.parametrize("keys", ["key", b"key", None, 5])
 async def test_keys_are_several(kv: AsyncClient, cluster: FakeCluster, keys: list[str]) -> None:
-    with pytest.raises(InvalidArgument, match="keys must be several"):
+    with pytest.raises(InvalidArgument, match="keys must be a list"):
         await kv.get_many(keys)
     assert cluster.calls == 0
 

@@ -133,7 +133,7 @@ async def test_a_lock_that_expired_is_lost_and_does_not_come_back(
         expire(cluster, 1)
         async with other.lock("nightly") as second:
             await until(lambda: lock.is_lost)
-            with pytest.raises(LockLost, match=r"token 1, is held no more: its key has expired"):
+            with pytest.raises(LockLost, match=r"token 1, was lost: its key has expired"):
                 lock.check()
             assert second.token > lock.token
         assert lock.is_lost
@@ -349,7 +349,7 @@ def test_a_lock_says_how_it_stands() -> None:
     [
         (5, {}, "name must be bytes or str"),
         ("n", {"ttl": 0}, "ttl is 0"),
-        ("n", {"ttl": None}, "a lock needs one"),
+        ("n", {"ttl": None}, "a lock needs a TTL"),
         ("n", {"ttl": 0.05}, "ttl is 0.05; a lock needs 100 ms at least"),
         ("n", {"ttl": float("nan")}, "ttl is nan"),
         ("n", {"timeout_s": -1}, "timeout_s is -1"),

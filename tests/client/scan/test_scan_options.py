@@ -129,7 +129,7 @@ async def test_a_cursor_of_another_cluster_is_refused(kv: AsyncClient, filled: E
     [
         (lambda text: text[:-1], "damaged"),
         (lambda text: "", "damaged, or no cursor at all"),
-        (lambda text: "begin anew", "not base64"),
+        (lambda text: "restart the scan", "not base64"),
         (lambda text: text[:5] + ("A" if text[5] != "A" else "B") + text[6:], "checksum"),
         (lambda text: "é" + text, "not base64"),
     ],
@@ -234,7 +234,7 @@ async def test_a_page_of_another_revision_is_not_mixed_in(
     for partition in cluster.partitions:
         for number, (data, revision) in list(partition.views.items()):
             partition.views[number] = data, revision + 1
-    with pytest.raises(ScanExpired, match="begin the scan anew"):
+    with pytest.raises(ScanExpired, match="restart the scan"):
         await keys_of(scan)
 
 
@@ -365,7 +365,7 @@ async def test_what_was_pinned_can_be_let_go_of(
     assert views(cluster) == 0
     with pytest.raises(ScanExpired):
         await keys_of(kv.scan_keys(cursor=cursor))
-    with pytest.raises(InvalidArgument, match="of no consistent scan"):
+    with pytest.raises(InvalidArgument, match="does not belong to a pinned consistent scan"):
         await kv.unpin(kv.scan_keys().cursor)
     with pytest.raises(InvalidArgument, match="consistent is given together"):
         kv.scan(cursor=cursor, consistency="session")

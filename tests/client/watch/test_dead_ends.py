@@ -119,7 +119,7 @@ async def test_a_session_token_from_after_the_copy_is_refused(
     await write(kv, 5)
     copy.put_back()
     async with AsyncClient(cluster.endpoints) as other:
-        with pytest.raises(InvalidArgument, match="older data have taken the place"):
+        with pytest.raises(InvalidArgument, match="the data were rolled back"):
             await other.merge_token(kv.token())
 
 

@@ -139,7 +139,7 @@ FORMAT_1 = b"""{
 """
 
 
-def test_a_directory_of_format_1_is_given_a_incarnation() -> None:
+def test_a_directory_of_format_1_is_given_an_incarnation() -> None:
     files = MemoryFileSystem()
     files.make_folder(PATH)
     files.put(IDENTITY, FORMAT_1)
@@ -153,7 +153,7 @@ def test_a_directory_of_format_1_is_given_a_incarnation() -> None:
 # Lives
 
 
-def test_each_directory_has_a_incarnation_of_its_own_for_as_long_as_it_is_there() -> None:
+def test_each_directory_has_an_incarnation_of_its_own_for_as_long_as_it_is_there() -> None:
     first, second = MemoryFileSystem(), MemoryFileSystem()
     incarnations = {
         DataDirectory.open(PATH, N1, files, 1, random).incarnation
@@ -434,7 +434,7 @@ def test_what_the_system_refuses_is_a_configuration_error(operation: str, error:
     # That there is no room for the process id in the lock file stops nobody: it is for people.
     is_of_lock = (operation, error) == ("write", errno.ENOSPC)
     files.fail(operation, error, after=1 if is_of_lock else 0)
-    what = "make room on its disk" if error == errno.ENOSPC else "make it a directory that"
+    what = "free some space on its disk" if error == errno.ENOSPC else "make it a directory that"
     with pytest.raises(ConfigurationError, match=rf"cannot be used .*: {what}"):
         opened(files)
     opened(files).close()
@@ -458,7 +458,7 @@ def test_a_mark_of_damage_that_finds_no_room_at_all_asks_for_some() -> None:
     directory = opened(files)
     files.fail("write", errno.ENOSPC)
     files.fail("write", errno.ENOSPC)
-    with pytest.raises(ConfigurationError, match="make room on its disk and start again"):
+    with pytest.raises(ConfigurationError, match="free some space on its disk and start again"):
         directory.mark_damaged("a table is damaged")
     assert directory.damage is None
 

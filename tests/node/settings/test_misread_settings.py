@@ -39,7 +39,7 @@ def test_a_variable_that_is_no_setting_is_named_with_the_nearest_one(
     variable: str, hint: str
 ) -> None:
     (sentence,) = unknown_variables({variable: "100"}, NodeSettings.model_fields)
-    assert sentence == f"{variable} is no setting and does nothing{hint}"
+    assert sentence == f"{variable} is not a setting, and is ignored{hint}"
 
 
 @pytest.mark.parametrize(

@@ -143,7 +143,7 @@ def test_another_partition_or_number_has_no_view(stage: Stage) -> None:
     ):
         assert answers.answer is not None
         assert answers.status is Status.EXPIRED
-        assert "Begin the scan anew" in answers.answer.detail
+        assert "Restart the scan" in answers.answer.detail
 
 
 def test_who_has_no_view_and_does_not_lead_names_who_does(stage: Stage) -> None:

@@ -288,7 +288,7 @@ async def test_a_caller_that_takes_nothing_is_given_up(monkeypatch: pytest.Monke
     caller = Caller(stage.service, 0)
     caller.takes.clear()
     await stage.until(lambda: stage.service.views == 1)
-    with pytest.raises(CallFailed, match=r"ABORTED: nobody took a chunk for 0\.01 s"):
+    with pytest.raises(CallFailed, match=r"ABORTED: the client read no chunk for 0\.01 s"):
         await caller.call
     assert stage.service.views == 0
 

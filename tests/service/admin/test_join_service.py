@@ -57,7 +57,7 @@ async def test_a_name_is_given_once() -> None:
         "FAILED_PRECONDITION: another node is called n2, and it runs: give this one another name"
     )
     leader.silent.add(2)
-    assert "n2, which is silent. If its data are lost, start this one with --rejoin" in (
+    assert "n2, which is unreachable. If its data are lost, start this one with --rejoin" in (
         await leader.asked(node_id="n2")
     )
     assert leader.proposed == []
@@ -76,7 +76,7 @@ async def test_a_newcomer_waits_for_the_address_of_a_node_that_has_moved(announc
     leader = Leader()
     leader.met[ReplicaId(2)] = Introduction("c", 1, 1, announced)
     said = await leader.asked(address=leader.map.nodes[1].address)
-    assert said == "UNAVAILABLE: node n2 has yet to say where it is now"
+    assert said == "UNAVAILABLE: node n2 has not reported its new address yet"
 
 
 async def test_an_older_release_does_not_join_a_newer_cluster() -> None:
@@ -87,7 +87,7 @@ async def test_an_older_release_does_not_join_a_newer_cluster() -> None:
     ("levels", "said"),
     [
         ({"n1": 1, "n2": 0, "n3": 1}, "FAILED_PRECONDITION: .* Upgrade first: n2$"),
-        ({"n1": 1, "n2": 1}, "UNAVAILABLE: .*; not heard of yet: n3$"),
+        ({"n1": 1, "n2": 1}, "UNAVAILABLE: .*; no report yet from: n3$"),
         ({"n1": 1, "n2": 1, "n3": 1}, "UNAVAILABLE: .* the new release$"),
     ],
 )

@@ -111,7 +111,7 @@ async def test_a_refusal_ends_it() -> None:
     refusal = fails(Code.FAILED_PRECONDITION, "it may be the last copy")
     nodes = Nodes(a=[refusal])
     with pytest.raises(
-        ConfigurationError, match="gives this node no new place: it may be the last"
+        ConfigurationError, match="assigns this node no new replica id: it may be the last"
     ):
         await ask(nodes, "a")
     assert nodes.is_open == 0

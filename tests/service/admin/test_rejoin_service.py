@@ -137,7 +137,10 @@ async def test_a_place_is_given_once_however_often_it_is_asked_for() -> None:
     ("request_", "answer"),
     [
         (asks(replica_id=0, life=0), 4),  # wiped: nothing is known, but nobody is heard
-        (asks(life=23), "FAILED_PRECONDITION: .* knows replica 2 of node n2 by other data"),
+        (
+            asks(life=23),
+            "FAILED_PRECONDITION: .* knows replica 2 of node n2 by another incarnation",
+        ),
         (
             asks(replica_id=3, life=33),
             "FAILED_PRECONDITION: replica 3 of node n2 was replaced",
@@ -162,7 +165,7 @@ async def test_without_proof_nobody_is_replaced_who_is_heard() -> None:
     leader = Leader()
     leader.silence[ReplicaId(2)] = 3
     said = await leader.asked(asks(replica_id=0, life=0))
-    assert said == "UNAVAILABLE: replica 2 of node n2 was heard just now"
+    assert said == "UNAVAILABLE: replica 2 of node n2 is still running"
     assert await leader.asked() == 4, "its data prove who it was"
 
 
@@ -186,7 +189,7 @@ async def test_a_node_that_was_only_about_to_vote_is_not_needed() -> None:
     leader = Leader(replace(levelled(THREE_NODES), meta_voters=(ReplicaId(2),)))
     leader.voters, leader.led_voters[META_GROUP] = {ReplicaId(1)}, [1]
     request = asks(level=1)
-    assert await leader.asked(request) == "UNAVAILABLE: the meta group is being given other members"
+    assert await leader.asked(request) == "UNAVAILABLE: the meta group is changing its members"
     assert await leader.asked(request) == 4
     assert leader.map is not None
     assert leader.map.voters == (1,)
@@ -206,7 +209,7 @@ async def test_a_group_whose_voters_are_not_yet_those_of_the_map_is_waited_for(
     leader = Leader()
     leader.led_voters[1] = voters
     leader.changing = {1} if is_changing else set()
-    assert await leader.asked() == "UNAVAILABLE: partition 0 is being given other members"
+    assert await leader.asked() == "UNAVAILABLE: partition 0 is changing its members"
     assert leader.proposed == 0
 
 

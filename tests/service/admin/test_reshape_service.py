@@ -87,7 +87,7 @@ async def test_a_new_node_of_the_same_name_is_not_removed_in_place_of_the_old_on
     assert await leader.asked(REMOVE, "n4", replica_id=4) is True
     newcomer = leader.cluster.join("n4")
     leader.map = leader.cluster.map
-    assert "node n4 has begun anew" in str(await leader.asked(REMOVE, "n4", replica_id=4))
+    assert "node n4 has rejoined" in str(await leader.asked(REMOVE, "n4", replica_id=4))
     assert leader.map.replica(newcomer) is not None
 
 
@@ -197,7 +197,7 @@ async def test_balance_is_paused_once(
 async def test_before_an_upgrade_is_complete_nothing_is_changed() -> None:
     cluster = elastic(3)
     cluster.map = map_of(3)
-    said = "UNAVAILABLE: the nodes of a cluster can only change when all have said"
+    said = "UNAVAILABLE: the nodes of a cluster can only change when all have reported"
     assert str(await Leader(cluster).asked(PAUSE)).startswith(said)
 
 

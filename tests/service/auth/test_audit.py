@@ -61,7 +61,9 @@ def test_every_refusal_is_counted_in_one_line_a_minute(clock: SimpleNamespace) -
 def test_strangers_of_one_host_do_not_hide_those_of_another() -> None:
     with capture_logs() as logs:
         for peer in ("a:1", "a:2", "b:1"):
-            audit.refused(CallerContext(Caller(peer), Access(), None, None), "Get", "show a token")
+            audit.refused(
+                CallerContext(Caller(peer), Access(), None, None), "Get", "present a token"
+            )
     assert [each["peer"] for each in logs] == ["a:1", "b:1"]
 
 

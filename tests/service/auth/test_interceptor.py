@@ -107,7 +107,7 @@ def with_her_token() -> Call:
 
 
 async def test_a_method_that_is_missing_in_the_table_stops_the_start(door: Door) -> None:
-    with pytest.raises(InvariantViolation, match="nobody says who may call"):
+    with pytest.raises(InvariantViolation, match="no permission is defined for"):
         await door("/kvstore.v1.KV/New", with_her_token())
 
 

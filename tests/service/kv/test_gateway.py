@@ -241,14 +241,14 @@ def compare(**fields: Any) -> dict[str, Any]:
         ),
         ("GetMany", {"keys": [b"k"] * 10_001}, "10001 keys; the limit is 10000"),
         ("Transaction", {}, "names no key"),
-        ("Transaction", transaction(pb.Operation()), r"then[0]: says no operation"),
+        ("Transaction", transaction(pb.Operation()), r"then[0]: names no operation"),
         (
             "Transaction",
             transaction(
                 pb.Operation(put=PUT_K),
                 pb.Operation(put=pb.PutRequest(key=b"k", if_absent=True)),
             ),
-            "then[1]: if_absent does not stand inside a transaction",
+            "then[1]: if_absent is not supported in a transaction",
         ),
         (
             "Transaction",

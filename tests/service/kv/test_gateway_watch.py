@@ -158,7 +158,7 @@ async def test_when_the_node_stops_callers_go_elsewhere(node: Node) -> None:
     for each in (stream, Stream(node._watch(pb.WatchRequest()))):
         code, why = await each.end()
         assert code is grpc.StatusCode.UNAVAILABLE
-        assert "go on at another one" in why
+        assert "resume at another node" in why
 
 
 @pytest.mark.parametrize(

@@ -146,7 +146,7 @@ async def test_a_cursor_whose_view_is_gone_is_refused_and_nothing_is_mixed(fille
     views[next(iter(views))] = data, revision + 1
     code, words, _ = await filled.refused(cursor=page.next_cursor)
     assert code is grpc.StatusCode.ABORTED
-    assert "begin the scan anew" in words
+    assert "restart the scan" in words
 
 
 # --- at a level
@@ -220,7 +220,7 @@ TOO_FEW = Cursor(CLUSTER_ID, b"", None, False, b"k", 5, {0: 1})
         ({"cursor": encode_cursor(ELSEWHERE), "close": True}, "of cluster elsewhere"),
         (
             {"cursor": encode_cursor(Cursor(CLUSTER_ID, b"", None, False, b"k")), "close": True},
-            "of no consistent scan",
+            "does not belong to a pinned consistent scan",
         ),
         ({"close": True}, "the cursor cannot be used"),
         ({"consistent": True, "consistency": 2}, "consistent is given together with consistency="),

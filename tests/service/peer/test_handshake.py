@@ -146,7 +146,7 @@ def test_a_node_says_its_incarnation_its_address_and_by_which_incarnation_it_kno
     ("cluster_map", "sender", "incarnation", "refusal"),
     [
         (FIRST_MAP, TWO, 22, None),
-        (FIRST_MAP, TWO, 99, "THE CLUSTER KNOWS REPLICA 2 BY OTHER DATA"),
+        (FIRST_MAP, TWO, 99, "THE CLUSTER KNOWS REPLICA 2 BY ANOTHER INCARNATION"),
         (
             replace(
                 FIRST_MAP, nodes=(replace(FIRST_MAP.nodes[0], incarnation=0), *FIRST_MAP.nodes[1:])
@@ -157,7 +157,7 @@ def test_a_node_says_its_incarnation_its_address_and_by_which_incarnation_it_kno
         ),
         (SECOND_MAP, TWO, 22, "HAS REPLACED REPLICA 2"),
         (SECOND_MAP, FOUR, 44, None),
-        (SECOND_MAP, FOUR, 22, "KNOWS REPLICA 4 BY OTHER DATA"),
+        (SECOND_MAP, FOUR, 22, "KNOWS REPLICA 4 BY ANOTHER INCARNATION"),
         (FIRST_MAP, FOUR, 44, None),  # of a newer map than is known here
         (None, TWO, 99, None),  # nothing is known yet: the window that remains
         (None, FIVE, 55, None),
@@ -170,7 +170,7 @@ def test_a_replica_is_known_by_its_data(
     assert said is None if refusal is None else refusal in str(said)
 
 
-def test_a_incarnation_that_is_not_recorded_yet_is_taken_and_remembered() -> None:
+def test_an_incarnation_that_is_not_recorded_yet_is_taken_and_remembered() -> None:
     unrecorded = replace(
         FIRST_MAP, nodes=tuple(replace(node, incarnation=0) for node in FIRST_MAP.nodes)
     )
@@ -183,7 +183,7 @@ def test_a_incarnation_that_is_not_recorded_yet_is_taken_and_remembered() -> Non
     before = door.introductions.version
     door.follow(FIRST_MAP)
     assert door.introductions.version > before, "streams that were taken are looked at again"
-    assert "BY OTHER DATA" in str(door.takes(TWO, of(TWO, 99)))
+    assert "BY ANOTHER INCARNATION" in str(door.takes(TWO, of(TWO, 99)))
 
 
 def test_a_node_that_others_know_by_other_data_takes_nothing_and_says_so() -> None:
@@ -191,7 +191,7 @@ def test_a_node_that_others_know_by_other_data_takes_nothing_and_says_so() -> No
     assert door.takes(TWO, replace(of(TWO, 22), receiver_incarnation=0)) is None
     assert door.unknown == []
     said = door.takes(TWO, replace(of(TWO, 22), receiver_incarnation=12))
-    assert said == "cluster the cluster knows replica 1 by other data"
+    assert said == "cluster the cluster knows replica 1 by another incarnation"
     assert door.unknown == [said]
 
 
@@ -204,7 +204,7 @@ def test_a_node_that_others_know_by_other_data_takes_nothing_and_says_so() -> No
             replace(
                 FIRST_MAP, nodes=(replace(FIRST_MAP.nodes[0], incarnation=12), *FIRST_MAP.nodes[1:])
             ),
-            "knows replica 1 by other data",
+            "knows replica 1 by another incarnation",
         ),
     ],
 )
@@ -220,14 +220,14 @@ def test_of_two_processes_with_the_same_data_the_one_that_is_heard_stays() -> No
     first, second = (replace(of(TWO, 22), process=number) for number in (7, 8))
     assert door.takes(TWO, first) is None
     door.heard.add(TWO)
-    assert "replica 2 is at work in another process" in str(door.takes(TWO, second))
+    assert "replica 2 is running in another process" in str(door.takes(TWO, second))
     assert door.takes(TWO, first) is None
     door.heard.clear()
     before = door.introductions.version
     assert door.takes(TWO, second) is None
     assert door.introductions.version > before, "the stream of the first is looked at again"
     door.heard.add(TWO)
-    assert "wait until that one is silent" in str(door.takes(TWO, first))
+    assert "wait until that one has stopped" in str(door.takes(TWO, first))
 
 
 def test_a_release_that_does_not_know_the_clusters_level_is_refused() -> None:

@@ -165,11 +165,11 @@ async def test_a_peer_that_refuses_is_asked_again(
 
 
 async def test_a_peer_that_refuses_for_good_says_so(receiver: Receiver) -> None:
-    receiver.wrong = Objection("replica 1 is known by other data", is_final=True)
+    receiver.wrong = Objection("replica 1 is registered with another incarnation", is_final=True)
     told: list[str] = []
     transport = transport_to(receiver.address, told)
     await until(lambda: bool(told), lambda: transport.send(PEER, [numbered(1)]))
-    assert told[0] == "replica 1 is known by other data"
+    assert told[0] == "replica 1 is registered with another incarnation"
     assert receiver.messages == []
     await transport.close()
 

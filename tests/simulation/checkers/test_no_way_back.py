@@ -49,7 +49,9 @@ def test_what_goes_on_is_right(later: dict[str, Any]) -> None:
         ({"vote": THREE}, "its vote in term 2 went from 2 to 3"),
     ],
 )
-def test_what_goes_back_within_a_incarnation_is_found(later: dict[str, Any], sentence: str) -> None:
+def test_what_goes_back_within_an_incarnation_is_found(
+    later: dict[str, Any], sentence: str
+) -> None:
     checker, seen = NoWayBack(), Observed()
     checker.on_change(seen.change(**AT_FIRST))
     with pytest.raises(Violation, match=sentence):

@@ -23,7 +23,7 @@ def watched() -> tuple[ReplicaWatch, Notes, FakeNode]:
     return watch, notes, node
 
 
-def test_what_a_incarnation_begins_with_is_new() -> None:
+def test_what_an_incarnation_begins_with_is_new() -> None:
     _watch, notes, node = watched()
     (first,) = notes.changes
     assert (first.before, first.kept, list(first.entries)) == (None, 0, node.log.held)

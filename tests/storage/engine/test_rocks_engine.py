@@ -392,7 +392,7 @@ def test_a_shortage_refuses_writes_until_the_engine_is_opened_anew(
             with pytest.raises(ResourceExhausted):
                 put(engine, b"refused")
         assert engine.get_many([b"before", b"refused"]) == [b"value" * 1000, None]
-    with pytest.raises(EngineStopped, match="opened anew"):
+    with pytest.raises(EngineStopped, match="reopened"):
         put_until_it_is_not_refused(engine)
     engine.close()
     engine = RocksEngine(str(tmp_path / "engine"))

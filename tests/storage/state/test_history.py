@@ -63,7 +63,7 @@ def transaction(
 def test_nothing_is_kept_before_a_leader_asks_for_it(partition: Partition) -> None:
     partition.apply(command([put(b"a")]))
     assert partition.state.history.since is None
-    with pytest.raises(HistoryGone, match=r"no changes.*begin anew with a snapshot"):
+    with pytest.raises(HistoryGone, match=r"no changes.*start again with a snapshot"):
         partition.state.history.read(1, ALL)
 
 
