@@ -166,6 +166,7 @@ check: $(READY_DEV) ## Lint, types, import rules, generated code and pages (seco
 	$(BIN)/python tools/generate_proto.py --check
 	$(BIN)/python -m tools.generate_api_docs --check
 	$(BIN)/python -m tools.generate_metrics_page --check
+	$(BIN)/python -m tools.generate_redis_page --check
 
 format: $(READY_DEV) ## Format the code
 	$(BIN)/ruff check --fix-only .
@@ -177,6 +178,7 @@ proto: $(READY_DEV) ## Generate kvstore/generated from proto/
 docs: $(READY_DEV) ## Write docs/api.md from the docstrings, and the lists in docs/metrics.md
 	$(BIN)/python -m tools.generate_api_docs
 	$(BIN)/python -m tools.generate_metrics_page
+	$(BIN)/python -m tools.generate_redis_page
 
 clean: ## Remove the virtual environments, what was built and all caches
 	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .coverage

@@ -18,6 +18,7 @@ from kvstore.errors import ConfigurationError
 
 COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "serve": ("process.serve", "Run a node of a cluster."),
+    "redis": ("process.redis", "Serve the Redis protocol, for programs written for Redis."),
     "put": ("keys.writes", "Set a key to a value."),
     "get": ("keys.reads", "Print the value of a key, or of several."),
     "ttl": ("keys.reads", "Print the remaining TTL of a key, in seconds."),

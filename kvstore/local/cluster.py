@@ -21,6 +21,7 @@ from kvstore.local.launch import check_port, check_settings, launch, log_file, r
 from kvstore.local.newcomer import newcomer
 from kvstore.local.plan import LaunchPlan, as_text
 from kvstore.local.processes import ProcessIdentity, ProcessState, send_signal, state_of, wait_until
+from kvstore.local.redis_gateway import GATEWAY_FOLDER, start_gateway, stop_gateway
 from kvstore.local.removal import remove_node
 from kvstore.local.state import (
     LOCK_FILE,
@@ -268,6 +269,15 @@ class LocalCluster:
         remove_node(self.endpoints, node_id, stop, self._ready_timeout_s, self._progress, tls)
         self._forget(node_id)
 
+    def start_redis(self, port: int | None = None) -> str:
+        """Starts a Redis gateway unless one runs, and returns its URL. `down` stops it.
+
+        `port` defaults to a free port. Raises the same errors as `up`.
+        """
+        with locked(self.data_dir):
+            ca = None if self.tls is None else self.tls.ca
+            return start_gateway(self.data_dir, self.endpoints, ca, port, self._ready_timeout_s)
+
     def stop(self, node_id: str) -> None:
         """Stops a node gracefully (SIGTERM), and waits until it has exited."""
         self._end(node_id, signal.SIGTERM)
@@ -322,6 +332,7 @@ class LocalCluster:
             return
         with locked(folder):
             state = read_state(folder)
+            stop_gateway(folder, signal.SIGTERM)
             _end_all([n for n in state.nodes.values() if n.state is not ProcessState.DOWN])
             for node in state.nodes.values():
                 node.process = None
@@ -334,6 +345,7 @@ class LocalCluster:
     def kill_all(self) -> None:
         """Sends SIGKILL to all nodes without waiting, for a program that must exit immediately."""
         if self._folder is not None and has_cluster(self._folder):
+            stop_gateway(self._folder, signal.SIGKILL)
             for node in read_state(self._folder).nodes.values():
                 if node.process is not None:
                     send_signal(node.process, signal.SIGKILL)
@@ -420,9 +432,9 @@ def _end_all(nodes: Sequence[LocalNode]) -> None:
 def _delete(folder: Path, state: ClusterState) -> None:
     if is_secure(state):
         shutil.rmtree(folder / CERTS, ignore_errors=True)
-    for node_id in state.nodes:
+    for name in (*state.nodes, GATEWAY_FOLDER):
         with suppress(FileNotFoundError):
-            shutil.rmtree(folder / node_id)
+            shutil.rmtree(folder / name)
     (folder / STATE_FILE).unlink()
     (folder / LOCK_FILE).unlink()
     with suppress(OSError):  # not empty: the user keeps other files there

@@ -75,6 +75,12 @@ def kvstore_client(kvstore_cluster: LocalCluster, kvstore_freshness: Freshness) 
 
 
 @pytest.fixture
+def kvstore_redis_url(kvstore_cluster: LocalCluster, kvstore_client: Client) -> str:
+    """The URL of a Redis gateway on `kvstore_cluster`, which is empty when the test begins."""
+    return kvstore_cluster.start_redis()
+
+
+@pytest.fixture
 def kvstore_async_client() -> None:
     """Fails the test. With pytest-asyncio, the fixture in `asyncio_fixtures` overrides this one."""
     pytest.fail("kvstore_async_client needs pytest-asyncio, which is not installed", pytrace=False)

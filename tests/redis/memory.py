@@ -65,6 +65,10 @@ class MemoryClient:
         await self.round_trip()
         return {key: self.records[key] for key in keys if key in self.records}
 
+    async def read(self, key: bytes) -> Any:
+        await self.round_trip()
+        return SimpleNamespace(receipt=SimpleNamespace(revision=self.revision))
+
     async def ttl(self, key: bytes) -> float | None:
         await self.round_trip()
         if key not in self.records:
@@ -150,9 +154,12 @@ class MemoryTransaction:
         return (await self.get_many([key])).get(key)
 
     async def get_many(self, keys: list[bytes]) -> dict[bytes, bytes]:
+        return {key: each.value for key, each in (await self.get_many_records(keys)).items()}
+
+    async def get_many_records(self, keys: list[bytes]) -> dict[bytes, Record]:
         records = await self._client.get_many_records(keys)
         found = {key: self._found.setdefault(key, records.get(key)) for key in keys}
-        return {key: record.value for key, record in found.items() if record}
+        return {key: record for key, record in found.items() if record}
 
     def put(
         self, key: bytes, value: bytes, *, ttl: float | None = None, keep_ttl: bool = False
@@ -185,12 +192,10 @@ class MemoryWatch:
         self._client = client
         self.covers = lambda each: each.startswith(prefix) if key is None else each == key
         self.changes: asyncio.Queue[Change | Exception] = asyncio.Queue()
-        self.progress: dict[int, int] = {}
 
     async def __aenter__(self) -> Self:
         await self._client.round_trip()
         self._client.watches.append(self)
-        self.progress = {0: self._client.revision}
         return self
 
     async def __aexit__(self, *_error: object) -> None:

@@ -25,6 +25,7 @@ from kvstore.spelling.values import split_list
 from kvstore.system.machine import with_home
 
 _FOLLOW_POLL_S: Final = 0.2
+_REDIS_PORT: Final = 6379
 
 
 def add_up(parser: Parser) -> None:
@@ -37,6 +38,7 @@ def add_up(parser: Parser) -> None:
       kvstore local up
       kvstore local up --nodes 5 --data-dir /tmp/five --base-port 7101
       kvstore local up --secure
+      kvstore local up --redis
       export KVSTORE_ENDPOINTS=$(kvstore local up --base-port 0)
     """
     parser.option("--nodes N", "Number of nodes. [default: 3]", whole())
@@ -51,6 +53,9 @@ def add_up(parser: Parser) -> None:
     )
     text = "Port of n1; n2 gets the next one, and so on. 0: any free ports. [default: 7001]"
     parser.option("--base-port PORT", text, whole(0, 65535))
+    parser.switch("--redis", "Also start a Redis gateway. kvstore local down stops it.")
+    text = "Port of the Redis gateway; implies --redis. 0: any free port. [default: 6379]"
+    parser.option("--redis-port PORT", text, whole(0, 65535))
     add_folder(parser)
     parser.set_defaults(run=_up)
 
@@ -87,12 +92,22 @@ def _up(options: Options, typed: Namespace) -> None:
         files = {"CA": cluster.tls.ca, "CERT": cluster.tls.cert, "KEY": cluster.tls.key}
         words = " ".join(f"KVSTORE_TLS_{name}={quote(str(file))}" for name, file in files.items())
         say(f"for other commands: export {words}")
+    redis = _start_redis(cluster, typed)
     if options.output is Output.JSON:
-        write_json({"endpoints": cluster.endpoints, "nodes": cluster.addresses})
+        write_json({"endpoints": cluster.endpoints, "nodes": cluster.addresses, **redis})
     elif options.output is Output.TABLE:
         write_table(("node", "address"), cluster.addresses.items())
     else:
         write_line(cluster.endpoints)
+
+
+def _start_redis(cluster: local.LocalCluster, typed: Namespace) -> dict[str, str]:
+    """Starts a Redis gateway if it was asked for, and returns its field of the JSON output."""
+    if not typed.redis and typed.redis_port is None:
+        return {}
+    url = cluster.start_redis(_REDIS_PORT if typed.redis_port is None else typed.redis_port)
+    say(f"for Redis clients: {url}")
+    return {"redis": url}
 
 
 def _without_effect(partitions: int | None, replicas: int | None, nodes: int) -> Iterator[str]:

@@ -6,21 +6,14 @@ from typing import Final
 
 from kvstore.redis.collections.access import place
 from kvstore.redis.core.command import TWO_KEYS, Flag, Group
-from kvstore.redis.core.layout import DATABASES, Kind
-from kvstore.redis.core.numbers import parse_int
+from kvstore.redis.core.layout import Kind
+from kvstore.redis.core.numbers import parse_database
 from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error
 from kvstore.redis.core.transaction import Transaction
 
 group: Final = Group[Transaction]("generic", Flag.WRITE)
 
 _COPY_DIFFERENCE: Final = "The time grows with the size of a collection, which may be 64 MiB."
-
-
-def parse_database(data: bytes) -> int:
-    """Parses the number of a database."""
-    if not 0 <= (number := parse_int(data)) < DATABASES:
-        raise RedisError("ERR DB index is out of range")
-    return number
 
 
 async def _rename(txn: Transaction, source: bytes, target: bytes, *, replaces: bool) -> int:

@@ -61,6 +61,11 @@ class Buffer:
         self._stored_ttls_ms: dict[bytes, int | None] = {}
         self._undo: list[tuple[bytes, Write | None]] = []
 
+    @property
+    def needs_commit(self) -> bool:
+        """False if the transaction has only read one record, which is consistent by itself."""
+        return bool(self.writes or self.messages or self._stored_ttls_ms or len(self._found) > 1)
+
     async def fetch(self, keys: Iterable[bytes]) -> None:
         """Reads in one round trip those of `keys` that are not known yet."""
         missing = [key for key in keys if key not in self._found and key not in self.writes]
@@ -124,7 +129,7 @@ class Buffer:
             if value is None:
                 self.native.delete(key)
             elif ttl_ms is KEEP_TTL:
-                self.native.put(key, value, ttl=ttl_s(await self.ttl_ms(key)))
+                self.native.put(key, value, keep_ttl=True)
             elif value is self._found.get(key):
                 self.native.touch(key, ttl_s(ttl_ms))
             else:

@@ -7,6 +7,7 @@ import re
 from fractions import Fraction
 from typing import Final
 
+from kvstore.redis.core.layout import DATABASES
 from kvstore.redis.core.replies import RedisError
 
 INT_MIN: Final = -(1 << 63)
@@ -38,6 +39,16 @@ def parse_count(data: bytes, error: str = "ERR value is out of range, must be po
     number = parse_int(data, error)
     if number < 0:
         raise RedisError(error)
+    return number
+
+
+def parse_database(data: bytes) -> int:
+    """Parses the number of a database."""
+    number = parse_int(data)
+    if not -(1 << 31) <= number < 1 << 31:
+        raise RedisError("ERR value is out of range, value must between -2147483648 and 2147483647")
+    if not 0 <= number < DATABASES:
+        raise RedisError("ERR DB index is out of range")
     return number
 
 

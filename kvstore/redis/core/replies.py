@@ -55,6 +55,8 @@ Reply: TypeAlias = (
     " | None"
 )
 
+REPLY_BYTES_MAX: Final = 256 << 20
+
 OK: Final = "OK"
 NULL_ARRAY: Final = NullArray.NULL_ARRAY
 
@@ -86,7 +88,7 @@ def format_double(number: float) -> bytes:
 
 
 def encode(reply: Reply, protocol: int) -> bytes:
-    """Returns `reply` in RESP2 or RESP3."""
+    """Returns `reply` in RESP2 or RESP3. Raises RedisError if it is too large."""
     if type(reply) is bytes:
         return b"$%d\r\n%b\r\n" % (len(reply), reply)
     if type(reply) is int:
@@ -104,7 +106,14 @@ def _line(kind: bytes, line: str) -> bytes:
 
 
 def _aggregate(kind: bytes, count: int, items: Sequence[Reply], protocol: int) -> bytes:
-    return b"%b%d\r\n%b" % (kind, count, b"".join([encode(each, protocol) for each in items]))
+    encoded = bytearray(b"%b%d\r\n" % (kind, count))
+    for item in items:
+        encoded += encode(item, protocol)
+        if len(encoded) > REPLY_BYTES_MAX:
+            raise RedisError(
+                f"ERR the command has run, but its reply exceeds {REPLY_BYTES_MAX >> 20} MiB"
+            )
+    return bytes(encoded)
 
 
 def _encode_resp2(reply: Any) -> bytes:

@@ -1,0 +1,57 @@
+"""`kvstore redis`: its flags. `redis_process` runs the gateway."""
+
+from __future__ import annotations
+
+import os
+from argparse import Namespace
+from pathlib import Path
+from typing import Final
+
+from kvstore.cli.options import Options
+from kvstore.cli.parser import Parser, whole
+from kvstore.errors import ConfigurationError
+from kvstore.redis.core.layout import PREFIX_DEFAULT
+from kvstore.redis.server.limits import CONNECTIONS_MAX_DEFAULT
+
+_LISTEN_DEFAULT: Final = "127.0.0.1:6379"
+_PREFIX_BYTES_MAX: Final = 1024
+
+
+def add_redis(parser: Parser) -> None:
+    """Serve the Redis protocol, for programs written for Redis, until Ctrl-C.
+
+    The gateway keeps no data, so any number of gateways can serve one cluster. If the cluster has
+    users, Redis clients log in with a token as their password. The gateway's own token is not used.
+
+    examples:
+      kvstore redis
+      kvstore redis --endpoints 10.0.0.1:7001 --listen 127.0.0.1:6380
+      kvstore redis --prefix '{jobs}/' --metrics-listen 127.0.0.1:9121
+    """
+    text = f"Where Redis clients connect. [default: {_LISTEN_DEFAULT}]"
+    parser.option("--listen HOST:PORT", text, default=_LISTEN_DEFAULT)
+    text = (
+        "Where the gateway keeps its keys in the cluster. With a hash tag, all are in one "
+        f"partition. [default: {PREFIX_DEFAULT.decode()}]"
+    )
+    parser.option("--prefix PREFIX", text, os.fsencode, default=PREFIX_DEFAULT)
+    text = "Listen on another address than loopback although the cluster requires no login."
+    parser.switch("--allow-anonymous", text)
+    text = "Encrypt the connections of Redis clients, and show them this certificate."
+    parser.option("--listen-tls-cert FILE", text, Path)
+    parser.option("--listen-tls-key FILE", "The key of that certificate.", Path)
+    parser.option("--metrics-listen HOST:PORT", "Serve /metrics, /healthz and /readyz by HTTP.")
+    text = f"Refuse further Redis connections. [default: {CONNECTIONS_MAX_DEFAULT}]"
+    parser.option("--connections-max N", text, whole(), default=CONNECTIONS_MAX_DEFAULT)
+    parser.switch("--log-json", "Log one JSON object per line.")
+    parser.set_defaults(run=_redis)
+
+
+def _redis(options: Options, typed: Namespace) -> None:
+    if not 0 < len(typed.prefix) <= _PREFIX_BYTES_MAX:
+        raise ConfigurationError(f"--prefix must have 1 to {_PREFIX_BYTES_MAX} bytes")
+    if typed.listen_tls_key and not typed.listen_tls_cert:
+        raise ConfigurationError("--listen-tls-key needs --listen-tls-cert")
+    from kvstore.cli.process.redis_process import run_gateway  # noqa: PLC0415 - not for --help
+
+    run_gateway(options, typed)

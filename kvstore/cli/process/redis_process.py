@@ -1,0 +1,104 @@
+"""The process of `kvstore redis`: its sockets, TLS, signals and start."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import ipaddress
+import signal
+import socket
+import ssl
+from argparse import Namespace
+from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from kvstore.cli.options import DEFAULT_ENDPOINTS, DEFAULT_TIMEOUT_S, Options
+from kvstore.cli.process.redis_monitoring import GatewayEndpoint
+from kvstore.client import AsyncClient
+from kvstore.errors import ConfigurationError, Unavailable
+from kvstore.node.logs import configure_logging
+from kvstore.redis.server.gateway import Gateway, GatewaySettings
+from kvstore.security.tls import Credentials, Tls
+from kvstore.service.rpc.listener import bind
+from kvstore.system.machine import new_event_loop
+
+_RETRY_S: Final = 1.0
+_GC_THRESHOLD: Final = 20_000
+"""Requests allocate many short-lived objects, and few cycles."""
+
+_log: Final = structlog.get_logger("kvstore.redis")
+
+
+def run_gateway(options: Options, typed: Namespace) -> None:
+    """Serves until SIGTERM or Ctrl-C. Raises ConfigurationError."""
+    configure_logging("info", as_json=typed.log_json)
+    tls = typed.listen_tls_cert and _listening_context(typed.listen_tls_cert, typed.listen_tls_key)
+    gc.freeze()
+    gc.set_threshold(_GC_THRESHOLD)
+    with (
+        bind(typed.listen) as bound,
+        suppress(KeyboardInterrupt, asyncio.CancelledError),
+        asyncio.Runner(loop_factory=new_event_loop) as runner,
+    ):
+        runner.run(_serve(replace(options, token_file=None, identity=None), typed, bound, tls))
+    _log.info("the gateway has stopped")
+
+
+async def _serve(
+    options: Options, typed: Namespace, bound: socket.socket, tls: ssl.SSLContext | None
+) -> None:
+    host, port, *_ = bound.getsockname()
+    settings = GatewaySettings(
+        typed.prefix,
+        options.timeout_s or DEFAULT_TIMEOUT_S,
+        typed.connections_max,
+        allows_anonymous=typed.allow_anonymous or ipaddress.ip_address(host).is_loopback,
+    )
+
+    def connect(token: str | None) -> AsyncClient:
+        return replace(options, token=token).client()
+
+    if task := asyncio.current_task():
+        with suppress(NotImplementedError):  # Windows has only Ctrl-C
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    async with AsyncExitStack() as stack:
+        gateway = await stack.enter_async_context(Gateway(connect, settings))
+        if typed.metrics_listen:
+            await stack.enter_async_context(GatewayEndpoint(typed.metrics_listen, gateway))
+        is_open = await _reach_cluster(gateway, options.endpoints or DEFAULT_ENDPOINTS)
+        if is_open and not settings.allows_anonymous:
+            raise ConfigurationError(
+                f"the cluster asks this gateway for no login, so whoever reaches {typed.listen}"
+                " could read and delete its data: turn on users (docs/security.md), listen on "
+                "127.0.0.1, or pass --allow-anonymous"
+            )
+        await gateway.listen(bound, tls)
+        _log.info("the gateway serves", host=host, port=port, tls=bool(tls), login=not is_open)
+        await asyncio.Event().wait()
+
+
+async def _reach_cluster(gateway: Gateway, endpoints: str) -> bool:
+    """Waits until the cluster answers, and returns whether it serves callers without a token."""
+    while True:
+        try:
+            return await gateway.shared.users.is_cluster_open()
+        except Unavailable as problem:
+            _log.warning("waiting for the cluster", endpoints=endpoints, problem=str(problem))
+            await asyncio.sleep(_RETRY_S)
+
+
+def _listening_context(cert: Path, key: Path | None) -> ssl.SSLContext:
+    """Returns the TLS context for Redis clients. A handshake reloads files that have changed."""
+    credentials = Credentials(Tls(cert, cert, key), version_min="1.2")
+
+    def use_current_files(connection: ssl.SSLObject | ssl.SSLSocket, *_rest: object) -> None:
+        connection.context = credentials.serving()
+
+    context = credentials.serving()
+    context.verify_mode = ssl.CERT_NONE  # clients identify themselves with tokens
+    context.sni_callback = use_current_files
+    return context

@@ -1,0 +1,98 @@
+"""The Redis gateway of a local cluster. The caller holds the cluster's lock."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import socket
+import sys
+import time
+from contextlib import suppress
+from dataclasses import asdict
+from pathlib import Path
+from typing import Final
+
+from kvstore.errors import ConfigurationError, Unavailable
+from kvstore.local.plan import HOST, free_ports, is_free
+from kvstore.local.processes import (
+    ProcessIdentity,
+    ProcessState,
+    send_signal,
+    spawn,
+    state_of,
+    wait_until,
+)
+
+GATEWAY_FOLDER: Final = "redis.gateway"
+_RECORD_FILE: Final = "process.json"
+_LOG_FILE: Final = "gateway.log"
+_STOP_TIMEOUT_S: Final = 20.0
+_POLL_S: Final = 0.05
+
+
+def start_gateway(
+    cluster_folder: Path,
+    endpoints: str,
+    ca: str | os.PathLike[str] | None,
+    port: int | None,
+    timeout_s: float,
+) -> str:
+    """Starts a gateway unless one runs, waits until it replies, and returns its URL."""
+    folder = cluster_folder / GATEWAY_FOLDER
+    running = _running(folder)
+    if running is None:
+        port = port or free_ports(HOST, 1)[0]
+        if not is_free(HOST, port):
+            raise ConfigurationError(
+                f"port {port}, where the Redis gateway would listen, is in use: end what listens "
+                "there, or choose another --redis-port"
+            )
+        running = _launch(folder, endpoints, ca, port), port
+    process, port = running
+    deadline_s = time.monotonic() + timeout_s
+    while not _replies(port):
+        if state_of(process) is ProcessState.DOWN or time.monotonic() > deadline_s:
+            stop_gateway(cluster_folder, signal.SIGKILL)
+            raise Unavailable(f"the Redis gateway did not start: see {folder / _LOG_FILE}")
+        time.sleep(_POLL_S)
+    return f"redis://{HOST}:{port}"
+
+
+def stop_gateway(cluster_folder: Path, how: signal.Signals) -> None:
+    """Sends the signal to the gateway, if it runs, and waits until it has exited."""
+    if (running := _running(cluster_folder / GATEWAY_FOLDER)) is not None:
+        for number in (how, signal.SIGKILL):
+            send_signal(running[0], number)
+            if wait_until(running[0], ProcessState.DOWN, _STOP_TIMEOUT_S):
+                return
+
+
+def _launch(
+    folder: Path, endpoints: str, ca: str | os.PathLike[str] | None, port: int
+) -> ProcessIdentity:
+    command = [sys.executable, "-P", "-m", "kvstore", "redis", f"--listen={HOST}:{port}"]
+    command += [f"--endpoints={endpoints}", *([f"--tls-ca={os.fspath(ca)}"] if ca else [])]
+    # With the user's certificate, the gateway would give everyone that user's rights.
+    environment = {k: v for k, v in os.environ.items() if not k.startswith("KVSTORE_TLS_")}
+    folder.mkdir(mode=0o700, exist_ok=True)
+    process = spawn(command, environment, folder / _LOG_FILE)
+    (folder / _RECORD_FILE).write_text(json.dumps({"port": port, "process": asdict(process)}))
+    return process
+
+
+def _running(folder: Path) -> tuple[ProcessIdentity, int] | None:
+    """Returns the gateway's process and port, or None if it does not run."""
+    try:
+        record = json.loads((folder / _RECORD_FILE).read_text())
+    except (FileNotFoundError, ValueError):
+        return None
+    process = ProcessIdentity(**record["process"])
+    return None if state_of(process) is ProcessState.DOWN else (process, record["port"])
+
+
+def _replies(port: int) -> bool:
+    with suppress(OSError), socket.create_connection((HOST, port), timeout=1) as connection:
+        connection.sendall(b"PING\r\n")
+        return bool(connection.recv(1024))
+    return False

@@ -1,0 +1,166 @@
+"""Keeps blocked commands waiting, and runs them again when one of their keys changes.
+
+A waiter first watches its keys and then tries again, so it misses no change. The waiters of a key
+try in the order of their arrival. Each attempt is an ordinary transaction, so two gateways never
+deliver the same element.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from kvstore import AsyncClient, ChangeKind, HistoryGone, KVStoreError
+from kvstore.redis.core.replies import NULL_ARRAY, RedisError
+from kvstore.redis.core.transaction import Blocked
+from kvstore.redis.server.failures import is_temporary
+from kvstore.redis.server.job import Done, Result, Work
+from kvstore.redis.server.scheduler import Scheduler
+
+RETRY_S: Final = 0.2
+"""The pause after the cluster was unavailable."""
+
+
+class Waiter:
+    """One blocked command."""
+
+    def __init__(self, work: Work, blocked: Blocked, scheduler: Scheduler) -> None:
+        (call,) = work.calls
+        if blocked.arguments is not None:
+            call = call._replace(arguments=blocked.arguments)
+        self.result: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+        self.keys = dict.fromkeys(blocked.keys)
+        self.timeout_s = blocked.timeout_s
+        self._work = work._replace(calls=[call])
+        self._has_destination = len(call.keys) > len(blocked.keys)
+        self._scheduler = scheduler
+        self._attempt: asyncio.Future[Result] | None = None
+        self._has_missed_a_change = False
+        self._ending: Result | None = None
+
+    def wake(self) -> None:
+        """Tries the command again."""
+        if self._attempt is not None:
+            self._has_missed_a_change = True
+        elif not self.result.done():
+            self._has_missed_a_change = False
+            self._attempt = self._scheduler.submit(self._work)
+            self._attempt.add_done_callback(self._attempted)
+
+    def end(self, problem: Exception | None = None) -> None:
+        """Ends the wait with `problem`, or as a timeout does.
+
+        An attempt that is under way may have taken an element, so its result comes first.
+        """
+        self._ending = problem or Done([NULL_ARRAY], self._work.database)
+        if self._attempt is None:
+            self._finish(self._ending)
+
+    def abandon(self) -> None:
+        """Ends the wait of a client that has gone, and withdraws an attempt that has not begun."""
+        self.end()
+        if self._attempt is not None:
+            self._attempt.cancel()
+
+    def _attempted(self, attempt: asyncio.Future[Result]) -> None:
+        self._attempt = None
+        result = None if attempt.cancelled() else attempt.result()
+        if result is not None and not self._is_in_vain(result):
+            self._finish(result)
+        elif self._ending is not None:
+            self._finish(self._ending)
+        elif self._has_missed_a_change:
+            self.wake()
+        elif isinstance(result, KVStoreError):
+            asyncio.get_running_loop().call_later(RETRY_S, self.wake)
+
+    def _is_in_vain(self, result: Result) -> bool:
+        if isinstance(result, Exception):
+            return isinstance(result, Blocked) or is_temporary(result)
+        # A value of another type under a key does not end the wait.
+        (reply,) = result.replies
+        is_wrong_type = isinstance(reply, RedisError) and str(reply).startswith("WRONGTYPE")
+        return is_wrong_type and not self._has_destination
+
+    def _finish(self, result: Result) -> None:
+        if not self.result.done():
+            self.result.set_result(result)
+
+
+@dataclass(slots=True)
+class _WatchedKey:
+    task: asyncio.Task[None]
+    waiters: dict[Waiter, None] = field(default_factory=dict)
+
+
+class Waiters:
+    """The blocked commands of one user. Those that wait for the same key share its watch."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._client = client
+        self._keys: dict[bytes, _WatchedKey] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def wait(self, waiter: Waiter) -> Result:
+        """Returns the result of `waiter`, once it has one."""
+        for key in waiter.keys:
+            if key not in self._keys:
+                task = asyncio.create_task(self._watch(key))
+                self._keys[key] = _WatchedKey(task)
+                self._tasks.add(task)
+                task.add_done_callback(partial(self._watch_ended, key))
+            else:
+                waiter.wake()  # the key may have changed since the command's first attempt
+            self._keys[key].waiters[waiter] = None
+        timer = None
+        if waiter.timeout_s is not None:
+            timer = asyncio.get_running_loop().call_later(waiter.timeout_s, waiter.end)
+        try:
+            return await waiter.result
+        finally:
+            if timer is not None:
+                timer.cancel()
+            self._remove(waiter)
+
+    def wake(self, keys: Iterable[bytes]) -> None:
+        """Wakes the waiters of the stored `keys`."""
+        if self._keys:
+            for key in keys:
+                if (watched := self._keys.get(key)) is not None:
+                    for waiter in watched.waiters:
+                        waiter.wake()
+
+    async def aclose(self) -> None:
+        """Waits for the watches to close. All waiters must have ended."""
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _remove(self, waiter: Waiter) -> None:
+        for key in waiter.keys:
+            watched = self._keys.get(key)
+            if watched is not None:
+                watched.waiters.pop(waiter, None)
+                if not watched.waiters:
+                    self._keys.pop(key).task.cancel()
+
+    async def _watch(self, key: bytes) -> None:
+        while True:
+            try:
+                async with self._client.watch(key, keys_only=True) as watch:
+                    self.wake([key])
+                    while changes := await watch.take():
+                        if any(change.kind is ChangeKind.PUT for change in changes):
+                            self.wake([key])
+            except KVStoreError as problem:
+                if not is_temporary(problem) and not isinstance(problem, HistoryGone):
+                    raise
+            await asyncio.sleep(RETRY_S)
+
+    def _watch_ended(self, key: bytes, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        problem = None if task.cancelled() else task.exception()
+        if isinstance(problem, Exception) and key in self._keys and self._keys[key].task is task:
+            for waiter in self._keys.pop(key).waiters:
+                waiter.end(problem)

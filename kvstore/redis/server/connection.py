@@ -1,0 +1,230 @@
+"""One client's socket: reads requests, runs them in order, and applies backpressure."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from typing import Final, cast
+
+from kvstore import KVStoreError
+from kvstore.redis.core.command import Call, Flag
+from kvstore.redis.core.replies import RedisError, Reply
+from kvstore.redis.server import limits
+from kvstore.redis.server.execution import can_share, run_one, run_together
+from kvstore.redis.server.parser import Parser, ProtocolError
+from kvstore.redis.server.session import Session, Shared
+
+_HTTP: Final = (b"POST", b"HOST:")
+"""A web page can make a browser send commands to a local port, in the body of a request."""
+_WRITE_BYTES: Final = 64 << 10
+_REQUESTS_PER_TURN: Final = 256
+
+
+class Connection(asyncio.Protocol):
+    """Serves a connection in a task, until the client or the gateway ends it."""
+
+    def __init__(self, shared: Shared, connections: set[Connection]) -> None:
+        """The connection is in `connections` for as long as its task runs."""
+        self.task: asyncio.Task[None]
+        self._shared = shared
+        self._connections = connections
+        self._session: Session
+        self._parser = Parser()
+        self._counted_bytes = 0
+        """This connection's share of `Shared.input_bytes`."""
+        self._held: Call | RedisError | None = None
+        """A parsed request that could not join the previous ones."""
+        self._has_input = asyncio.Event()
+        self._may_write = asyncio.Event()
+        self._may_write.set()
+        self._is_reading = True
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Starts serving, unless the gateway has too many connections."""
+        shared = self._shared
+        session = self._session = Session(shared, cast("asyncio.Transport", transport))
+        if len(shared.sessions) >= shared.connections_max:
+            shared.statistics.rejected_connections += 1
+            session.write(b"-ERR max number of clients reached\r\n")
+            transport.close()
+            return
+        shared.sessions[session.id] = session
+        self._connections.add(self)
+        self.task = asyncio.create_task(self._serve())
+
+    def data_received(self, data: bytes) -> None:
+        """Buffers requests, up to the limits."""
+        session = self._session
+        if session.is_ending:
+            return
+        self._parser.feed(data)
+        self._has_input.set()
+        buffered = len(self._parser)
+        if buffered > limits.ANONYMOUS_BYTES_MAX:
+            self._count_input(buffered)
+            if self._shared.input_bytes > limits.INPUT_BYTES_MAX:
+                reason = f"the gateway holds {limits.INPUT_BYTES_MAX >> 20} MiB of requests"
+                session.drop(reason)
+            elif self._is_reading and (not session.login or buffered > limits.PIPELINE_BYTES_MAX):
+                self._is_reading = False
+                session.transport.pause_reading()
+
+    def eof_received(self) -> bool:
+        """Keeps the socket open for the replies to the requests that have arrived."""
+        self._end_input()
+        return self._session.transport.get_extra_info("sslcontext") is None
+
+    def connection_lost(self, _problem: Exception | None) -> None:
+        """Lets the task end."""
+        self._end_input()
+        self._may_write.set()
+
+    def pause_writing(self) -> None:
+        """Stops running requests until the client has read its replies."""
+        self._may_write.clear()
+
+    def resume_writing(self) -> None:
+        """Resumes running requests."""
+        self._may_write.set()
+
+    def stop(self) -> None:
+        """Closes the connection after the current reply. A blocked command times out."""
+        self._session.is_ending = True
+        self._has_input.set()
+        if self._session.waiter is not None:
+            self._session.waiter.end()
+
+    def abort(self) -> None:
+        """Closes the connection at once."""
+        self._session.transport.abort()
+        self.task.cancel()
+
+    def _end_input(self) -> None:
+        self._has_input.set()
+        self._session.has_left = True
+        if self._session.waiter is not None:
+            self._session.waiter.abandon()
+
+    def _count_input(self, buffered: int) -> None:
+        self._shared.input_bytes += buffered - self._counted_bytes
+        self._counted_bytes = buffered
+
+    async def _serve(self) -> None:
+        session = self._session
+        try:
+            with suppress(KVStoreError, RedisError):  # the first command will report it
+                session.become(await self._shared.users.anonymous())
+            served = 0
+            while not session.is_ending:
+                request = self._next()
+                if request is None:
+                    if session.has_left:
+                        break
+                    self._has_input.clear()
+                    await self._has_input.wait()
+                    served = 0
+                    continue
+                await self._send(await self._run(request))
+                served += 1
+                if not served % _REQUESTS_PER_TURN:
+                    await asyncio.sleep(0)
+        finally:
+            session.is_ending = True
+            session.become(None)
+            session.transport.close()
+            self._count_input(0)
+            del self._shared.sessions[session.id]
+            self._connections.discard(self)
+
+    def _next(self) -> Call | RedisError | None:
+        """Returns the next request, or the reason why it is none, or None if it has not arrived."""
+        if self._held is not None:
+            request, self._held = self._held, None
+            return request
+        parser, session = self._parser, self._session
+        parser.request_bytes_max = (
+            limits.REQUEST_BYTES_MAX if session.login else limits.ANONYMOUS_BYTES_MAX
+        )
+        try:
+            words = parser.next()
+            if self._counted_bytes:
+                self._count_input(len(parser))
+            if words is None:
+                if not self._is_reading and not session.transport.is_closing():
+                    self._is_reading = True
+                    session.transport.resume_reading()
+                return None
+            return self._parse(words)
+        except RedisError as error:
+            return error
+
+    def _parse(self, words: list[bytes]) -> Call:
+        try:
+            return self._shared.table.parse(words)
+        except RedisError:
+            if words[0].upper() in _HTTP:
+                raise ProtocolError("this is not an HTTP server") from None
+            raise
+
+    async def _run(self, request: Call | RedisError) -> list[Reply]:
+        session, statistics = self._session, self._shared.statistics
+        if isinstance(request, RedisError):
+            if isinstance(request, ProtocolError):
+                statistics.dropped_connections += 1
+                session.is_ending = True
+            elif session.queued is not None:
+                session.queued.has_failed = True
+            return [request]
+        is_blocking = Flag.BLOCKING in request.command.flags
+        if is_blocking and session.has_left and session.queued is None:
+            session.is_ending = True  # nobody would get the element
+            return []
+        calls = self._with_followers(request) if self._parser else [request]
+        for call in calls:
+            statistics.calls[call.command.name] += 1
+        session.last_command = calls[-1].command.name
+        session.active_s = time.monotonic()
+        if len(calls) == 1:
+            replies = [await run_one(session, request)]
+        else:
+            replies = await run_together(session, calls)
+        if not is_blocking:
+            statistics.observe(time.monotonic() - session.active_s, len(calls))
+        return replies
+
+    def _with_followers(self, first: Call) -> list[Call]:
+        """Returns `first` and the requests after it that can share its transaction."""
+        calls, size = [first], self._parser.request_bytes
+        if can_share(self._session, first):
+            while len(calls) < limits.SHARED_CALLS_MAX and size < limits.SHARED_BYTES_MAX:
+                request = self._next()
+                if not isinstance(request, Call) or not can_share(self._session, request):
+                    self._held = request
+                    break
+                calls.append(request)
+                size += self._parser.request_bytes
+        return calls
+
+    async def _send(self, replies: list[Reply]) -> None:
+        session, output = self._session, b""
+        for number, reply in enumerate(replies, 1):
+            output += session.encode(reply)
+            if number == len(replies) or len(output) > _WRITE_BYTES:
+                session.write(output)
+                output = b""
+                if not self._may_write.is_set():
+                    await self._drain()
+
+    async def _drain(self) -> None:
+        """Waits until the client has read its replies. Drops a client that reads nothing."""
+        session = self._session
+        while not self._may_write.is_set():
+            unread = session.transport.get_write_buffer_size()
+            try:
+                async with asyncio.timeout(limits.STALL_S_MAX):
+                    await self._may_write.wait()
+            except TimeoutError:
+                if session.transport.get_write_buffer_size() >= unread:
+                    session.drop(f"the client has read no reply for {limits.STALL_S_MAX:g} s")
+                    return

@@ -1,0 +1,43 @@
+"""Runs GET and a plain SET as single operations of the cluster, without a transaction."""
+
+from __future__ import annotations
+
+import time
+
+from kvstore.redis.commands.expiry import parse_ttl_ms
+from kvstore.redis.core.command import Call
+from kvstore.redis.core.layout import Kind, pack, unpack
+from kvstore.redis.core.replies import OK, Reply, wrong_type
+from kvstore.redis.core.store import Store, ttl_s
+
+
+def is_direct(call: Call) -> bool:
+    """Returns whether `run_direct` can run `call`."""
+    name, arguments = call.command.name, call.arguments
+    if name == "SET":
+        return len(arguments) == 2 or (
+            len(arguments) == 4 and arguments[2].upper() in (b"EX", b"PX")
+        )
+    return name == "GET"
+
+
+async def run_direct(store: Store, key: bytes, call: Call) -> Reply:
+    """Runs `call` on the stored `key`. Raises RedisError and the client's errors."""
+    arguments = call.arguments
+    if call.command.name == "GET":
+        stored = await store.client.get(key)
+        if stored is None:
+            return None
+        kind, payload = unpack(stored)
+        if kind is not Kind.STRING:
+            raise wrong_type()
+        return payload
+    ttl_ms = None
+    if len(arguments) == 4:
+        now_ms = time.time_ns() // 1_000_000
+        unit = arguments[2].upper()
+        ttl_ms = parse_ttl_ms("set", unit, arguments[3], now_ms, must_be_positive=True)
+    stored = pack(Kind.STRING, arguments[1])
+    store.check_size(len(stored))
+    await store.client.put(key, stored, ttl=ttl_s(ttl_ms))
+    return OK

@@ -1,0 +1,55 @@
+"""Turns the client's exceptions into error replies that say whether anything was applied."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import structlog
+
+from kvstore import (
+    ClientClosed,
+    ClusterReplaced,
+    KVStoreError,
+    Outcome,
+    PermissionDenied,
+    ResourceExhausted,
+    TransactionConflict,
+    Unauthenticated,
+    Unavailable,
+)
+from kvstore.redis.core.replies import RedisError
+from kvstore.redis.tree.errors import CollectionError, StalePage
+
+_log: Final = structlog.get_logger("kvstore.redis")
+
+
+def is_temporary(problem: Exception) -> bool:
+    """Returns whether nothing was applied, and the same request may succeed later."""
+    return isinstance(
+        problem, Unavailable | TransactionConflict | ResourceExhausted | ClientClosed
+    ) and not isinstance(problem, ClusterReplaced)
+
+
+def is_unknown(problem: Exception) -> bool:
+    """Returns whether the writes may have been applied."""
+    return isinstance(problem, KVStoreError) and problem.outcome is Outcome.UNKNOWN
+
+
+def error_reply(problem: Exception) -> RedisError:
+    """Returns the reply to a command that failed with `problem`."""
+    if isinstance(problem, RedisError):
+        return problem
+    if isinstance(problem, CollectionError | StalePage):
+        return RedisError(f"ERR {problem}")
+    if not isinstance(problem, KVStoreError):
+        _log.error("a command failed unexpectedly", exc_info=problem)
+        return RedisError(f"ERR internal error; see the gateway's log: {type(problem).__name__}")
+    if is_unknown(problem):
+        code = "UNKNOWN the command may or may not have taken effect:"
+    elif is_temporary(problem):
+        code = "TRYAGAIN"
+    elif isinstance(problem, Unauthenticated):
+        code = "NOAUTH"
+    else:
+        code = "NOPERM" if isinstance(problem, PermissionDenied) else "ERR"
+    return RedisError(f"{code} {problem}")

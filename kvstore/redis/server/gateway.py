@@ -1,0 +1,104 @@
+"""A gateway: accepts connections, and stops without cutting a command short."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from dataclasses import dataclass
+from typing import Final, Self
+
+from kvstore.redis.commands.missing import MISSING
+from kvstore.redis.core.command import Table
+from kvstore.redis.core.layout import PREFIX_DEFAULT, Layout
+from kvstore.redis.server.commands import clients, information, multi, pubsub
+from kvstore.redis.server.connection import Connection
+from kvstore.redis.server.limits import CONNECTIONS_MAX_DEFAULT
+from kvstore.redis.server.session import Shared
+from kvstore.redis.server.statistics import Statistics
+from kvstore.redis.server.users import IDLE_S, Connect, Users
+from kvstore.redis.table import GROUPS
+
+SERVED: Final = Table(
+    (*GROUPS, multi.group, pubsub.group, clients.group, information.group), MISSING
+)
+"""All commands that a connection may send."""
+
+_BACKLOG: Final = 1024
+_HANDSHAKE_S: Final = 10.0
+
+
+@dataclass(frozen=True, slots=True)
+class GatewaySettings:
+    """What an operator chooses."""
+
+    prefix: bytes = PREFIX_DEFAULT
+    timeout_s: float = 5.0
+    """How long a command retries after conflicts. The clients should have the same timeout."""
+    connections_max: int = CONNECTIONS_MAX_DEFAULT
+    allows_anonymous: bool = True
+    """Whether to serve a cluster that requires no login."""
+
+
+class Gateway:
+    """A Redis server on a cluster. Use it with `async with`, and call `listen`."""
+
+    def __init__(self, connect: Connect, settings: GatewaySettings) -> None:
+        statistics = Statistics()
+        users = Users(
+            connect,
+            Layout(settings.prefix),
+            settings.timeout_s,
+            statistics,
+            allows_anonymous=settings.allows_anonymous,
+        )
+        self.shared = Shared(SERVED, users, statistics, settings.connections_max)
+        self._timeout_s = settings.timeout_s
+        self._connections: set[Connection] = set()
+        self._servers: list[asyncio.Server] = []
+        self._housekeeping: asyncio.Task[None]
+
+    async def __aenter__(self) -> Self:
+        self._housekeeping = asyncio.create_task(self._close_idle_users())
+        return self
+
+    async def __aexit__(self, *_error: object) -> None:
+        """Stops accepting, and gives running commands the time to finish and reply."""
+        for server in self._servers:
+            server.close()
+        await asyncio.sleep(0)  # connections that were just accepted begin
+        for connection in self._connections:
+            connection.stop()
+        if tasks := [connection.task for connection in self._connections]:
+            await asyncio.wait(tasks, timeout=2 * self._timeout_s)
+        tasks = [self._housekeeping, *(connection.task for connection in self._connections)]
+        self._housekeeping.cancel()
+        for connection in self._connections:
+            connection.abort()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        await self.shared.users.aclose()
+
+    async def listen(self, bound: socket.socket, tls: ssl.SSLContext | None = None) -> None:
+        """Accepts connections on the socket `bound`, and closes it in the end."""
+        server = await asyncio.get_running_loop().create_server(
+            self.new_connection,
+            sock=bound,
+            backlog=_BACKLOG,
+            ssl=tls,
+            ssl_handshake_timeout=_HANDSHAKE_S if tls else None,
+        )
+        self._servers.append(server)
+
+    @property
+    def is_listening(self) -> bool:
+        """Whether the gateway accepts connections."""
+        return any(server.is_serving() for server in self._servers)
+
+    def new_connection(self) -> asyncio.Protocol:
+        """Returns the protocol for one more connection."""
+        return Connection(self.shared, self._connections)
+
+    async def _close_idle_users(self) -> None:
+        while True:
+            await asyncio.sleep(IDLE_S / 2)
+            await self.shared.users.close_idle()

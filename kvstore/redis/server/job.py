@@ -1,0 +1,98 @@
+"""A job: the commands of one connection that run together in a transaction."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType
+from typing import NamedTuple
+
+from kvstore.redis.core.buffer import Buffer
+from kvstore.redis.core.command import Call, Flag
+from kvstore.redis.core.layout import Layout
+from kvstore.redis.core.replies import Reply
+from kvstore.redis.core.store import KEY_BYTES_MAX
+from kvstore.redis.core.transaction import Blocked, Transaction
+
+
+class Work(NamedTuple):
+    """What a connection asks for."""
+
+    calls: Sequence[Call]
+    database: int
+    protocol: int
+    may_block: bool = False
+    watched: Mapping[bytes, int] = MappingProxyType({})
+    """The stored keys of WATCH with their revisions, or 0 for an absent key."""
+
+
+class Done(NamedTuple):
+    """The result of a job that ran."""
+
+    replies: list[Reply]
+    database: int
+    """The database that is selected afterwards."""
+
+
+class WatchedKeyChanged(Exception):
+    """The job did not run, because a key has changed since WATCH."""
+
+
+Result = Done | Exception
+"""Blocked and WatchedKeyChanged are results too. Any other exception is a failure."""
+
+
+class Job:
+    """Work on its way through the scheduler."""
+
+    def __init__(self, work: Work, layout: Layout) -> None:
+        loop = asyncio.get_running_loop()
+        self.work = work
+        self.result: asyncio.Future[Result] = loop.create_future()
+        """Cancelling it withdraws a job that has not begun."""
+        self.submitted_s = loop.time()
+        self.attempts = 0
+        self.is_alone = False
+        self.size = 0
+        self.keys = set(work.watched)
+        """The stored keys that the job is expected to use."""
+        self.reads: list[bytes] = []
+        """Those of them that it is expected to read."""
+        self.written: list[bytes] = []
+        """The stored keys that its last attempt wrote."""
+        self.has_effects = False
+        """Whether its last attempt wrote or published anything."""
+        for call in work.calls:
+            self._expect(call, layout)
+
+    def _expect(self, call: Call, layout: Layout) -> None:
+        flags = call.command.flags
+        keys = [layout.key(self.work.database, name) for name in call.keys]
+        self.keys.update(keys)
+        if Flag.NO_PREFETCH not in flags:
+            self.reads += [key for key in keys if len(key) <= KEY_BYTES_MAX]
+        self.is_alone = self.is_alone or Flag.ALONE in flags
+        self.size += sum(map(len, call.arguments))
+
+    async def attempt(self, buffer: Buffer) -> Result:
+        """Runs the commands in `buffer`, after those of other jobs."""
+        work, savepoint = self.work, buffer.savepoint()
+        self.written, self.has_effects = [], False
+        if work.watched and await self._has_watched_changed(buffer):
+            return WatchedKeyChanged()
+        txn = Transaction(buffer, work.database, work.protocol, may_block=work.may_block)
+        try:
+            replies = [await call.run(txn) for call in work.calls]
+        except Blocked as blocked:
+            buffer.roll_back(savepoint)
+            return blocked.with_traceback(None)
+        self.written = buffer.written_since(savepoint)
+        self.has_effects = buffer.savepoint() != savepoint
+        return Done(replies, txn.database)
+
+    async def _has_watched_changed(self, buffer: Buffer) -> bool:
+        records = await buffer.native.get_many_records(self.work.watched)
+        return any(
+            key in buffer.writes or revision != (records[key].mod_revision if key in records else 0)
+            for key, revision in self.work.watched.items()
+        )

@@ -1,0 +1,220 @@
+"""Runs the jobs of one user, so that they do not conflict with each other.
+
+A job begins at once unless a running transaction uses one of its keys. Jobs that have waited for
+the same key share the next transaction, so a busy key costs one commit for many commands.
+
+Conflicts with other gateways remain. The loser retries at once, and the winner pauses before its
+next transaction on those keys, so that gateways take turns.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from kvstore import KVStoreError, TransactionConflict, Unavailable
+from kvstore.redis.core.buffer import Buffer
+from kvstore.redis.core.store import Store
+from kvstore.redis.server.failures import is_unknown
+from kvstore.redis.server.job import Job, Result, Work
+from kvstore.redis.server.limits import SHARED_BYTES_MAX, SHARED_CALLS_MAX
+from kvstore.redis.server.statistics import Statistics
+
+_ORDERED_FROM: Final = 3
+"""After this many attempts, partitions prepare in order, so that one of two rivals wins."""
+_CONTENDED_S: Final = 0.25
+"""How long after a conflict the winner of a key still pauses."""
+_PAUSE_S_MAX: Final = 0.05
+
+
+@dataclass(eq=False, slots=True)
+class _Batch:
+    """The jobs of one transaction."""
+
+    jobs: list[Job] = field(default_factory=list)
+    keys: set[bytes] = field(default_factory=set)
+    calls: int = 0
+    size: int = 0
+
+    def has_room_for(self, job: Job) -> bool:
+        return (
+            not (job.is_alone or self.jobs[0].is_alone)
+            and self.calls + len(job.work.calls) <= SHARED_CALLS_MAX
+            and self.size + job.size <= SHARED_BYTES_MAX
+        )
+
+    def add(self, job: Job) -> None:
+        self.jobs.append(job)
+        self.keys |= job.keys
+        self.calls += len(job.work.calls)
+        self.size += job.size
+
+
+class Scheduler:
+    """Groups jobs into transactions, and retries them after conflicts."""
+
+    def __init__(self, store: Store, timeout_s: float, statistics: Statistics) -> None:
+        self.on_written: Callable[[Iterable[bytes]], None] = lambda _keys: None
+        """Gets the stored keys that a commit has put, before the results are delivered."""
+        self._store = store
+        self._timeout_s = timeout_s
+        self._statistics = statistics
+        self._busy: set[bytes] = set()
+        """The keys of running transactions."""
+        self._waiting: list[Job] = []
+        self._reserved: set[bytes] = set()
+        """The keys of waiting jobs. Later jobs may not take them."""
+        self._contended_until_s: dict[bytes, float] = {}
+        """Keys with recent conflicts, in the order of their last conflict."""
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def is_busy(self, key: bytes) -> bool:
+        """Returns whether a running transaction uses the stored `key`."""
+        return key in self._busy
+
+    def submit(self, work: Work) -> asyncio.Future[Result]:
+        """Schedules `work`, and returns its future result."""
+        job = Job(work, self._store.layout)
+        self._admit([job])
+        return job.result
+
+    async def aclose(self) -> None:
+        """Abandons all jobs."""
+        self._waiting.clear()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _admit(self, jobs: list[Job]) -> None:
+        """Starts those of `jobs` whose keys are free. The others wait, in order."""
+        batches: list[_Batch] = []
+        batch_of: dict[bytes, _Batch] = {}
+        for job in jobs:
+            if job.result.cancelled():
+                continue
+            related = {batch_of[key] for key in job.keys if key in batch_of}
+            if (
+                not job.keys.isdisjoint(self._busy)
+                or not job.keys.isdisjoint(self._reserved)
+                or len(related) > 1
+                or not all(batch.has_room_for(job) for batch in related)
+            ):
+                self._waiting.append(job)
+                self._reserved |= job.keys
+                continue
+            if not related:
+                batches.append(_Batch())
+            batch = related.pop() if related else batches[-1]
+            batch.add(job)
+            batch_of.update(dict.fromkeys(job.keys, batch))
+        self._busy.update(batch_of)
+        for batch in batches:
+            task = asyncio.create_task(self._run(batch))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+    async def _run(self, batch: _Batch) -> None:
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        again: list[Job] = []
+        turns = 0.0
+        """How long to leave the keys to other gateways, in durations of this attempt."""
+        try:
+            results = await self._attempt(batch.jobs)
+        except TransactionConflict as conflict:
+            again = self._after_conflict(batch, conflict)
+            turns = random.random() / 4
+        except Exception as problem:
+            again = self._after_failure(batch.jobs, problem)
+        else:
+            for job, result in zip(batch.jobs, results, strict=True):
+                _finish(job, result)
+            if self._contended_until_s and self._is_contended(batch):
+                turns = 1 + random.random()
+        if turns:
+            await asyncio.sleep(min(turns * (loop.time() - began_s), _PAUSE_S_MAX))
+        self._busy -= batch.keys
+        if again or not batch.keys.isdisjoint(self._reserved):
+            jobs, self._waiting, self._reserved = again + self._waiting, [], set()
+            self._admit(jobs)
+
+    async def _attempt(self, jobs: list[Job]) -> list[Result]:
+        """Runs `jobs` in one transaction. Raises TransactionConflict if they should run again."""
+        self._statistics.transactions += 1
+        for job in jobs:
+            job.attempts += 1
+        # The end of an `async with` block would always commit. A transaction holds nothing before.
+        native = await self._store.client.begin().__aenter__()
+        buffer = Buffer(self._store, native)
+        try:
+            await buffer.fetch({key for job in jobs for key in job.reads})
+            results = [await job.attempt(buffer) for job in jobs]
+            await buffer.flush()
+        except Exception as problem:
+            if is_unknown(problem):  # of a write outside the transaction, such as a cursor
+                raise Unavailable(f"the command was interrupted: {problem}") from problem
+            if not isinstance(problem, Unavailable):
+                await _check_reads(buffer)
+            raise
+        if buffer.needs_commit or any(job.work.watched for job in jobs):
+            await native.commit(in_order=any(job.attempts > _ORDERED_FROM for job in jobs))
+        self.on_written(key for key, write in buffer.writes.items() if write.value is not None)
+        return results
+
+    def _after_conflict(self, batch: _Batch, conflict: TransactionConflict) -> list[Job]:
+        """Returns the jobs that have time for another attempt, and fails the others."""
+        self._statistics.conflicts += 1
+        now_s = asyncio.get_running_loop().time()
+        again = []
+        for job in batch.jobs:
+            if now_s - job.submitted_s < self._timeout_s:
+                job.keys.update(job.written)  # scripts use keys that they have not declared
+                again.append(job)
+            else:
+                problem = f"{job.attempts} attempts conflicted with other clients: {conflict}"
+                _finish(job, TransactionConflict(problem))
+        self._forget_old_conflicts()
+        for key in batch.keys if conflict.key is None else [conflict.key]:
+            self._contended_until_s.pop(key, None)
+            self._contended_until_s[key] = now_s + _CONTENDED_S
+        return again
+
+    def _after_failure(self, jobs: list[Job], problem: Exception) -> list[Job]:
+        """Fails the jobs, unless one of several may be the cause: then each runs again alone."""
+        if len(jobs) > 1 and not isinstance(problem, Unavailable) and not is_unknown(problem):
+            for job in jobs:
+                job.is_alone = True
+            return jobs
+        for job in jobs:
+            if is_unknown(problem) and not job.has_effects:
+                _finish(job, Unavailable("the command's reads could not be confirmed in time"))
+            else:
+                _finish(job, problem)
+        return []
+
+    def _is_contended(self, batch: _Batch) -> bool:
+        self._forget_old_conflicts()
+        return any(key in self._contended_until_s for job in batch.jobs for key in job.written)
+
+    def _forget_old_conflicts(self) -> None:
+        now_s, until_s = asyncio.get_running_loop().time(), self._contended_until_s
+        while until_s and until_s[oldest := next(iter(until_s))] <= now_s:
+            del until_s[oldest]
+
+
+async def _check_reads(buffer: Buffer) -> None:
+    """Raises TransactionConflict if inconsistent reads may explain why a command has failed."""
+    key = None
+    with suppress(KVStoreError):
+        key = await buffer.native.changed()
+    if key is not None:
+        raise TransactionConflict(f"key {key!r} has changed since it was read", key)
+
+
+def _finish(job: Job, result: Result) -> None:
+    if not job.result.cancelled():
+        job.result.set_result(result)

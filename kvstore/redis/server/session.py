@@ -1,0 +1,146 @@
+"""The state of one connection, and the state that all connections of a gateway share."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from dataclasses import dataclass, field
+from typing import Final
+
+import structlog
+
+from kvstore.redis.core.command import Call, Table
+from kvstore.redis.core.replies import Push, RedisError, Reply, encode
+from kvstore.redis.server.blocking import Waiter
+from kvstore.redis.server.limits import SUBSCRIBER_BYTES_MAX
+from kvstore.redis.server.statistics import Statistics
+from kvstore.redis.server.users import User, Users
+
+_log: Final = structlog.get_logger("kvstore.redis")
+_ERROR_CODES_MAX: Final = 128
+"""Scripts can invent error codes. Further ones are not counted."""
+
+
+@dataclass(slots=True)
+class Queued:
+    """The commands since MULTI."""
+
+    calls: list[Call] = field(default_factory=list)
+    size: int = 0
+    has_failed: bool = False
+    """A command was refused, so EXEC will run none."""
+
+
+@dataclass(slots=True)
+class Shared:
+    """What the connections of a gateway share."""
+
+    table: Table
+    users: Users
+    statistics: Statistics
+    connections_max: int
+    sessions: dict[int, Session] = field(default_factory=dict)
+    input_bytes: int = 0
+    """The bytes that have arrived on all connections, and were not yet run."""
+    encoding_limits: dict[bytes, bytes] = field(default_factory=dict)
+    """What CONFIG SET has stored."""
+
+    @property
+    def blocked_connections(self) -> int:
+        """The number of connections that wait in a blocking command."""
+        return sum(session.waiter is not None for session in self.sessions.values())
+
+
+class Session:
+    """What a client has set up on its connection."""
+
+    def __init__(self, shared: Shared, transport: asyncio.Transport) -> None:
+        shared.statistics.connections += 1
+        self.id = shared.statistics.connections
+        self.shared = shared
+        self.transport = transport
+        self.address = _address(transport.get_extra_info("peername"))
+        self.local_address = _address(transport.get_extra_info("sockname"))
+        self.opened_s = self.active_s = time.monotonic()
+        self.last_command = "NULL"
+        self.login: User | None = None
+        self.name = b""
+        self.database = 0
+        self.protocol = 2
+        self.queued: Queued | None = None
+        """None outside of MULTI."""
+        self.watched: dict[bytes, int] = {}
+        """The stored keys of WATCH with their revisions, or 0 for an absent key."""
+        self.channels: dict[bytes, None] = {}
+        self.patterns: dict[bytes, None] = {}
+        self.waiter: Waiter | None = None
+        """The command that is blocked."""
+        self.is_ending = False
+        """The connection closes after the current reply."""
+        self.has_left = False
+        """The client will send nothing more. The requests that have arrived still run."""
+
+    @property
+    def user(self) -> User:
+        """The user whose rights the commands have. Raises RedisError before the login."""
+        if self.login is None:
+            raise RedisError("NOAUTH Authentication required.")
+        return self.login
+
+    @property
+    def subscriptions(self) -> int:
+        """The number of channels and patterns."""
+        return len(self.channels) + len(self.patterns)
+
+    def become(self, user: User | None) -> None:
+        """Changes the login. Subscriptions end if the user changes, since they used its rights."""
+        if self.login is not None:
+            if user is not self.login:
+                self.unsubscribe_all()
+            self.login.release()
+        self.login = user
+
+    def unsubscribe_all(self) -> None:
+        """Ends all subscriptions, without telling the client."""
+        for names, is_pattern in ((self.channels, False), (self.patterns, True)):
+            for name in names:
+                self.user.subscriptions.remove(self, name, is_pattern=is_pattern)
+            names.clear()
+
+    def encode(self, reply: Reply) -> bytes:
+        """Returns `reply` in the connection's protocol, and counts errors."""
+        if isinstance(reply, RedisError):
+            errors, code = self.shared.statistics.errors, str(reply).partition(" ")[0][:32]
+            if code.isascii() and (code in errors or len(errors) < _ERROR_CODES_MAX):
+                errors[code] += 1
+        try:
+            return encode(reply, self.protocol)
+        except RedisError as too_large:
+            return self.encode(too_large)
+
+    def write(self, data: bytes) -> None:
+        """Sends `data`, unless the connection has closed."""
+        if not self.transport.is_closing():
+            self.transport.write(data)
+
+    def push(self, message: Push) -> None:
+        """Sends a message, or drops a subscriber that does not keep up."""
+        if self.transport.is_closing():
+            return
+        if self.transport.get_write_buffer_size() > SUBSCRIBER_BYTES_MAX:
+            self.drop(f"the subscriber has left {SUBSCRIBER_BYTES_MAX >> 20} MiB unread")
+        else:
+            self.write(self.encode(message))
+
+    def drop(self, reason: str) -> None:
+        """Closes the connection at once, and logs why."""
+        self.is_ending = True
+        if not self.transport.is_closing():
+            self.shared.statistics.dropped_connections += 1
+            _log.warning("a connection was closed", client=self.address, reason=reason)
+        self.transport.abort()
+
+
+def _address(name: tuple[str, int] | None) -> str:
+    host, port = name[:2] if name else ("", 0)
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

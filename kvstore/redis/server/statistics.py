@@ -1,0 +1,28 @@
+"""What a gateway counts, for INFO and for its metrics."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+
+@dataclass(slots=True)
+class Statistics:
+    """Totals since the gateway started."""
+
+    started_s: float = field(default_factory=time.monotonic)
+    connections: int = 0
+    rejected_connections: int = 0
+    dropped_connections: int = 0
+    """Connections that the gateway closed because of a limit, a protocol error or lost messages."""
+    calls: Counter[str] = field(default_factory=Counter)
+    """By the name of the command."""
+    errors: Counter[str] = field(default_factory=Counter)
+    """By the code of the error, such as TRYAGAIN."""
+    transactions: int = 0
+    """Attempts, including those that conflicted."""
+    conflicts: int = 0
+    observe: Callable[[float, int], None] = lambda _took_s, _commands: None
+    """Gets the duration of commands that ran together. Blocking commands are left out."""

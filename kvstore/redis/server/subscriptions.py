@@ -1,0 +1,130 @@
+"""Delivers published messages to the subscribers of one user.
+
+PUBLISH writes the channel's key. One watch of all channels brings the messages to this gateway in
+the order of their commits, for as long as the user has subscribers here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Protocol
+
+from kvstore import AsyncClient, Change, KVStoreError
+from kvstore.redis.core.glob import matcher
+from kvstore.redis.core.layout import Layout
+from kvstore.redis.core.replies import Push
+
+
+class Subscriber(Protocol):
+    """A connection, as far as messages are concerned."""
+
+    def push(self, message: Push) -> None:
+        """Sends a message."""
+
+    def drop(self, reason: str) -> None:
+        """Closes the connection."""
+
+
+Subscribers = dict[Subscriber, int]
+"""Each with the revision at which it subscribed. It gets only later messages."""
+
+
+class Subscriptions:
+    """Who has subscribed to which channels and patterns."""
+
+    def __init__(self, client: AsyncClient, layout: Layout) -> None:
+        self.channels: dict[bytes, Subscribers] = {}
+        self.patterns: dict[bytes, Subscribers] = {}
+        self._matchers: dict[bytes, Callable[[bytes], object]] = {}
+        self._client = client
+        self._prefix = layout.channel(b"")
+        self._joining = 0
+        self._watching: asyncio.Future[Exception | None] | None = None
+        """Completes when the watch has begun, or with the reason why it could not."""
+        self._task: asyncio.Task[None] | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    @asynccontextmanager
+    async def joining(self) -> AsyncIterator[int]:
+        """Makes sure that messages arrive, and yields the current revision for `add`."""
+        self._joining += 1
+        try:
+            revision = (await self._client.read(self._prefix)).receipt.revision
+            if self._watching is None:
+                self._start()
+            if self._watching and (problem := await asyncio.shield(self._watching)):
+                raise problem
+            yield revision
+        finally:
+            self._joining -= 1
+            self._stop_if_idle()
+
+    def add(self, subscriber: Subscriber, name: bytes, revision: int, *, is_pattern: bool) -> None:
+        """Subscribes to a channel or a pattern. Call it within `joining`."""
+        if is_pattern and name not in self._matchers:
+            self._matchers[name] = matcher(name)
+        table = self.patterns if is_pattern else self.channels
+        table.setdefault(name, {}).setdefault(subscriber, revision)
+
+    def remove(self, subscriber: Subscriber, name: bytes, *, is_pattern: bool) -> None:
+        """Ends a subscription that `add` has made."""
+        table = self.patterns if is_pattern else self.channels
+        del table[name][subscriber]
+        if not table[name]:
+            del table[name]
+            if is_pattern:
+                del self._matchers[name]
+            self._stop_if_idle()
+
+    def count(self, channel: bytes) -> int:
+        """Returns the number of subscriptions that match `channel`."""
+        by_pattern = sum(len(self.patterns[each]) for each in self._patterns_of(channel))
+        return len(self.channels.get(channel, ())) + by_pattern
+
+    async def aclose(self) -> None:
+        """Waits for the watch to close. All subscriptions must have ended."""
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _patterns_of(self, channel: bytes) -> list[bytes]:
+        return [pattern for pattern, matches in self._matchers.items() if matches(channel)]
+
+    def _start(self) -> None:
+        self._watching = asyncio.get_running_loop().create_future()
+        self._task = asyncio.create_task(self._watch(self._watching))
+        self._tasks.add(self._task)
+        self._task.add_done_callback(self._tasks.discard)
+
+    def _stop_if_idle(self) -> None:
+        if self._task is not None and not (self._joining or self.channels or self.patterns):
+            self._task.cancel()
+            self._task = self._watching = None
+
+    async def _watch(self, watching: asyncio.Future[Exception | None]) -> None:
+        try:
+            async with self._client.watch(prefix=self._prefix) as watch:
+                watching.set_result(None)
+                while changes := await watch.take():
+                    for change in changes:
+                        self._deliver(change)
+        except KVStoreError as problem:
+            if self._watching is not watching:
+                return
+            self._task = self._watching = None
+            if not watching.done():
+                watching.set_result(problem)
+            for subscribers in [*self.channels.values(), *self.patterns.values()]:
+                for subscriber in subscribers:
+                    subscriber.drop(f"messages may have been lost: {problem}")
+
+    def _deliver(self, change: Change[bytes]) -> None:
+        if change.value is None:
+            return
+        channel = change.key.removeprefix(self._prefix)
+        audiences = [(self.channels.get(channel, {}), [b"message"])]
+        audiences += [(self.patterns[p], [b"pmessage", p]) for p in self._patterns_of(channel)]
+        for subscribers, head in audiences:
+            for subscriber, revision in subscribers.items():
+                if change.revision > revision:
+                    subscriber.push(Push([*head, channel, change.value]))

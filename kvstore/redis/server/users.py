@@ -1,0 +1,184 @@
+"""Logs connections in. Each token gets a client of its own, so the nodes check every command."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Final
+
+from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Unauthenticated
+from kvstore.redis.collections.sweeper import sweep_forever
+from kvstore.redis.core.layout import Layout
+from kvstore.redis.core.replies import RedisError
+from kvstore.redis.core.store import Store
+from kvstore.redis.server.blocking import Waiters
+from kvstore.redis.server.limits import TOKENS_MAX
+from kvstore.redis.server.scheduler import Scheduler
+from kvstore.redis.server.statistics import Statistics
+from kvstore.redis.server.subscriptions import Subscriptions
+
+Connect = Callable[[str | None], AsyncClient]
+"""Returns a new client that sends the token, if one is given."""
+
+IDLE_S: Final = 60.0
+"""How long a token's client stays open after its last connection."""
+_RECHECK_S: Final = 5.0
+"""How long the gateway remembers that the cluster refuses anonymous callers."""
+
+
+def wrong_password() -> RedisError:
+    """Returns the error for a token that the cluster does not accept."""
+    return RedisError("WRONGPASS invalid username-password pair or user is disabled.")
+
+
+class User:
+    """Everything that connections with the same token share."""
+
+    def __init__(self, store: Store, timeout_s: float, statistics: Statistics) -> None:
+        self.store = store
+        self.scheduler = Scheduler(store, timeout_s, statistics)
+        self.waiters = Waiters(store.client)
+        self.subscriptions = Subscriptions(store.client, store.layout)
+        self.scheduler.on_written = self.waiters.wake
+        self.connections = 0
+        self.idle_since_s = 0.0
+        self._sweeper = asyncio.create_task(sweep_forever(store))
+
+    def release(self) -> None:
+        """Records that a connection no longer uses the login."""
+        self.connections -= 1
+        self.idle_since_s = asyncio.get_running_loop().time()
+
+    async def aclose(self) -> None:
+        """Ends the user's background work."""
+        self._sweeper.cancel()
+        await asyncio.wait([self._sweeper])
+        await self.scheduler.aclose()
+        await self.waiters.aclose()
+        await self.subscriptions.aclose()
+
+
+class Users:
+    """The users of a gateway, by token. None stands for anonymous connections."""
+
+    def __init__(
+        self,
+        connect: Connect,
+        layout: Layout,
+        timeout_s: float,
+        statistics: Statistics,
+        *,
+        allows_anonymous: bool,
+    ) -> None:
+        self._connect = connect
+        self._layout = layout
+        self._timeout_s = timeout_s
+        self._statistics = statistics
+        self._allows_anonymous = allows_anonymous
+        self._anonymous_client = connect(None)
+        self._users: dict[str | None, User] = {}
+        self._refuses_anonymous_until_s = 0.0
+
+    def __iter__(self) -> Iterator[User]:
+        return iter(self._users.values())
+
+    async def is_cluster_open(self) -> bool:
+        """Asks whether the cluster serves callers without a token. Raises if it does not answer."""
+        try:
+            await self._anonymous_client.get(self._layout.prefix or b"/")
+        except (Unauthenticated, PermissionDenied):
+            self._refuses_anonymous_until_s = asyncio.get_running_loop().time() + _RECHECK_S
+            return False
+        return True
+
+    async def anonymous(self) -> User | None:
+        """Returns the user for a connection without a token, or None if it needs one.
+
+        Call `release` on the user afterwards.
+        """
+        if None not in self._users:
+            now_s = asyncio.get_running_loop().time()
+            if now_s < self._refuses_anonymous_until_s or not await self.is_cluster_open():
+                return None
+            if not self._allows_anonymous:
+                raise RedisError(
+                    "DENIED the cluster no longer requires a login; restart the gateway with "
+                    "--allow-anonymous if that is intended"
+                )
+            user = await self._new_user(self._anonymous_client)
+            if self._users.setdefault(None, user) is not user:
+                await user.aclose()
+        return self._acquire(None)
+
+    async def log_in(self, token: str) -> User:
+        """Returns the user of `token`, or raises RedisError. Call `release` on it afterwards."""
+        if not self._allows_anonymous:
+            await self.anonymous()  # a cluster without users would accept any token
+        try:
+            if token not in self._users:
+                await self._add(token)
+                return self._acquire(token)
+            user = self._acquire(token)
+            try:
+                await self._check_token(user.store.client)
+            except BaseException:
+                user.release()
+                raise
+        except (Unauthenticated, InvalidArgument):
+            raise wrong_password() from None
+        return user
+
+    async def close_idle(self, idle_s: float = IDLE_S) -> None:
+        """Closes the clients of tokens that no connection has used for `idle_s`."""
+        before_s = asyncio.get_running_loop().time() - idle_s
+        for token in list(self._users):
+            user = self._users.get(token)
+            if token and user and not user.connections and user.idle_since_s <= before_s:
+                del self._users[token]
+                await user.aclose()
+                await user.store.client.aclose()
+
+    async def aclose(self) -> None:
+        """Closes all clients. All connections must have ended."""
+        await self.close_idle(0)
+        for user in self._users.values():
+            await user.aclose()
+        await self._anonymous_client.aclose()
+
+    def _acquire(self, token: str | None) -> User:
+        user = self._users[token]
+        user.connections += 1
+        return user
+
+    async def _add(self, token: str) -> None:
+        """Adds the user of `token`, unless another connection does so meanwhile."""
+        if len(self._users) >= TOKENS_MAX:
+            await self.close_idle(0)
+        client = self._connect(token)
+        try:
+            await self._check_token(client)
+            user = await self._new_user(client)
+        except BaseException:
+            await client.aclose()
+            raise
+        if token not in self._users and len(self._users) < TOKENS_MAX:
+            self._users[token] = user
+            return
+        await user.aclose()
+        await client.aclose()
+        if token not in self._users:
+            raise RedisError(f"ERR this gateway already serves {TOKENS_MAX} different tokens")
+
+    async def _check_token(self, client: AsyncClient) -> None:
+        with suppress(PermissionDenied):  # the nodes say so only to a user whom they know
+            await client.get(self._layout.prefix or b"/")
+
+    async def _new_user(self, client: AsyncClient) -> User:
+        value_bytes_max = (await client.cluster_map()).settings.value_bytes_max
+        store = Store(client, self._layout, value_bytes_max, self.count_subscribers)
+        return User(store, self._timeout_s, self._statistics)
+
+    def count_subscribers(self, channel: bytes) -> int:
+        """Returns how many subscriptions of all users match `channel`."""
+        return sum(user.subscriptions.count(channel) for user in self)
