@@ -40,7 +40,7 @@ RESEND_TICKS: Final = 10
 ASK_TICKS: Final = 100
 """Ticks between requests for a verdict that is late."""
 SILENCE_TICKS_MAX: Final = 1000
-"""A hash that gets no verdict is dropped after this many ticks."""
+"""A hash is dropped if the leader does not reply for this many ticks."""
 
 _log = structlog.get_logger("kvstore.scrub")
 
@@ -223,7 +223,7 @@ class Scrubber:
             own = None
         if reply.outcome is Outcome.PENDING:
             if own is not None:
-                own.is_heard = True
+                own.is_heard, own.silent_ticks = True, 0
             return
         if own is not None:
             self._drop(group)

@@ -542,3 +542,26 @@ def test_a_disk_that_is_full_does_not_keep_a_damaged_state_in_use(
     assert damaged.host.is_stopped
     world.tick(LONG_TICKS)
     assert isinstance(damaged.problem, CorruptionError)
+
+
+def test_a_damaged_replica_waits_for_a_late_verdict_while_the_leader_replies(monkeypatch) -> None:
+    monkeypatch.setattr(scrubber, "ASK_TICKS", 10)
+    monkeypatch.setattr(scrubber, "SILENCE_TICKS_MAX", 30)
+    world = a_world()
+    damaged = a_follower(world)
+    damage(damaged)
+    deliver, delayed = world.deliver, []
+
+    def delay_the_other_hash(sender, to, messages) -> None:
+        if sender != damaged.replica_id:
+            delayed.extend((sender, to, (m,)) for m in messages if isinstance(m[1], ScrubHash))
+            messages = tuple(each for each in messages if not isinstance(each[1], ScrubHash))
+        deliver(sender, to, messages)
+
+    world.deliver = delay_the_other_hash
+    leader(world).host.scrubber.rounds.ask(GROUP)
+    world.tick(2 * scrubber.SILENCE_TICKS_MAX)
+    assert damaged.problem is None
+    deliver(*delayed[0])
+    world.tick(2)
+    assert isinstance(damaged.problem, CorruptionError)
