@@ -141,7 +141,7 @@ class Host:
         self.follower_reads: Final = rounds.follower_reads
         """Serves session and stale reads."""
         self._histories = rounds.histories
-        self._old_results = OldResults(shared)
+        self._old_results = OldResults(shared, self.propose)
         self.feeds: Final = rounds.feeds
         """Serves the calls that wait for watch events."""
         self.pipeline: Final = rounds.pipeline

@@ -7,12 +7,13 @@ Such a result may contain values that were deleted long ago, and a crashed clien
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 from typing import Final
 
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import GroupId, Index
 from kvstore.cluster.levels import VERSIONED_RULES
-from kvstore.codec.command import OperationKind, encode_command, with_rules
+from kvstore.codec.command import OperationKind, encode_command
 from kvstore.replica.context import Shared
 from kvstore.replica.replica import Replica
 
@@ -23,7 +24,8 @@ IDLE_S: Final = 300.0
 class OldResults:
     """Checks each partition for idle large results once per IDLE_S, one partition per tick."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: Shared, propose: Callable[[Replica, bytes], Index]) -> None:
+        self._propose = propose
         self._shared = shared
         self._marked_s = shared.monotonic_s()
         self._marks: dict[GroupId, Index] = {}
@@ -43,7 +45,7 @@ class OldResults:
                 self._drop(replicas[group], through)
 
     def _drop(self, replica: Replica, through: Index) -> None:
-        shared, state, cluster_map = self._shared, replica.state, self._shared.stores.meta.map
+        state, cluster_map = replica.state, self._shared.stores.meta.map
         if (
             state is None
             or cluster_map is None
@@ -55,5 +57,4 @@ class OldResults:
         kinds = bytes((OperationKind.DROP_RESULTS,))
         command = encode_command(kinds, [b""], [through.to_bytes(8, "little")])
         with contextlib.suppress(ProposalRefused):
-            replica.core.propose(with_rules(command))
-            shared.scheduler.touch(replica)
+            self._propose(replica, command)
