@@ -12,8 +12,8 @@ from importlib.resources import files
 from typing import Final, cast, get_args
 
 from kvstore.client import AsyncClient
-from kvstore.client.admin.explanation import explain
 from kvstore.client.admin.hot_keys import HotBy, HotKey
+from kvstore.client.explanation import explain
 from kvstore.dashboard.changes import change
 from kvstore.dashboard.guards import stranger, unentitled
 from kvstore.dashboard.observer import Observer

@@ -38,8 +38,8 @@ def secure(folder: Path, state: ClusterState, nodes: Iterable[LocalNode]) -> Non
 
 def make_admin(state: ClusterState) -> None:
     """Creates the admin user, authenticating with a node's certificate. Safe to repeat."""
-    from kvstore.client import AsyncClient  # noqa: PLC0415 - for new clusters only
     from kvstore.client.admin.access import Users  # noqa: PLC0415
+    from kvstore.client.async_client import AsyncClient  # noqa: PLC0415 - slow to load
     from kvstore.security.access import Role  # noqa: PLC0415
 
     node = next(iter(state.nodes.values()))

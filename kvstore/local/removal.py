@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from kvstore.errors import Unavailable
 
 if TYPE_CHECKING:
-    from kvstore.client import Client
+    from kvstore.client.sync.sync_client import Client
     from kvstore.security.tls import Tls
 
 _POLL_S: Final = 0.2
@@ -28,7 +28,7 @@ def remove_node(
     Raises InvalidArgument if the cluster refuses, and Unavailable if the drain makes no progress
     for `timeout_s`.
     """
-    from kvstore.client import Client  # noqa: PLC0415 - other commands do not need it
+    from kvstore.client.sync.sync_client import Client  # noqa: PLC0415 - slow to load
 
     with Client(endpoints, timeout_s=timeout_s, tls=tls) as client:
         is_known = any(node.node_id == node_id for node in client.status().nodes)

@@ -105,7 +105,7 @@ def wait_caught_up(
 
     Later writes do not prolong the wait. Raises Unavailable when time runs out.
     """
-    from kvstore.client import Client  # noqa: PLC0415 - other commands do not need it
+    from kvstore.client.sync.sync_client import Client  # noqa: PLC0415 - slow to load
 
     deadline_s = time.monotonic() + timeout_s
     targets: dict[int, int] = {}

@@ -11,7 +11,8 @@ from typing import Final
 import structlog
 
 from kvstore.net.http2.connecting import addresses_of
-from kvstore.node.settings.settings import ANY_HOST, NodeSettings, parse_address
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.settings.settings_fields import ANY_HOST, parse_address
 
 RETRY_S: Final = 1.0
 _TRIES_PER_WARNING: Final = 30

@@ -19,7 +19,8 @@ from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.node.datadir.identity import read_identity
-from kvstore.node.settings.settings import NodeSettings, too_many_replicas
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.settings.settings_fields import too_many_replicas
 from kvstore.system.environment import FileSystem
 
 _PAUSES_S: Final = (0.0, 0.5, 1.0)

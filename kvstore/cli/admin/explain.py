@@ -60,7 +60,7 @@ def add_explain(parser: Parser) -> None:
 
 
 def _explain(options: Options, typed: Namespace) -> None:
-    from kvstore.client.admin.explanation import explain  # noqa: PLC0415 - not for --help
+    from kvstore.client.explanation import explain  # noqa: PLC0415 - not for --help
 
     found = options.run(lambda client: explain(client, typed.key, typed.token, typed.max_staleness))
     if options.output is Output.JSON:

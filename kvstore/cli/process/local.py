@@ -112,7 +112,8 @@ def _start_redis(cluster: local.LocalCluster, typed: Namespace) -> dict[str, str
 
 def _without_effect(partitions: int | None, replicas: int | None, nodes: int) -> Iterator[str]:
     """Yields a warning for each flag and variable that the cluster ignores."""
-    from kvstore.node.settings.settings import NodeSettings, too_many_replicas  # noqa: PLC0415 - not for --help
+    from kvstore.node.settings.settings import NodeSettings  # noqa: PLC0415 - not for --help
+    from kvstore.node.settings.settings_fields import too_many_replicas  # noqa: PLC0415
     from kvstore.spelling.misspelt import unknown_variables  # noqa: PLC0415
 
     if too_many := too_many_replicas(replicas or 0, nodes):

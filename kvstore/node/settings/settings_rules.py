@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.settings.settings_fields import INITIAL_NODES_MAX, SettingsFields
 
-INITIAL_NODES_MAX: Final = 64
 LOG_BATCH_BYTES_MAX: Final = 256 << 20
 """The largest single write to the commit log, far more than any round produces."""
 
 
-def check_together(settings: NodeSettings) -> None:
+def check_together(settings: SettingsFields) -> None:
     """Checks all rules."""
     _check_cluster(settings)
     _check_ways(settings)
@@ -21,7 +19,7 @@ def check_together(settings: NodeSettings) -> None:
     _check_tls(settings)
 
 
-def _check_ways(settings: NodeSettings) -> None:
+def _check_ways(settings: SettingsFields) -> None:
     names = ", ".join(settings.initial_nodes)
     strangers = [node for node in settings.peer_via if node not in settings.initial_nodes]
     if strangers:
@@ -31,7 +29,7 @@ def _check_ways(settings: NodeSettings) -> None:
         )
 
 
-def _check_cluster(settings: NodeSettings) -> None:
+def _check_cluster(settings: SettingsFields) -> None:
     """Checks that the node either founds a cluster or joins one."""
     names = ", ".join(settings.initial_nodes)
     if settings.auto_join:
@@ -55,7 +53,7 @@ def _check_cluster(settings: NodeSettings) -> None:
         )
 
 
-def _check_auto_join(settings: NodeSettings) -> None:
+def _check_auto_join(settings: SettingsFields) -> None:
     if not settings.initial_nodes:
         raise ValueError("auto-join needs initial-nodes: give every node the same list")
     own = settings.initial_nodes.get(settings.node_id)
@@ -66,7 +64,7 @@ def _check_auto_join(settings: NodeSettings) -> None:
         )
 
 
-def _check_tls(settings: NodeSettings) -> None:
+def _check_tls(settings: SettingsFields) -> None:
     files = {"cert": settings.tls_cert, "key": settings.tls_key, "ca": settings.tls_ca}
     missing = [f"tls-{name}" for name, file in files.items() if file is None]
     if settings.tls != "off" and 0 < len(missing) < len(files):
@@ -86,7 +84,7 @@ def _check_tls(settings: NodeSettings) -> None:
         )
 
 
-def _check_timers(settings: NodeSettings) -> None:
+def _check_timers(settings: SettingsFields) -> None:
     if settings.heartbeat_ms < settings.tick_ms:
         raise ValueError(
             f"heartbeat-ms is {settings.heartbeat_ms}; it must be at least tick-ms, "
@@ -107,7 +105,7 @@ def _check_timers(settings: NodeSettings) -> None:
         )
 
 
-def _check_sizes(settings: NodeSettings) -> None:
+def _check_sizes(settings: SettingsFields) -> None:
     batch = settings.limits.batch_bytes_max
     for name, value, least in (
         ("commit-log-segment-bytes", settings.commit_log_segment_bytes, 2 * batch),

@@ -29,7 +29,8 @@ from kvstore.net.http2.connecting import addresses_of
 from kvstore.net.methods import python_name
 from kvstore.net.status import CallFailed
 from kvstore.node.seams import Seams
-from kvstore.node.settings.settings import NodeSettings, parse_address
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.settings.settings_fields import parse_address
 from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, Methods, service
 
 SEARCHING: Final = "this node has no data, and is looking for its cluster"

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.node.settings.container_number import PLACEHOLDER
-from kvstore.node.settings.settings import parse_nodes
+from kvstore.node.settings.settings_fields import parse_nodes
 from kvstore.proof.chaos.commands import in_thread, output_of
 from kvstore.proof.chaos.target import Part, Target
 

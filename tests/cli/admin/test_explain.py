@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kvstore.client import ClusterStatus, GroupStatus, NodeStatus
-from kvstore.client.admin.explanation import explain_key
+from kvstore.client.explanation import explain_key
 from kvstore.cluster.ids import GroupId, NodeId, ReplicaId
 from kvstore.codec.tokens import encode_session_token
 from kvstore.local import LocalCluster

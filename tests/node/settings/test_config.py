@@ -9,7 +9,8 @@ import pytest
 from kvstore.cli.commands import parser_of
 from kvstore.cli.process.serve import settings_from
 from kvstore.errors import ConfigurationError
-from kvstore.node.settings.settings import NodeSettings, parse_address, parse_nodes
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.settings.settings_fields import parse_address, parse_nodes
 from kvstore.node.settings.settings_sources import load_settings
 
 THREE = "n1=10.0.0.1:7001,n2=10.0.0.2:7001,n3=10.0.0.3:7001"

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from kvstore.errors import ConfigurationError
-from kvstore.node.settings.settings import NodeSettings, parse_nodes
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.settings.settings_fields import parse_nodes
 from kvstore.node.settings.settings_sources import load_settings
 from kvstore.spelling.misspelt import unknown_variables
 from kvstore.spelling.values import split_list

@@ -16,7 +16,7 @@ from kvstore.codec.text import to_json
 from kvstore.errors import KVStoreError
 
 if TYPE_CHECKING:
-    from kvstore.client import AsyncClient
+    from kvstore.client.async_client import AsyncClient
 
 
 async def explain(

@@ -1,0 +1,473 @@
+"""The name, type, default and help text of each setting of a node.
+
+Every setting has one name: `heartbeat_ms` in Python and in TOML, `KVSTORE_HEARTBEAT_MS` in the
+environment, `--heartbeat-ms` as a flag.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import Annotated, Any, Final, Literal
+
+from pydantic import (
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    field_validator,
+    model_validator,
+)
+
+from kvstore.cluster.partition.map import NAME_LENGTH_MAX, WEIGHT_MAX
+from kvstore.cluster.partition.outlook import SILENT_AFTER_S
+from kvstore.codec.limits import VALUE_BYTES_MAX_CEILING, VALUE_BYTES_MAX_DEFAULT, Limits
+from kvstore.security.tls import Tls
+from kvstore.spelling.values import checked_address, parse_duration, parse_size, split_list
+from kvstore.system.machine import with_home
+
+_NODE_ID: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+_SPACED_SIGN: Final = re.compile(r"\s*=\s*")
+ANY_HOST: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared with, never bound
+_MIB: Final = 1 << 20
+INITIAL_NODES_MAX: Final = 64
+
+Size = Annotated[
+    int, BeforeValidator(lambda value: parse_size(value) if isinstance(value, str) else value)
+]
+"""A size in bytes, which may be written as 64MiB."""
+
+
+Duration = Annotated[
+    float,
+    BeforeValidator(lambda value: parse_duration(value) if isinstance(value, str) else value),
+]
+"""A duration in seconds, which may be written as 30m."""
+
+
+class SettingsFields(BaseModel):
+    """The settings of a node, each validated alone. Sizes are in bytes, times in milliseconds."""
+
+    model_config = ConfigDict(
+        extra="forbid", frozen=True, str_strip_whitespace=True, validate_default=True
+    )
+
+    node_id: str = Field(description="Name of this node: letters, digits, '.', '_' and '-'.")
+    listen: str = Field(description="Address on which the node listens; 0.0.0.0: all interfaces.")
+    data_dir: Path = Field(
+        description="Folder for the node's data. The node makes it if it is missing."
+    )
+    initial_nodes: dict[str, str] = Field(
+        description="The nodes with which the cluster begins, this one included, and the "
+        "addresses at which nodes and clients reach them. Give every node the same list."
+    )
+    join: tuple[str, ...] = Field(
+        (),
+        description="Addresses of nodes of a running cluster that this node joins, in place of "
+        "--initial-nodes.",
+    )
+    advertise: str = Field(
+        "",
+        description="Address at which others reach a node that joins. By default that is --listen "
+        "or, if that is 0.0.0.0, the address from which the node connects to --join.",
+    )
+    zone: str = Field(
+        "",
+        max_length=NAME_LENGTH_MAX,
+        description="The node's failure domain, such as a rack. Copies of a partition "
+        "go to different zones.",
+    )
+    weight: int = Field(
+        1,
+        ge=1,
+        le=WEIGHT_MAX,
+        description="How much this node should hold, relative to the others.",
+    )
+    peer_via: dict[str, str] = Field(
+        {},
+        description="Addresses at which this node connects to others in place of those in "
+        "--initial-nodes, such as a proxy or a tunnel. Clients and other nodes do not use them.",
+    )
+    rejoin: bool = Field(
+        False,
+        description="Take this node back into its cluster after its data were lost. It copies them "
+        "from the other nodes. Has no effect unless --data-dir is empty.",
+    )
+    auto_join: bool = Field(
+        False,
+        description="Found, join or rejoin the cluster as needed, so that all nodes can have the "
+        "same command. A node that is not in --initial-nodes joins them, and one that lost its "
+        "data copies it from the others. The first start waits for all initial nodes.",
+    )
+
+    auth: Literal["off", "on"] = Field(
+        "off",
+        description="Whether callers must authenticate, and may do only what their roles allow."
+        " Create users first: kvstore user add. Without this option, the node inherits on "
+        "from its last start or from any other node.",
+    )
+
+    replace_after: Duration = Field(
+        1800,
+        ge=SILENT_AFTER_S,
+        le=1e9,
+        description="How long a node may be unreachable before other nodes take over its"
+        " partitions: 90, 30m, "
+        "2h.",
+    )
+    rebuilds_max: int = Field(
+        3,
+        ge=0,
+        le=1 << 20,
+        description="How often in a row the node replaces damaged data with a copy from the other "
+        "nodes. After that it does not start, because its disk is probably failing. Six hours "
+        "without damage reset the count.",
+    )
+
+    tls_cert: Path | None = Field(
+        None,
+        description="File with the node's certificate, in PEM form. `kvstore certs create` writes "
+        "it and the next two.",
+    )
+    tls_key: Path | None = Field(None, description="File with the key of that certificate.")
+    tls_ca: Path | None = Field(
+        None,
+        description="File with the certificates of the CAs that sign those of nodes and users.",
+    )
+    tls: Literal["off", "optional", "required"] | None = Field(
+        None,
+        description="Whether connections are encrypted. With optional, the node also takes plain "
+        "ones, and calls nodes without TLS that do not speak it. By default it is required if "
+        "--tls-cert is given. Once the cluster requires it, a node starts without certificates "
+        "only with off.",
+    )
+    tls_version_min: Literal["1.2", "1.3"] = Field(
+        "1.3", description="The oldest version of TLS that the node speaks."
+    )
+
+    partitions: int = Field(
+        16, ge=1, le=1024, description="Number of partitions. Fixed at the cluster's first start."
+    )
+    replicas: int = Field(
+        3,
+        ge=1,
+        le=7,
+        description="Copies of each partition, at most one on each node. Fixed at the cluster's "
+        "first start.",
+    )
+    value_bytes_max: Size = Field(
+        VALUE_BYTES_MAX_DEFAULT,
+        ge=1,
+        le=VALUE_BYTES_MAX_CEILING,
+        description="Largest value, in bytes. Fixed at the cluster's first start.",
+    )
+
+    tick_ms: int = Field(50, ge=5, le=1000, description="Resolution of all timers.")
+    heartbeat_ms: int = Field(
+        100, ge=5, le=60_000, description="How often a leader sends a heartbeat to its followers."
+    )
+    election_timeout_ms_min: int = Field(
+        600, ge=20, le=600_000, description="Shortest election timeout."
+    )
+    election_timeout_ms_max: int = Field(
+        1200, ge=20, le=600_000, description="Longest election timeout."
+    )
+    lease_reads: int = Field(
+        0,
+        ge=0,
+        le=500_000,
+        description=(
+            "Serve linearizable reads from a leader lease, if no node's clock drifts by"
+            " more than this many ppm; 1000 suits most machines. 0: off."
+        ),
+    )
+
+    commit_log_segment_bytes: Size = Field(
+        64 * _MIB, ge=4 * _MIB, le=1024 * _MIB, description="Size of each commit log file."
+    )
+    commit_log_bytes_max: Size = Field(
+        0,
+        ge=0,
+        le=1 << 50,
+        description="Size of the whole commit log at which the node refuses writes. 0: no limit.",
+    )
+    disk_reserve_bytes: Size = Field(
+        128 * _MIB,
+        ge=0,
+        le=1 << 50,
+        description="The node refuses writes while the disk of --data-dir has less free space than "
+        "this. It needs the rest for its own work, such as compaction.",
+    )
+    commit_log_kept_segments: int = Field(
+        1,
+        ge=1,
+        le=1 << 20,
+        description="Full commit log files that the node keeps for followers a little behind.",
+    )
+    commit_log_lagging_segments: int = Field(
+        8,
+        ge=1,
+        le=1 << 20,
+        description="Full commit log files that the node keeps at most for a follower far behind. "
+        "A follower that needs older entries gets a snapshot.",
+    )
+    snapshot_chunk_bytes: Size = Field(
+        256 << 10,
+        ge=16 << 10,
+        le=1 * _MIB,
+        description="Size of the chunks in which a node sends a snapshot.",
+    )
+    snapshot_bytes_per_s: Size = Field(
+        32 * _MIB,
+        ge=64 << 10,
+        le=4096 * _MIB,
+        description="How fast the node sends snapshots at most, all together. While clients keep "
+        "it busy, it sends less.",
+    )
+    scrub_bytes_per_s: Size = Field(
+        1 * _MIB,
+        ge=0,
+        le=1024 * _MIB,
+        description="How fast the node reads a partition to compare replicas in the background. "
+        "The rate doubles every half hour until the partition is done. 0: only `kvstore scrub` "
+        "compares replicas.",
+    )
+    scrub_interval_s: int = Field(
+        21_600,
+        ge=1,
+        le=1 << 31,
+        description="Time between two background comparisons of a partition.",
+    )
+    history_s: int = Field(
+        900,
+        ge=0,
+        le=1 << 31,
+        description="How long partitions keep their latest changes for watchers that come back. "
+        "They keep none if there was no watch for that long. 0 disables watches.",
+    )
+    history_bytes: Size = Field(
+        256 * _MIB,
+        ge=1 * _MIB,
+        le=1 << 50,
+        description="Size of the changes that all partitions of the cluster keep together, each an "
+        "equal share. The oldest go first.",
+    )
+    pending_bytes_max: Size = Field(
+        64 * _MIB,
+        ge=16 * _MIB,
+        le=4096 * _MIB,
+        description="Size of all unanswered writes at which the node refuses further ones.",
+    )
+    pending_requests_max: int = Field(
+        4096,
+        ge=16,
+        le=1_000_000,
+        description="Number of unanswered calls at which the node refuses further ones.",
+    )
+    inflight_bytes_max: Size = Field(
+        8 * _MIB,
+        ge=1 * _MIB,
+        le=1024 * _MIB,
+        description="Size of unacknowledged log entries to one follower of one partition.",
+    )
+    inflight_messages_max: int = Field(
+        128,
+        ge=1,
+        le=100_000,
+        description="Number of unacknowledged messages to one follower of one partition.",
+    )
+
+    metrics_listen: str = Field(
+        "",
+        description="Address for monitoring by HTTP: /metrics for Prometheus, /healthz, "
+        "/readyz and /caughtupz. Anybody who reaches it may read them.",
+    )
+    traces: Literal["off", "on"] = Field(
+        "off",
+        description="Whether the node adds its part to the traces of callers. The variables OTEL_… "
+        "say where it sends them.",
+    )
+    log_level: Literal["debug", "info", "warning", "error"] = Field(
+        "info", description="Lowest severity that the node logs, on standard error."
+    )
+    log_json: bool = Field(False, description="Log one JSON object a line.")
+    clock_file: Path | None = Field(
+        None,
+        description="File that moves this node's clocks; for nodes that `kvstore chaos` starts.",
+    )
+
+    @model_validator(mode="before")
+    @classmethod
+    def _joins_or_begins(cls, given: dict[str, Any]) -> dict[str, Any]:
+        """Makes `initial_nodes` optional for a node that joins a cluster."""
+        return {"initial_nodes": {}, **given} if given.get("join") else given
+
+    @field_validator("initial_nodes", "peer_via", mode="before")
+    @classmethod
+    def _split_nodes(cls, value: object) -> object:
+        if isinstance(value, list) and all(isinstance(each, str) for each in value):
+            value = ",".join(value)
+        return parse_nodes(value) if isinstance(value, str) else value
+
+    @field_validator("advertise")
+    @classmethod
+    def _check_advertise(cls, value: str) -> str:
+        if value and parse_address(value)[0] in ANY_HOST:
+            raise ValueError(f"is {value}, which is no address to connect to")
+        return value
+
+    @field_validator("join", mode="before")
+    @classmethod
+    def _split_addresses(cls, value: object) -> object:
+        return tuple(split_list(value)) if isinstance(value, str) else value
+
+    @field_validator("join")
+    @classmethod
+    def _check_join(cls, addresses: tuple[str, ...]) -> tuple[str, ...]:
+        for address in addresses:
+            parse_address(address)
+        return addresses
+
+    @field_validator("data_dir", "clock_file", "tls_cert", "tls_key", "tls_ca", mode="before")
+    @classmethod
+    def _find_path(cls, value: object) -> object:
+        """Strips whitespace from a path that does not exist. Windows leaves a carriage return in
+        .env files, which would become part of a new directory's name.
+        """
+        if not isinstance(value, str | Path) or os.path.exists(value):
+            return value
+        return with_home(Path(str(value).strip()))
+
+    @field_validator("zone")
+    @classmethod
+    def _check_zone(cls, value: str) -> str:
+        if not value.isprintable():
+            raise ValueError(f"is {value!r}, which has characters that cannot be printed")
+        return value
+
+    @field_validator("node_id")
+    @classmethod
+    def _check_node_id(cls, value: str) -> str:
+        return _checked_node_id(value)
+
+    @field_validator("listen")
+    @classmethod
+    def _check_listen(cls, value: str) -> str:
+        parse_address(value)
+        return value
+
+    @field_validator("metrics_listen")
+    @classmethod
+    def _check_metrics_listen(cls, value: str) -> str:
+        if value:
+            parse_address(value)
+        return value
+
+    @field_validator("initial_nodes")
+    @classmethod
+    def _check_nodes(cls, nodes: dict[str, str]) -> dict[str, str]:
+        if len(nodes) > INITIAL_NODES_MAX:
+            raise ValueError(f"names {len(nodes)} nodes; the limit is 1 to {INITIAL_NODES_MAX}")
+        holders: dict[str, str] = {}
+        for node, address in nodes.items():
+            _checked_node_id(node)
+            try:
+                host, _port = parse_address(address)
+            except ValueError as problem:
+                raise ValueError(f"of {node} {problem}") from problem
+            if host in ANY_HOST:
+                raise ValueError(
+                    f"of {node} {address!r} is no address to connect to: {host} is for --listen"
+                )
+            if holders.setdefault(address, node) != node:
+                raise ValueError(f"gives {address} to both {holders[address]} and {node}")
+        return nodes
+
+    @field_validator("peer_via")
+    @classmethod
+    def _check_ways(cls, ways: dict[str, str]) -> dict[str, str]:
+        for node, address in ways.items():
+            try:
+                parse_address(address)
+            except ValueError as problem:
+                raise ValueError(f"of {node} {problem}") from problem
+        return ways
+
+    @property
+    def advertised_address(self) -> str:
+        """The address at which other nodes and clients reach this node."""
+        return self.initial_nodes.get(self.node_id) or self.advertise or self.listen
+
+    @property
+    def other_addresses(self) -> list[str]:
+        """The addresses of the other nodes that the settings name."""
+        named = (*self.initial_nodes.values(), *self.join)
+        return [address for address in named if address != self.advertised_address]
+
+    @property
+    def peer_routes(self) -> dict[str, str]:
+        """Maps a node's address to the address that this node dials instead."""
+        return {self.initial_nodes[node]: address for node, address in self.peer_via.items()}
+
+    @property
+    def tls_files(self) -> Tls | None:
+        """The TLS files; None if connections are not encrypted."""
+        if self.tls == "off" or self.tls_ca is None:
+            return None
+        return Tls(self.tls_ca, self.tls_cert, self.tls_key, self.tls == "optional")
+
+    @property
+    def limits(self) -> Limits:
+        """The limits of keys, values and batches that follow from the settings."""
+        return Limits(value_bytes_max=self.value_bytes_max)
+
+    @property
+    def heartbeat_ticks(self) -> int:
+        """`heartbeat_ms` in whole ticks, rounded up."""
+        return -(-self.heartbeat_ms // self.tick_ms)
+
+    @property
+    def election_ticks_min(self) -> int:
+        """`election_timeout_ms_min` in whole ticks, rounded up."""
+        return -(-self.election_timeout_ms_min // self.tick_ms)
+
+    @property
+    def election_ticks_max(self) -> int:
+        """`election_timeout_ms_max` in whole ticks, rounded up."""
+        return -(-self.election_timeout_ms_max // self.tick_ms)
+
+
+def parse_address(address: str) -> tuple[str, int]:
+    """Splits "host:port" or "[ipv6]:port" into host and port. Raises ValueError with the reason."""
+    host, _, port = checked_address(address).rpartition(":")
+    return host.strip("[]"), int(port)
+
+
+def parse_nodes(text: str) -> dict[str, str]:
+    """Parses "n1=host:port,n2=host:port", keeping the order. Raises ValueError."""
+    nodes: dict[str, str] = {}
+    for part in split_list(_SPACED_SIGN.sub("=", text)):
+        node, separator, address = part.partition("=")
+        if not separator:
+            raise ValueError(f"has {part!r}, which is not ID=HOST:PORT")
+        if node in nodes:
+            raise ValueError(f"names {node} twice")
+        nodes[node] = address
+    return nodes
+
+
+def too_many_replicas(asked: int, nodes: int) -> str:
+    """Returns a warning if there are fewer nodes than `asked` replicas, or else an empty string."""
+    if asked <= nodes:
+        return ""
+    return f"replicas is {asked}, and a partition has no more of them than there are nodes: {nodes}"
+
+
+def _checked_node_id(value: str) -> str:
+    if not _NODE_ID.fullmatch(value):
+        raise ValueError(
+            f"{value!r} is not a node's name: 1 to 63 letters, digits, '.', '_' and '-', the "
+            "first a letter or digit"
+        )
+    return value
