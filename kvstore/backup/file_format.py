@@ -1,7 +1,7 @@
 """Encodes and decodes every part of a backup file. docs/format-backup.md has drawings.
 
 ```
-file      prologue | header frame | section* | footer frame
+file      prologue | header frame | users frame* | section* | footer frame
 section   start frame | rows frame* | end frame
 ```
 """
@@ -22,16 +22,24 @@ from kvstore.codec.backup import ROWS_BYTES_MAX, SectionEnd, SectionStart
 from kvstore.codec.byteslist import CodecError, decode_list, encode_list
 
 MAGIC: Final = b"kvbackup"
-FORMAT_VERSION: Final = 1
+FORMAT_VERSION: Final = 2
+"""The newest format. Files that need nothing of it have format 1, which all releases read."""
 PROLOGUE_BYTES: Final = 16
 FRAME_HEADER_BYTES: Final = 12
 PAYLOAD_BYTES_MAX: Final = ROWS_BYTES_MAX
 """The maximum payload size of a frame, both compressed and uncompressed."""
+USERS_BYTES_MAX: Final = 32 << 20
+"""The maximum size of the encoded users and roles. A byte of a prefix may take six."""
+USERS_FRAME_BYTES: Final = 1 << 20
 
 _PROLOGUE: Final = Struct("<8sII")
 _FRAME: Final = Struct("<IBBH")
 """The frame header without its checksum."""
 _HEADER: Final = Struct("<QIIII")
+_FLAGS: Final = Struct("<I")
+"""Precedes the header in format 2."""
+_SNAPSHOT: Final = 1
+_USERS: Final = 2
 _START: Final = Struct("<IQQQ")
 _END: Final = Struct("<IQQ")
 _COUNT: Final = Struct("<I")
@@ -50,6 +58,7 @@ class FrameKind(IntEnum):
     ROWS = 3
     SECTION_END = 4
     FOOTER = 5
+    USERS = 6
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +74,15 @@ class Header:
     replication_factor: int
     key_bytes_max: int
     value_bytes_max: int
+    is_snapshot: bool = False
+    """Whether all partitions show the same moment."""
+    has_users: bool = False
+    """Whether the cluster's users and roles follow the header."""
+
+    @property
+    def format_version(self) -> int:
+        """The oldest format that can express this header."""
+        return 2 if self.is_snapshot or self.has_users else 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,9 +108,9 @@ class Footer:
     """The 64-bit XXH3 of the bytes before the footer's frame."""
 
 
-def encode_prologue() -> bytes:
+def encode_prologue(version: int) -> bytes:
     """Returns the first bytes of a backup file: magic, format version and checksum."""
-    start = _PROLOGUE.pack(MAGIC, FORMAT_VERSION, 0)[:-4]
+    start = _PROLOGUE.pack(MAGIC, version, 0)[:-4]
     return start + int(google_crc32c.value(start)).to_bytes(4, "little")
 
 
@@ -158,14 +176,21 @@ def _inflate(stored: bytes) -> bytes:
 
 
 def encode_header(header: Header) -> bytes:
-    """Encodes the payload of the header frame."""
-    cluster_id, written_by, *numbers = astuple(header)
-    return _HEADER.pack(*numbers) + encode_list([cluster_id.encode(), written_by.encode()])
+    """Encodes the payload of the header frame, in the header's `format_version`."""
+    cluster_id, written_by, *numbers, is_snapshot, has_users = astuple(header)
+    data = _HEADER.pack(*numbers) + encode_list([cluster_id.encode(), written_by.encode()])
+    flags = _SNAPSHOT * is_snapshot | _USERS * has_users
+    return _FLAGS.pack(flags) + data if flags else data
 
 
-def decode_header(data: bytes) -> Header:
-    """Decodes the payload of the header frame. Raises CodecError."""
+def decode_header(data: bytes, version: int) -> Header:
+    """Decodes the payload of the header frame of a file of format `version`. Raises CodecError."""
+    flags = 0
     try:
+        if version > 1:
+            (flags,), data = _FLAGS.unpack_from(data), data[_FLAGS.size :]
+            if not flags or flags & ~(_SNAPSHOT | _USERS):
+                raise CodecError(f"its flags are {flags}")
         numbers = _HEADER.unpack_from(data)
         names, position = decode_list(data, _HEADER.size)
         if position != len(data):
@@ -173,7 +198,8 @@ def decode_header(data: bytes) -> Header:
         cluster_id, written_by = (name.decode() for name in names)
     except (error, ValueError) as problem:
         raise CodecError(f"the header does not follow its format: {problem}") from problem
-    header = Header(cluster_id, written_by, *numbers)
+    features = bool(flags & _SNAPSHOT), bool(flags & _USERS)
+    header = Header(cluster_id, written_by, *(*numbers, *features))
     if not 1 <= header.partitions <= PARTITIONS_MAX:
         raise CodecError(f"the header names {header.partitions} partitions")
     return header

@@ -2,7 +2,7 @@
 
 A file that is not a backup, or has a newer format, raises ConfigurationError. A damaged file raises
 CorruptionError. Both errors name the file and say what to do. A reader holds only a few frames in
-memory.
+memory, and the users and roles.
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ from kvstore.backup.file_format import Footer, FrameKind, Header, SectionSummary
 from kvstore.codec.backup import SectionTally
 from kvstore.codec.byteslist import CodecError
 from kvstore.errors import ConfigurationError, CorruptionError
+from kvstore.security.access import Access
+from kvstore.security.access_format import decode_access
 
 _DAMAGED = "it is damaged: use another copy or another backup"
 _CUT_SHORT = "it is cut short: copy it again, or use another backup"
@@ -32,7 +34,7 @@ class BackupReader:
     """Reads a backup file once, sequentially. Use it as a context manager."""
 
     def __init__(self, file: BinaryIO, name: str) -> None:
-        """Reads the header. `file` may be a stream; the reader closes it."""
+        """Reads the header and the users. `file` may be a stream; the reader closes it."""
         self._file = file
         self._name = name
         self._digest = xxhash.xxh3_64()
@@ -43,15 +45,17 @@ class BackupReader:
             file.seek(0)
         self.position_bytes = 0
         """The number of bytes read so far."""
-        self._check_prologue(file.read(file_format.PROLOGUE_BYTES))
+        version = self._check_prologue(file.read(file_format.PROLOGUE_BYTES))
         kind, payload, frame = self._frame()
         self._digest.update(frame)
         if kind is not FrameKind.HEADER:
             raise self._damaged(file_format.PROLOGUE_BYTES, "there is no header")
         try:
-            self.header: Header = file_format.decode_header(payload)
+            self.header: Header = file_format.decode_header(payload, version)
         except CodecError as problem:
             raise self._damaged(file_format.PROLOGUE_BYTES, str(problem)) from problem
+        self.users: Access | None = self._read_users() if self.header.has_users else None
+        """The users and roles; None if the backup was made without them."""
         self.footer: Footer
         """The file's footer, set once all chunks have been read."""
 
@@ -95,6 +99,23 @@ class BackupReader:
             yield from self._rows(tally)
             sections.append(SectionSummary(at, start, tally.end()))
 
+    def _read_users(self) -> Access:
+        """Reads the users frames, the last of which is empty."""
+        at, data = self.position_bytes, bytearray()
+        try:
+            while True:
+                kind, payload, frame = self._frame()
+                self._digest.update(frame)
+                if kind is not FrameKind.USERS:
+                    raise CodecError(f"a {kind.name} frame stands in the wrong place")
+                if not payload:
+                    return decode_access(bytes(data))
+                if len(data) + len(payload) > file_format.USERS_BYTES_MAX:
+                    raise CodecError("they are larger than any backup's")
+                data += payload
+        except CodecError as problem:
+            raise self._damaged(at, f"the users are unreadable: {problem}") from problem
+
     def _rows(self, tally: SectionTally) -> Iterator[Chunk]:
         """Yields the chunks of one section."""
         while True:
@@ -126,20 +147,23 @@ class BackupReader:
             raise CodecError("there are bytes after the footer")
         self.footer = footer
 
-    def _check_prologue(self, data: bytes) -> None:
+    def _check_prologue(self, data: bytes) -> int:
+        """Returns the format of the file."""
         try:
             version = file_format.decode_prologue(data)
         except CodecError as problem:
             raise self._damaged(0, str(problem)) from problem
         if version is None:
             raise ConfigurationError(f"{self._name} is not a kvstore backup")
-        if version != file_format.FORMAT_VERSION:
+        if not 1 <= version <= file_format.FORMAT_VERSION:
             raise ConfigurationError(
                 f"{self._name} is a backup of format {version}, and this version of kvstore reads"
-                f" format {file_format.FORMAT_VERSION}: use the one that wrote it, or a newer one"
+                f" formats 1 to {file_format.FORMAT_VERSION}: use the one that wrote it, or a newer"
+                " one"
             )
         self._digest.update(data)
         self.position_bytes = len(data)
+        return version
 
     def _frame(self) -> tuple[FrameKind, bytes, bytes]:
         """Reads the next frame, and returns its kind, its payload and its raw bytes."""

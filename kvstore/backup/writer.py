@@ -1,6 +1,7 @@
 """Writes backup files. A file gets its final name only when it is complete and synced.
 
-A stream cannot be rewound, so each section is buffered in a temporary file until it is complete.
+A stream cannot be rewound, so data wait in a temporary file while they may still be discarded: each
+section until it is complete, and a snapshot until all of it is.
 """
 
 from __future__ import annotations
@@ -20,11 +21,14 @@ from kvstore.backup.file_format import Footer, FrameKind, Header, SectionSummary
 from kvstore.backup.places import complete, give_name, naming, stream_at
 from kvstore.codec.backup import SectionEnd, SectionStart
 from kvstore.errors import ConfigurationError, InvariantViolation
+from kvstore.security.access import Access
+from kvstore.security.access_format import encode_access
 
 
 @dataclass(slots=True)
-class _OpenSection:
-    start: SectionStart
+class _Mark:
+    """A position in the file to which the writer can return."""
+
     offset: int
     digest_before: xxhash.xxh3_64
 
@@ -46,7 +50,9 @@ class BackupWriter:
         self.partial = self._path.with_name(self._path.name + ".partial")
         """The temporary path of the file while it is being written."""
         self._digest = xxhash.xxh3_64()
-        self._open: _OpenSection | None = None
+        self._open: tuple[SectionStart, _Mark] | None = None
+        self._snapshot: _Mark | None = None
+        """Where the first section begins, if the backup is a snapshot."""
         self._sections: list[SectionSummary] = []
         self._is_partial = False
         self.bytes = 0
@@ -61,7 +67,6 @@ class BackupWriter:
         )
         self._place = self.partial if self._stream is None else Path(tempfile.gettempdir())
         """The path that write errors report."""
-        self._put(file_format.encode_prologue())
 
     def __enter__(self) -> Self:
         return self
@@ -75,20 +80,43 @@ class BackupWriter:
         with suppress(OSError):
             self._closing.close()
 
-    def header(self, header: Header) -> None:
-        """Writes the header. Call this once, before anything else."""
+    def header(self, header: Header, users: Access | None = None) -> None:
+        """Writes the header, and `users` if it announces them. Call this once, before all else."""
+        if header.has_users != (users is not None):
+            raise InvariantViolation("a header does not say whether users follow")
+        self._put(file_format.encode_prologue(header.format_version))
         self._frame(FrameKind.HEADER, file_format.encode_header(header))
+        if users is not None:
+            self._users(encode_access(users))
+        if header.is_snapshot:
+            self._snapshot = self._mark()
+
+    def _users(self, data: bytes) -> None:
+        if len(data) > file_format.USERS_BYTES_MAX:
+            raise ConfigurationError(
+                f"users and roles take {len(data)} bytes; the limit of a backup is"
+                f" {file_format.USERS_BYTES_MAX}: shorten the prefixes of roles"
+            )
+        step = file_format.USERS_FRAME_BYTES
+        for start in range(0, len(data), step):
+            self._frame(FrameKind.USERS, data[start : start + step], compress=self._compress)
+        self._frame(FrameKind.USERS, b"")
+
+    def start_over(self) -> None:
+        """Discards all sections of a snapshot. The first partition must follow."""
+        if self._snapshot is None:
+            raise InvariantViolation("a backup starts over that is no snapshot")
+        self._return_to(self._snapshot)
+        self._open, self._sections = None, []
 
     def start(self, start: SectionStart) -> None:
         """Begins a section. If that section is already open, discards its contents so far."""
         if self._open is not None:
-            if self._open.start.partition != start.partition:
+            before, mark = self._open
+            if before.partition != start.partition:
                 raise InvariantViolation("a section begins although another has not ended")
-            self._file.seek(self._open.offset - self._passed_on)
-            self._file.truncate()
-            self.bytes = self._open.offset
-            self._digest = self._open.digest_before
-        self._open = _OpenSection(start, self.bytes, self._digest.copy())
+            self._return_to(mark)
+        self._open = start, self._mark()
         self._frame(FrameKind.SECTION_START, file_format.encode_start(start))
 
     def rows(self, rows: bytes) -> None:
@@ -101,8 +129,10 @@ class BackupWriter:
         if section is None:
             raise InvariantViolation("a section ends that did not begin")
         self._frame(FrameKind.SECTION_END, file_format.encode_end(end))
-        self._sections.append(SectionSummary(section.offset, section.start, end))
-        self._pass_on()
+        start, mark = section
+        self._sections.append(SectionSummary(mark.offset, start, end))
+        if self._snapshot is None:
+            self._pass_on()
 
     def finish(self) -> Footer:
         """Completes, syncs and renames the file. Raises ConfigurationError if another file has
@@ -116,6 +146,14 @@ class BackupWriter:
             self._pass_on()
             self._stream.flush()
         return footer
+
+    def _mark(self) -> _Mark:
+        return _Mark(self.bytes, self._digest.copy())
+
+    def _return_to(self, mark: _Mark) -> None:
+        self._file.seek(mark.offset - self._passed_on)
+        self._file.truncate()
+        self.bytes, self._digest = mark.offset, mark.digest_before.copy()
 
     def _new_file(self) -> BinaryIO:
         self._check_free()

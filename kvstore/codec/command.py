@@ -82,6 +82,9 @@ class OperationKind(IntEnum):
     POSTPONE = 15
     """argument: the kind of a transaction, prepare or commit; the key is empty. Replaces such an
     operation in a command that is too heavy, and does nothing. Leaders only, from rules 1 on."""
+    RAISE_FLOORS = 20
+    """argument: a revision and a fencing token (codec/floors.py); the key is empty. Skips to that
+    revision, and refuses lower tokens from now on. Leaders only, from rules 1 on."""
 
 
 CLIENT_KINDS: Final = bytes(
@@ -107,7 +110,13 @@ HEAD_KINDS: Final = SIMPLE_KINDS + bytes((OperationKind.EXPIRE,))
 BLIND_KINDS: Final = bytes((OperationKind.PUT,))
 """Operations whose result does not depend on whether the key exists."""
 _LEADER_KINDS: Final = bytes(
-    (OperationKind.EXPIRE, OperationKind.YIELD, OperationKind.DROP_RESULTS, OperationKind.POSTPONE)
+    (
+        OperationKind.EXPIRE,
+        OperationKind.YIELD,
+        OperationKind.DROP_RESULTS,
+        OperationKind.POSTPONE,
+        OperationKind.RAISE_FLOORS,
+    )
 )
 _KINDS: Final = CLIENT_KINDS + STEP_KINDS + _LEADER_KINDS
 ORDER: Final = bytes((OperationKind.HISTORY,))

@@ -27,6 +27,7 @@ from kvstore.service.admin.joining import JoinService
 from kvstore.service.admin.move_ends import MoveEnds
 from kvstore.service.admin.reports import StatusReports
 from kvstore.service.admin.reshaping import ReshapeService
+from kvstore.service.admin.revision_service import RevisionService
 from kvstore.service.auth.interceptor import AuthInterceptor
 from kvstore.service.auth.user_clients import UserClients
 from kvstore.service.kv.kv_service import KVService
@@ -117,8 +118,9 @@ class Services:
         self._cleanup.push_async_callback(self.move_ends.close)
         joining = JoinService(view, admin.calls, self._levels, self._peers.met)
         access = AccessService(view, admin.calls, self._levels)
+        revisions = RevisionService(view, self._seams.clock.wall_ms)
         metrics = MetricsCalls(self._sources)
-        return admin.handler(joining, reshaping, self.move_ends, access, metrics)
+        return admin.handler(joining, reshaping, self.move_ends, access, revisions, metrics)
 
     def _levels(self) -> dict[ReplicaId, int]:
         """Returns the feature levels that nodes have announced."""

@@ -250,6 +250,20 @@ def add_user(access: Access, name: str) -> AccessChange | None:
     return _checked(access, AccessChange(access.epoch, users={name: User(name)}))
 
 
+def restore_user(access: Access, user: User) -> AccessChange | None:
+    """Returns the change that adds a user from a backup, unless the name is taken.
+
+    A token whose id already belongs to another user stays with that user.
+    """
+    if user.name in access.users:
+        return None
+    for role in user.roles:
+        _role(access, role)
+    taken = {token.id for other in access.users.values() for token in other.tokens}
+    added = replace(user, tokens=tuple(each for each in user.tokens if each.id not in taken))
+    return _checked(access, AccessChange(access.epoch, users={user.name: added}))
+
+
 def remove_user(access: Access, name: str) -> AccessChange | None:
     """Returns the change that removes a user and its tokens."""
     if name not in access.users:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 
 from kvstore.backup.file_format import Footer, Header
@@ -12,8 +13,14 @@ from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.backup import SectionStart, SectionTally, encode_rows
 from kvstore.codec.record import encode_record
 from kvstore.codec.routing import key_hash
+from kvstore.security.access import Access, Role, TokenHash, User
 
 Data = Mapping[bytes, bytes]
+USERS = Access(
+    4,
+    [Role("app", (b"app/", b"\xff"), (b"",)), Role("root", is_admin=True)],
+    [User("ada", ("app", "root"), (TokenHash("0123456789abcdef", bytes(32)),)), User("bob")],
+)
 
 
 def header(partitions: int) -> Header:
@@ -43,9 +50,19 @@ def write_section(
     writer.end(tally.end())
 
 
-def write_file(path: Path, data: Data, partitions: int = 2, *, compress: bool = False) -> Footer:
+def write_file(
+    path: Path,
+    data: Data,
+    partitions: int = 2,
+    *,
+    compress: bool = False,
+    users: Access | None = None,
+    is_snapshot: bool = False,
+) -> Footer:
     with BackupWriter(path, compress=compress) as writer:
-        writer.header(header(partitions))
+        writer.header(
+            replace(header(partitions), is_snapshot=is_snapshot, has_users=users is not None), users
+        )
         for partition in range(partitions):
             chunks = chunks_of(data, partition, partitions)
             write_section(writer, partition, partitions, chunks)

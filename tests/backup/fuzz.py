@@ -17,7 +17,7 @@ import google_crc32c
 from kvstore.backup.file_format import FRAME_HEADER_BYTES, PROLOGUE_BYTES
 from kvstore.backup.reader import BackupReader
 from kvstore.errors import ConfigurationError, CorruptionError
-from tests.backup.files import write_file
+from tests.backup.files import USERS, write_file
 
 
 def outcome(file: bytes) -> str:
@@ -29,7 +29,9 @@ def outcome(file: bytes) -> str:
     except (ConfigurationError, CorruptionError) as problem:
         text = str(problem)
         assert text.startswith("f")
-        text = re.sub(r"(its format|unpacked): .*", r"\1", text)  # other libraries' words
+        text = re.sub(
+            r"(its format|unpacked|unreadable): .*", r"\1", text
+        )  # other libraries' words
         return re.sub(r"\d+|b'.*'|b\".*\"", "#", text)
     return "whole"
 
@@ -53,6 +55,16 @@ def run(random: Random, count: int) -> Counter[str]:
             path = Path(folder) / str(number)
             write_file(path, data, partitions=number + 1, compress=compress)
             seeds.append(path.read_bytes())
+            users = None if number == 2 else USERS
+            write_file(
+                path.with_suffix(".2"),
+                data,
+                1,
+                compress=compress,
+                users=users,
+                is_snapshot=number > 0,
+            )
+            seeds.append(path.with_suffix(".2").read_bytes())
     return Counter(outcome(_input(random, random.choice(seeds))) for _ in range(count))
 
 
@@ -70,7 +82,7 @@ def _input(random: Random, seed: bytes) -> bytes:
 
 def _damage(random: Random, file: bytearray) -> None:
     at = random.randrange(len(file))
-    match random.randrange(6):
+    match random.randrange(7):
         case 0:
             file[at] ^= 1 << random.randrange(8)
         case 1:
@@ -82,6 +94,8 @@ def _damage(random: Random, file: bytearray) -> None:
         case 4:
             other = random.randrange(len(file))
             file[at : at + 30] = file[other : other + 30]
+        case 5:  # keeps the lengths of frames, and often the JSON of the users
+            file[at] = random.choice(b'09af"[]{},:-.e\\ ')
         case _:
             del file[at:]
 

@@ -83,7 +83,7 @@ def test_records_keep_version_and_revisions(tmp_path: Path) -> None:
 
 
 def test_the_beginning_of_a_file_stays_as_documented() -> None:
-    assert encode_prologue().hex() == "6b766261636b7570010000005c176f22"
+    assert encode_prologue(1).hex() == "6b766261636b7570010000005c176f22"
     frame = encode_frame(FrameKind.ROWS, b"abc")
     assert frame.hex() == "0300000003000000df3185f8616263"
 
@@ -124,10 +124,12 @@ def test_a_foreign_file_is_no_backup(file: bytes) -> None:
 
 
 def test_another_format_is_named_with_what_to_use() -> None:
-    newer = bytearray(encode_prologue())
+    newer = bytearray(encode_prologue(1))
     newer[8] = 9
     newer[12:] = google_crc32c.value(bytes(newer[:12])).to_bytes(4, "little")
-    with pytest.raises(ConfigurationError, match=r"format 9, and this version .* reads format 1"):
+    with pytest.raises(
+        ConfigurationError, match=r"format 9, and this version .* reads formats 1 to"
+    ):
         read(bytes(newer) + b"whatever")
 
 
@@ -217,7 +219,7 @@ def test_a_frame_that_unpacks_to_more_than_a_frame_is_refused() -> None:
     bomb[5] = 1  # compressed
     checksum = google_crc32c.extend(google_crc32c.value(bytes(bomb[:8])), bytes(bomb[12:]))
     bomb[8:12] = checksum.to_bytes(4, "little")
-    file = encode_prologue() + encode_frame(FrameKind.HEADER, encode_header(header(1)))
+    file = encode_prologue(1) + encode_frame(FrameKind.HEADER, encode_header(header(1)))
     file += encode_frame(FrameKind.SECTION_START, bytes(28)) + bytes(bomb)
     peak, problem = fuzz.peak_and_outcome(file)
     assert problem is not None

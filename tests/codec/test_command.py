@@ -115,6 +115,7 @@ def test_the_numbers_of_operations_are_forever() -> None:
         "YIELD": 13,
         "DROP_RESULTS": 14,
         "POSTPONE": 15,
+        "RAISE_FLOORS": 20,
     }
 
 

@@ -76,6 +76,7 @@ KEYS: Final[dict[str, tuple[dict[str, Any], frozenset[str]]]] = {
 BY_NEED: Final[dict[Need, frozenset[str]]] = {
     Need.USER: frozenset({*ROLES, "node", "passed on"}),
     Need.READ_ALL: frozenset({"auditor"}),
+    Need.RESTORE: frozenset({"admin", "node"}),
     Need.ADMIN: frozenset({"admin", "node"}),
     Need.NODE: frozenset({"node"}),
 }

@@ -71,6 +71,11 @@ class Yield(NamedTuple):
     key: bytes
 
 
+class RaiseFloors(NamedTuple):
+    revision: int
+    token: int
+
+
 def writes_in(operation):
     """All writes that `operation` names."""
     if isinstance(operation, Prepare | Commit):
@@ -111,6 +116,7 @@ class Partition:
     touch or delete that found nothing."""
     revision: int = 0
     floor: int = 0
+    token_floor: int = 0
     clock_ms: int = 0
     index: int = 0
     rules: int = 0
@@ -161,13 +167,21 @@ class Partition:
             version, created = (old.version, old.create_revision) if old else (0, self.revision)
             self.records[key] = Record(value, version + 1, created, self.revision, expiry_ms)
         if fence is not None and (key is not None or self.rules):
-            self.fences[fence.lock] = max(fence.token, self.fences.get(fence.lock, 0))
+            self.fences[fence.lock] = max(fence.token, self._token_seen(fence.lock))
+
+    def _token_seen(self, lock):
+        return max(self.token_floor, self.fences.get(lock, 0))
+
+    def _raisefloors(self, revision, token):
+        self.revision = max(self.revision, revision)
+        self.token_floor = max(self.token_floor, token)
+        return DONE
 
     def _refusal(self, key, change):
         old, fence = self.records.get(key), change.fence
         if self._is_held(key):
             return HELD
-        if fence and self.fences.get(fence.lock, 0) > fence.token:
+        if fence and self._token_seen(fence.lock) > fence.token:
             return ChangeStatus.FENCED
         if fence and self._waits(fence):
             return HELD

@@ -14,6 +14,7 @@ from kvstore.codec.change import (
     increment_operand,
 )
 from kvstore.codec.command import OperationKind
+from kvstore.codec.floors import Floors, encode_floors
 from kvstore.codec.transaction import (
     Comparison,
     Relation,
@@ -30,6 +31,7 @@ LOCKS = [b"lock", b"lock", b"lock", b"other lock"]
 NAMES = [letter * 16 for letter in (b"T", b"U", b"V")]
 VALUES = [b"", b"1", b"-9", b"x"]
 FEATURES = ["conditions", "counters", "TTLs", "fences", "transactions", "commits", "comparisons"]
+FEATURES += ["restores"]
 
 
 class Draws:
@@ -102,6 +104,11 @@ class Draws:
         record = self._partition.records.get(key)
         return model.Expire(key, record.expiry_ms if record and record.expiry_ms else 5)
 
+    def _floors(self):
+        choice, partition = self._random.choice, self._partition
+        revision = max(0, partition.revision + choice([-1, 0, 1, 1000]))
+        return model.RaiseFloors(revision, choice([0, 1, partition.fences.get(LOCKS[0], 1) + 1]))
+
     def of_any_client(self):
         """An operation that release 0.1.0 has, too."""
         if self._has("transactions", 0.4):
@@ -120,6 +127,8 @@ class Draws:
             makers.append(lambda: model.Forget(name, index))
         if self._partition.rules and self._has("commits", 0.2):
             makers.append(lambda: model.Yield(KEYS[0]))
+        if self._partition.rules and self._has("restores", 0.5):
+            makers.append(self._floors)
         return self._random.choice(makers)()
 
 
@@ -159,6 +168,8 @@ def encoded(operation):
             return OperationKind.GET, key, b""
         case model.Expire(key, expiry_ms):
             return OperationKind.EXPIRE, key, pack("<Q", expiry_ms)
+        case model.RaiseFloors(revision, token):
+            return OperationKind.RAISE_FLOORS, b"", encode_floors(Floors(revision, token))
         case model.Part(_, then):
             argument = encode_transaction(_transaction(operation))
             return OperationKind.TRANSACTION, then[0].key, argument

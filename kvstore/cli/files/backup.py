@@ -1,4 +1,4 @@
-"""The arguments and help of `backup` and `restore`. `backup_jobs` does the work."""
+"""The arguments and help of `backup` and `restore`. The `_jobs` modules do the work."""
 
 from __future__ import annotations
 
@@ -46,7 +46,13 @@ def add_restore(parser: Parser) -> None:
 
     The cluster may have any number of nodes and partitions. Before anything is written, the command
     checks the whole FILE, that the cluster is empty, and that it accepts keys and values as large
-    as those of FILE. Versions and revisions start again.
+    as those of FILE.
+
+    Versions start again. Revisions and fencing tokens continue above all that the old cluster gave
+    out, and writes with a fence from before the restore are refused.
+
+    If you are an admin, the command also adds the users, roles and login tokens of FILE. Where the
+    cluster has a user or role of the same name, it keeps its own.
 
     No other client should write meanwhile. If a restore is interrupted, --resume continues it,
     after checking that the cluster holds nothing but a part of FILE.
@@ -57,20 +63,26 @@ def add_restore(parser: Parser) -> None:
       kvstore restore --check monday.backup
       kvstore restore monday.backup --verify
       kvstore restore monday.backup --resume
+      kvstore restore monday.backup --users-only --tls-cert n1.pem --tls-key n1.key
       ssh archive 'cat monday.backup' | kvstore restore -
     """
     parser.add_argument("file", metavar="FILE", type=Path)
     parser.switch("--check", "Only check FILE; no cluster is needed.")
     parser.switch("--resume", "Continue a restore of FILE that was interrupted.")
     parser.switch("--verify", "Read everything back at the end and compare.")
+    parser.switch("--users-only", "Only add users and roles. The cluster need not be empty.")
+    parser.switch("--accept-old-fences", "For programs that count their own fencing tokens.")
     parser.set_defaults(run=_restore)
 
 
 def _restore(options: Options, typed: Namespace) -> int:
-    from kvstore.cli.files.backup_jobs import restore  # noqa: PLC0415 - not for --help
+    from kvstore.cli.files.restore_jobs import restore  # noqa: PLC0415 - not for --help
 
-    if typed.check and (typed.resume or typed.verify):
-        raise ConfigurationError("--check writes nothing: it goes with neither of the others")
+    is_for_keys = typed.resume or typed.verify or typed.accept_old_fences
+    if typed.check and (is_for_keys or typed.users_only):
+        raise ConfigurationError("--check writes nothing: it goes with none of the others")
+    if typed.users_only and is_for_keys:
+        raise ConfigurationError("--users-only writes no keys: it goes with none of the others")
     if typed.file == STANDARD:
         need_standard_input(options)
     return restore(options, typed)

@@ -1,33 +1,33 @@
-"""Implements `kvstore backup` and `kvstore restore`."""
+"""Implements `kvstore backup`."""
 
 from __future__ import annotations
 
 import time
 from argparse import Namespace
-from collections.abc import Iterator
 from contextlib import aclosing
-from datetime import UTC, datetime
 from importlib.metadata import version
 from pathlib import Path
-from typing import BinaryIO
+from typing import Final
 
-from kvstore.backup.contents import Contents
 from kvstore.backup.file_format import Footer, Header
 from kvstore.backup.places import is_standard_output, is_stream, naming
-from kvstore.backup.reader import BackupReader, Chunk
 from kvstore.backup.writer import BackupWriter
-from kvstore.cli.exits import ExitCode
-from kvstore.cli.files.importer import Importer, Row, speed
-from kvstore.cli.files.packed_file import rereadable
+from kvstore.cli.files.backup_summary import describe, mib, scope
 from kvstore.cli.options import Options
-from kvstore.cli.printing import reporting_change, say, shortened
+from kvstore.cli.printing import reporting_change, say
 from kvstore.cli.progress import progress
 from kvstore.client import AsyncClient
+from kvstore.client.admin.access import Users
 from kvstore.client.admin.backup import BrokenOff
-from kvstore.cluster.partition.map import ClusterSettings
+from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.backup import SectionEnd, SectionStart
-from kvstore.codec.record import decode_record
-from kvstore.errors import CorruptionError, InvalidArgument, KVStoreError
+from kvstore.errors import KVStoreError, PermissionDenied
+from kvstore.security.access import Access
+
+_NOT_UPGRADED: Final = (
+    "this backup has no users and roles, and shows each partition at its own moment, so it may hold"
+    " half of a transaction: finish the upgrade of all nodes to 0.3.0, and back up again"
+)
 
 
 def back_up(options: Options, typed: Namespace) -> None:
@@ -47,20 +47,25 @@ def back_up(options: Options, typed: Namespace) -> None:
     elapsed_s = time.monotonic() - started_s
     rate = size / (1 << 20) / elapsed_s if elapsed_s > 0 else 0.0
     line = (
-        f"backed up {footer.records} records, {_mib(size)}, in {elapsed_s:.1f} s ({rate:.1f} MiB/s)"
+        f"backed up {footer.records} records, {mib(size)}, in {elapsed_s:.1f} s ({rate:.1f} MiB/s):"
+        f" {scope(header)}"
     )
     if is_standard_output(file):
         say(line)
         return
     result = {"records": footer.records, "bytes": size, "seconds": round(elapsed_s, 3)}
     with reporting_change():
-        options.show(result, line, _described(file, header, footer))
+        options.show(result, line, describe(file, header, footer))
 
 
 async def take(client: AsyncClient, writer: BackupWriter) -> tuple[Header, Footer]:
     """Backs up the partitions one after another, and returns the file's header and footer."""
     cluster = await client.cluster_map()
     settings = cluster.settings
+    is_upgraded = cluster.level >= VERSIONED_RULES
+    if not is_upgraded:
+        say(_NOT_UPGRADED)
+    users = await _users(client) if is_upgraded else None
     header = Header(
         cluster.cluster_id,
         version("kvstore"),
@@ -69,8 +74,9 @@ async def take(client: AsyncClient, writer: BackupWriter) -> tuple[Header, Foote
         settings.replication_factor,
         settings.key_bytes_max,
         settings.value_bytes_max,
+        has_users=users is not None,
     )
-    writer.header(header)
+    writer.header(header, users)
     done = 0
     with progress(header.partitions, lines="backing up") as advance:
         for partition in range(header.partitions):
@@ -92,216 +98,10 @@ async def take(client: AsyncClient, writer: BackupWriter) -> tuple[Header, Foote
     return header, writer.finish()
 
 
-def restore(options: Options, typed: Namespace) -> int:
-    """Runs `kvstore restore`."""
+async def _users(client: AsyncClient) -> Access | None:
+    """Returns the users and roles, or None if the caller is not an admin."""
     try:
-        with rereadable(typed.file, _read_backup) as file:
-            return (_check if typed.check else _restore)(options, file, typed)
-    except CorruptionError as problem:
-        if not typed.check:
-            raise
-        say(str(problem))
-        return ExitCode.NO
-
-
-def _read_backup(file: BinaryIO, name: str) -> None:
-    """Reads a backup to its end, and raises at its first wrong byte."""
-    with BackupReader(file, name) as reader:
-        for _chunk in reader.chunks():
-            pass
-
-
-def _check(options: Options, file: Path, typed: Namespace) -> int:
-    reader, contents = check(file)
-    described = _described(typed.file, reader.header, reader.footer)
-    result = {
-        **{name: described[name] for name in ("cluster_id", "taken", "records")},
-        "bytes": reader.size_bytes,
-        "contents_hash": _hex(contents.hash),
-    }
-    line = (
-        f"{typed.file} is whole: {contents.records} records of {reader.header.partitions}"
-        f" partitions of cluster {reader.header.cluster_id}, taken {described['taken']},"
-        f" {_mib(reader.size_bytes)}, contents {_hex(contents.hash)}"
-    )
-    options.show(result, line, described)
-    return ExitCode.DONE
-
-
-def _restore(options: Options, file: Path, typed: Namespace) -> int:
-    """Restores `file`, which may be a copy of `typed.file`."""
-    started_s = time.monotonic()
-    with BackupReader.open(file):
-        pass  # refuse a file that is no backup before asking the cluster
-
-    async def prepare(client: AsyncClient) -> ClusterSettings:
-        if not typed.resume:
-            await refuse_non_empty(client)
-        return (await client.cluster_map()).settings
-
-    _reader, contents = check(file, options.run(prepare))
-    put, found = options.run(lambda client: _load(client, file, typed))
-    records, contents_hash = contents.records, _hex(contents.hash)
-    if found is not None and not found.is_left_of(contents):
-        say(
-            f"read back {found.records} records, contents {_hex(found.hash)}, and {typed.file}"
-            f" has {records}, contents {contents_hash}: somebody else writes to the cluster, or"
-            " this is a bug"
-        )
-        return ExitCode.NO
-    took, seconds = speed(put, time.monotonic() - started_s)
-    there = f", {records - put} were there already" if records > put else ""
-    same = f"; read back, contents {contents_hash} as in {typed.file}" if typed.verify else ""
-    result = {"records": records, "put": put, **seconds}
-    more = {"contents_hash": contents_hash, "verified": typed.verify}
-    with reporting_change():
-        options.show(result, f"restored {put} records {took}{there}{same}", more)
-    return ExitCode.DONE
-
-
-async def _load(client: AsyncClient, file: Path, typed: Namespace) -> tuple[int, Contents | None]:
-    """Puts the rows that the cluster lacks. Returns their number and, with --verify, a summary of
-    the cluster's contents afterwards."""
-    present: frozenset[int] = frozenset()
-    if typed.resume:
-        present = await chunks_present(client, file)
-    else:
-        # Checking the file may have taken long, so ask once more.
-        await refuse_non_empty(client)
-    with (
-        BackupReader.open(file) as reader,
-        progress(reader.size_bytes, lines="restoring") as advance,
-    ):
-        rows = backup_rows(reader, present)
-        importer = Importer(rows, lambda done: advance(reader.position_bytes, done))
-        try:
-            await importer.run(client)
-        except BaseException:
-            say(
-                f"{importer.done} records had been put when the restore ended: to go on, kvstore"
-                f" restore --resume {typed.file}"
-            )
-            raise
-    return importer.done, await read_back(client) if typed.verify else None
-
-
-def check(path: Path, settings: ClusterSettings | None = None) -> tuple[BackupReader, Contents]:
-    """Reads the whole file. Raises what BackupReader raises, and InvalidArgument if a key or value
-    is too large for a cluster with `settings`."""
-    contents = Contents()
-    with (
-        BackupReader.open(path) as reader,
-        progress(reader.size_bytes, lines="checking") as advance,
-    ):
-        for chunk in reader.chunks():
-            for row in _rows(chunk):
-                if settings is not None:
-                    _check_limits(row, settings)
-                contents.add(row.key, row.value, expires=row.ttl_ms > 0)
-            advance(reader.position_bytes, contents.records)
-    return reader, contents
-
-
-def _check_limits(row: Row, settings: ClusterSettings) -> None:
-    key, size, limit = f"key {shortened(row.key)}", len(row.key), f"{settings.key_bytes_max}"
-    if size <= settings.key_bytes_max:
-        key, size = f"the value of {key}", len(row.value)
-        if size <= settings.value_bytes_max:
-            return
-        limit = f"{settings.value_bytes_max} (--value-bytes-max of its first start)"
-    raise InvalidArgument(f"{key} has {size} bytes; the cluster's limit is {limit}")
-
-
-def _rows(chunk: Chunk) -> list[Row]:
-    found = ((key, decode_record(record)) for key, record in chunk)
-    return [Row(key, each.value, each.expiry_ms) for key, each in found]
-
-
-def backup_rows(reader: BackupReader, present: frozenset[int] = frozenset()) -> Iterator[Row]:
-    """Yields the rows of the file, except for the chunks whose numbers are in `present`."""
-    for number, chunk in enumerate(reader.chunks()):
-        if number not in present:
-            yield from _rows(chunk)
-
-
-async def refuse_non_empty(client: AsyncClient) -> None:
-    """Raises InvalidArgument if the cluster has a key. This asks every partition."""
-    async for key in client.scan_keys(limit=1):
-        raise InvalidArgument(
-            f"the cluster is not empty: it has key {shortened(key)}; restore into an empty one, or"
-            " give --resume if this is what an earlier restore of the same file left"
-        )
-
-
-async def chunks_present(client: AsyncClient, path: Path) -> frozenset[int]:
-    """Returns the numbers of the file's chunks that the cluster already has. Raises InvalidArgument
-    if the cluster has a key or a value that is not in the file."""
-    whole: list[int] = []
-    found = seen = 0
-    with (
-        BackupReader.open(path) as reader,
-        progress(reader.size_bytes, lines="comparing") as advance,
-    ):
-        for number, chunk in enumerate(reader.chunks()):
-            rows = _rows(chunk)
-            present = await client.get_many([row.key for row in rows])
-            for row in rows:
-                if present.get(row.key, row.value) != row.value:
-                    raise InvalidArgument(
-                        f"key {shortened(row.key)} has another value in the cluster than in {path}"
-                    )
-            if len(present) == len(rows):
-                whole.append(number)
-            found += len(present)
-            seen += len(rows)
-            advance(reader.position_bytes, seen)
-    there = await client.count()
-    if there > found:  # fewer keys are fine: some may have expired meanwhile
-        raise InvalidArgument(
-            f"the cluster has {there} keys, and {found} of them are in {path}: it holds more than"
-            " an earlier restore of this file has left"
-        )
-    return frozenset(whole)
-
-
-async def read_back(client: AsyncClient) -> Contents:
-    """Reads all keys and values of the cluster."""
-    contents = Contents()
-    with progress(None, lines="reading back") as advance:
-        async for key, record in client.scan_records():
-            contents.add(key, record.value, expires=record.expiry_ms > 0)
-            advance(0, contents.records)
-    return contents
-
-
-def _described(file: Path, header: Header, footer: Footer) -> dict[str, object]:
-    """Returns the JSON description of a backup file."""
-    try:
-        taken = datetime.fromtimestamp(header.taken_ms / 1000, UTC).isoformat(timespec="seconds")
-    except (OverflowError, ValueError):
-        taken = f"{header.taken_ms} ms after 1970"
-    return {
-        "file": str(file),
-        "cluster_id": header.cluster_id,
-        "written_by": header.written_by,
-        "taken": taken,
-        "records": footer.records,
-        "partitions": [
-            {
-                "partition": section.start.partition,
-                "applied_index": section.start.applied_index,
-                "revision": section.start.revision,
-                "records": section.end.records,
-            }
-            for section in footer.sections
-        ],
-        "file_hash": _hex(footer.file_hash),
-    }
-
-
-def _hex(number: int) -> str:
-    return f"{number:016x}"
-
-
-def _mib(size: int) -> str:
-    return f"{size / (1 << 20):.1f} MiB"
+        return await Users(client).export()
+    except PermissionDenied:
+        say("this backup has no users and roles: only an admin can back them up")
+        return None

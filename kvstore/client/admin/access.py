@@ -19,7 +19,7 @@ from kvstore.errors import InvalidArgument, InvariantViolation
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed
-from kvstore.security.access import Role, hash_of, token_id_in
+from kvstore.security.access import Access, Role, TokenHash, User, hash_of, token_id_in
 from kvstore.security.login import new_token
 
 if TYPE_CHECKING:
@@ -86,11 +86,44 @@ class Users:
         """Returns all users and all roles, sorted by name."""
         said = await self._ask(GET_ACCESS, pb.GetAccessRequest(omit_prefixes=omit_prefixes))
         users = [UserShown(u.name, tuple(u.roles), tuple(u.token_ids)) for u in said.users]
-        roles = [
-            Role(role.name, tuple(role.read_prefixes), tuple(role.write_prefixes), role.is_admin)
-            for role in said.roles
+        return users, [_role_of(role) for role in said.roles]
+
+    async def export(self) -> Access:
+        """Returns all users and roles with the hashes of their tokens. Needs feature level 2."""
+        said = await self._ask(GET_ACCESS, pb.GetAccessRequest(with_token_hashes=True))
+        return Access(said.epoch, map(_role_of, said.roles), map(_user_of, said.users))
+
+    async def restore(self, saved: Access) -> Access:
+        """Adds the roles and users of `saved` whose names are free, and returns the state before.
+
+        Each user arrives together with its roles and tokens, so an interrupted call can be
+        repeated. Needs feature level 2.
+        """
+        first = present = await self.export()
+        while (epoch := await self._add_missing(saved, present)) is None:
+            present = await self.export()
+        await self._wait_until_known(epoch)
+        return first
+
+    async def _add_missing(self, saved: Access, present: Access) -> int | None:
+        """Returns the epoch after the last change, or None if a concurrent change came between."""
+        requests = [
+            pb.ChangeAccessRequest(set_role=_role_message(role))
+            for role in saved.roles.values()
+            if role.name not in present.roles
+        ] + [
+            pb.ChangeAccessRequest(restore_user=user_message(user, with_hashes=True))
+            for user in saved.users.values()
+            if user.name not in present.users
         ]
-        return users, roles
+        epoch = present.epoch
+        for request in requests:
+            request.seen_epoch = epoch
+            done = await self._ask(CHANGE_ACCESS, request)
+            if done.is_outdated:
+                return None
+            epoch = done.epoch
+        return epoch
 
     async def add(self, user: str) -> None:
         """Creates a user without roles or tokens."""
@@ -135,13 +168,7 @@ class Users:
 
     async def set_role(self, role: Role) -> None:
         """Creates a role, or replaces its permissions."""
-        wanted = pb.Role(
-            name=role.name,
-            read_prefixes=role.read,
-            write_prefixes=role.write,
-            is_admin=role.is_admin,
-        )
-        await self._change(pb.ChangeAccessRequest(set_role=wanted))
+        await self._change(pb.ChangeAccessRequest(set_role=_role_message(role)))
 
     async def remove_role(self, role: str) -> None:
         """Deletes a role, and revokes it from all users."""
@@ -157,11 +184,14 @@ class Users:
             done = await self._ask(CHANGE_ACCESS, request)
             if not done.is_outdated:
                 break  # otherwise a concurrent change came first
+        await self._wait_until_known(done.epoch)
+        return before
+
+    async def _wait_until_known(self, epoch: int) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(_LOOK_S_MAX):
-                while not await self._is_known(done.epoch):  # noqa: ASYNC110 - must poll
+                while not await self._is_known(epoch):  # noqa: ASYNC110 - must poll
                     await asyncio.sleep(_LOOK_S)
-        return before
 
     async def _is_known(self, epoch: int) -> bool:
         """Returns whether all responding nodes have the users and roles as of `epoch`."""
@@ -182,6 +212,31 @@ class Users:
     async def _newest_map(self) -> ClusterMap:
         dispatcher, _ = await self._core.refreshed(self._timeout_s)
         return dispatcher.routing.map
+
+
+def user_message(user: User, *, with_hashes: bool) -> pb.User:
+    """Returns `user` as a protobuf message."""
+    return pb.User(
+        name=user.name,
+        roles=user.roles,
+        token_ids=[token.id for token in user.tokens],
+        token_hashes=[token.hash for token in user.tokens] if with_hashes else (),
+    )
+
+
+def _user_of(user: pb.User) -> User:
+    tokens = zip(user.token_ids, user.token_hashes, strict=True)
+    return User(user.name, tuple(user.roles), tuple(TokenHash(*each) for each in tokens))
+
+
+def _role_message(role: Role) -> pb.Role:
+    return pb.Role(
+        name=role.name, read_prefixes=role.read, write_prefixes=role.write, is_admin=role.is_admin
+    )
+
+
+def _role_of(role: pb.Role) -> Role:
+    return Role(role.name, tuple(role.read_prefixes), tuple(role.write_prefixes), role.is_admin)
 
 
 def _user_in(access: pb.GetAccessResponse, name: str) -> pb.User:

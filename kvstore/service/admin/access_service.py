@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from kvstore.client.admin.access import CHANGE_ACCESS, GET_ACCESS
+from kvstore.client.admin.access import CHANGE_ACCESS, GET_ACCESS, user_message
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.security import access as rules
-from kvstore.security.access import Access, AccessChange, Role, TokenHash
+from kvstore.security.access import Access, AccessChange, Role, TokenHash, User
 from kvstore.service.admin.joining import require_elastic
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.auth import audit
@@ -62,7 +62,7 @@ class AccessService:
                 for role in access.roles.values()
             ],
             users=[
-                pb.User(name=user.name, roles=user.roles, token_ids=[t.id for t in user.tokens])
+                user_message(user, with_hashes=request.with_token_hashes)
                 for user in access.users.values()
             ],
         )
@@ -94,12 +94,23 @@ def _change_of(access: Access, request: pb.ChangeAccessRequest) -> AccessChange 
     return _CHANGES[name](access, getattr(request, name))
 
 
-def _add_token(access: Access, asked: pb.UserToken) -> AccessChange | None:
-    if not rules.is_token_id(asked.token_id) or len(asked.token_hash) != _HASH_BYTES:
+def _token(token_id: str, token_hash: bytes) -> TokenHash:
+    if not rules.is_token_id(token_id) or len(token_hash) != _HASH_BYTES:
         raise InvalidArgument(
             f"a token has an id of 16 hexadecimal digits, and a hash of {_HASH_BYTES} bytes"
         )
-    token = TokenHash(asked.token_id, asked.token_hash)
+    return TokenHash(token_id, token_hash)
+
+
+def _restore_user(access: Access, asked: pb.User) -> AccessChange | None:
+    if len(asked.token_ids) != len(asked.token_hashes):
+        raise InvalidArgument("token_ids and token_hashes must be parallel")
+    tokens = tuple(map(_token, asked.token_ids, asked.token_hashes))
+    return rules.restore_user(access, User(asked.name, tuple(asked.roles), tokens))
+
+
+def _add_token(access: Access, asked: pb.UserToken) -> AccessChange | None:
+    token = _token(asked.token_id, asked.token_hash)
     return rules.add_token(access, asked.user, token, revoke_others=asked.revoke_others)
 
 
@@ -110,6 +121,7 @@ def _set_role(access: Access, asked: pb.Role) -> AccessChange | None:
 
 _CHANGES: Final[Mapping[str, Callable[[Access, Any], AccessChange | None]]] = {
     "add_user": rules.add_user,
+    "restore_user": _restore_user,
     "remove_user": rules.remove_user,
     "grant": lambda access, asked: rules.grant(access, asked.user, asked.role),
     "revoke": lambda access, asked: rules.revoke(access, asked.user, asked.role),

@@ -24,7 +24,7 @@ _SAME_S: Final = 60.0
 _KEPT_MAX: Final = 1024
 _TEXT_MAX: Final = 100
 _NOT_LOGGED: Final = frozenset(
-    {"token_hash", "is_passed_on", "seen_epoch", "omit_prefixes", "access"}
+    {"token_hash", "token_hashes", "is_passed_on", "seen_epoch", "omit_prefixes", "access"}
 )
 """Request fields that are omitted from the log."""
 

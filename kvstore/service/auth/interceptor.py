@@ -107,7 +107,7 @@ class AuthInterceptor:
         caller_context = self._caller_context_of(context)
         if caller_context.problem or need is not Need.USER or self._is_catching_up:
             caller_context = await self._admitted(path, need, context)
-        if need is Need.ADMIN:
+        if need is Need.ADMIN or need is Need.RESTORE:
             audit.admin_call(caller_context, path, request)
         CALLER_CONTEXT.set(None if need is Need.NODE else caller_context)
         return await answer(request, context)
@@ -275,9 +275,11 @@ def _refusal(caller_context: CallerContext, need: Need) -> KVStoreError | None:
     if need is Need.USER:
         return None
     rights = caller_context.rights or NO_RIGHTS
+    is_admin = rights.is_admin or caller_context.is_of_member
     is_met = {
         Need.READ_ALL: rights.reads.are_all,
-        Need.ADMIN: rights.is_admin or caller_context.is_of_member,
+        Need.RESTORE: is_admin or (rights.reads.are_all and not rights.writes.is_empty),
+        Need.ADMIN: is_admin,
         Need.NODE: caller_context.caller.node is not None,
     }[need]
     if is_met:

@@ -18,6 +18,7 @@ class Need(Enum):
     USER = "a user, or a node"
     """Any authenticated caller. Its roles decide which keys it may use."""
     READ_ALL = "a user who may read all keys"
+    RESTORE = "a user who may read all keys and write some, an admin, or a node"
     ADMIN = "an admin, or a node"
     """Nodes hold all data and make all decisions, so a node's private key needs no further role."""
     NODE = "a node"
@@ -48,6 +49,7 @@ NEEDS: Final[Mapping[str, Need]] = {
         Need.USER,
     ),
     "/kvstore.v1.Admin/Backup": Need.READ_ALL,
+    "/kvstore.v1.Admin/RaiseRevisions": Need.RESTORE,
     "/kvstore.v1.Admin/HotKeys": Need.READ_ALL,
     "/kvstore.v1.Admin/Scrub": Need.ADMIN,
     "/kvstore.v1.Admin/Reshape": Need.ADMIN,

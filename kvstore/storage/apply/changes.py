@@ -30,6 +30,7 @@ from kvstore.codec.command import (
     Command,
     OperationKind,
 )
+from kvstore.codec.floors import ALL_LOCKS, Floors, decode_floors
 from kvstore.codec.record import (
     Record,
     decode_record,
@@ -138,8 +139,10 @@ class PartitionChanges:
 
         Puts and deletes yield the same bytes as on the fast path, which other replicas may have
         taken. The exception is a write to a held key: it has an extra in its result, and no replica
-        takes the fast path for it.
+        takes the fast path for it. A command that only skipped revisions yields no bytes.
         """
+        if not len(self._journal):
+            return b""
         keeps_previous = self._history.head is not None and self._history.head.previous
         is_simple = not self._has_expired and not command.kinds.translate(None, HEAD_KINDS)
         if keeps_previous or has_extras(result) or not is_simple:
@@ -225,6 +228,8 @@ class PartitionChanges:
             self._expire(key, _U64.unpack(argument)[0])
         elif kind == OperationKind.DROP_RESULTS:
             self._state.sessions.drop_large_results(Index(_U64.unpack(argument)[0]))
+        elif kind == OperationKind.RAISE_FLOORS:
+            self._raise_floors(decode_floors(argument))
         else:
             self._history.follow(decode_order(argument), self.revision, self.clock_ms)
         return extra, None
@@ -316,8 +321,13 @@ class PartitionChanges:
         return ChangeAnswer(ChangeStatus.CONDITION_FAILED, 0 if old is None else old.mod_revision)
 
     def _token_seen(self, lock: bytes) -> int:
-        self._fences.fetch([lock])
-        return self._fences.get(lock) or 0
+        self._fences.fetch([lock, ALL_LOCKS])
+        return max(self._fences.get(lock) or 0, self._fences.get(ALL_LOCKS) or 0)
+
+    def _raise_floors(self, floors: Floors) -> None:
+        self.revision = max(self.revision, floors.revision)
+        if floors.token > self._token_seen(ALL_LOCKS):
+            self._fences.set(ALL_LOCKS, floors.token)
 
     def _afford(self, change: Mutation, stored: bytes | None) -> bool:
         """Charges `change` to the command's work budget; returns False if it does not fit."""

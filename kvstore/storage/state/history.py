@@ -140,7 +140,12 @@ class HistoryChanges:
         """The revision before the first new record."""
 
     def add(self, before: int, revision: int, events: bytes) -> None:
-        """Stores the events of one entry, whose revisions are in (before, revision]."""
+        """Stores the events of one entry, whose revisions are in (before, revision].
+
+        `events` is empty if the entry only skipped these revisions.
+        """
+        if not events:
+            return
         if not self.added:
             self.added_after = before
         self.added.append((revision, events))

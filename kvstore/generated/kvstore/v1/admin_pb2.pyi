@@ -71,6 +71,20 @@ class HotKey(_message.Message):
     per_s: float
     def __init__(self, key: _Optional[bytes] = ..., per_s: _Optional[float] = ...) -> None: ...
 
+class RaiseRevisionsRequest(_message.Message):
+    __slots__ = ("floor", "refuse_older_tokens")
+    FLOOR_FIELD_NUMBER: _ClassVar[int]
+    REFUSE_OLDER_TOKENS_FIELD_NUMBER: _ClassVar[int]
+    floor: int
+    refuse_older_tokens: bool
+    def __init__(self, floor: _Optional[int] = ..., refuse_older_tokens: bool = ...) -> None: ...
+
+class RaiseRevisionsResponse(_message.Message):
+    __slots__ = ("partition_ids",)
+    PARTITION_IDS_FIELD_NUMBER: _ClassVar[int]
+    partition_ids: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, partition_ids: _Optional[_Iterable[int]] = ...) -> None: ...
+
 class MetricsRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
@@ -94,22 +108,26 @@ class Role(_message.Message):
     def __init__(self, name: _Optional[str] = ..., read_prefixes: _Optional[_Iterable[bytes]] = ..., write_prefixes: _Optional[_Iterable[bytes]] = ..., is_admin: bool = ...) -> None: ...
 
 class User(_message.Message):
-    __slots__ = ("name", "roles", "token_ids")
+    __slots__ = ("name", "roles", "token_ids", "token_hashes")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ROLES_FIELD_NUMBER: _ClassVar[int]
     TOKEN_IDS_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_HASHES_FIELD_NUMBER: _ClassVar[int]
     name: str
     roles: _containers.RepeatedScalarFieldContainer[str]
     token_ids: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., token_ids: _Optional[_Iterable[str]] = ...) -> None: ...
+    token_hashes: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, name: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., token_ids: _Optional[_Iterable[str]] = ..., token_hashes: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class GetAccessRequest(_message.Message):
-    __slots__ = ("is_passed_on", "omit_prefixes")
+    __slots__ = ("is_passed_on", "omit_prefixes", "with_token_hashes")
     IS_PASSED_ON_FIELD_NUMBER: _ClassVar[int]
     OMIT_PREFIXES_FIELD_NUMBER: _ClassVar[int]
+    WITH_TOKEN_HASHES_FIELD_NUMBER: _ClassVar[int]
     is_passed_on: bool
     omit_prefixes: bool
-    def __init__(self, is_passed_on: bool = ..., omit_prefixes: bool = ...) -> None: ...
+    with_token_hashes: bool
+    def __init__(self, is_passed_on: bool = ..., omit_prefixes: bool = ..., with_token_hashes: bool = ...) -> None: ...
 
 class GetAccessResponse(_message.Message):
     __slots__ = ("epoch", "roles", "users")
@@ -142,7 +160,7 @@ class UserToken(_message.Message):
     def __init__(self, user: _Optional[str] = ..., token_id: _Optional[str] = ..., token_hash: _Optional[bytes] = ..., revoke_others: bool = ...) -> None: ...
 
 class ChangeAccessRequest(_message.Message):
-    __slots__ = ("is_passed_on", "add_user", "remove_user", "grant", "revoke", "add_token", "revoke_token", "set_role", "remove_role", "seen_epoch")
+    __slots__ = ("is_passed_on", "add_user", "remove_user", "grant", "revoke", "add_token", "revoke_token", "set_role", "remove_role", "restore_user", "seen_epoch")
     IS_PASSED_ON_FIELD_NUMBER: _ClassVar[int]
     ADD_USER_FIELD_NUMBER: _ClassVar[int]
     REMOVE_USER_FIELD_NUMBER: _ClassVar[int]
@@ -152,6 +170,7 @@ class ChangeAccessRequest(_message.Message):
     REVOKE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     SET_ROLE_FIELD_NUMBER: _ClassVar[int]
     REMOVE_ROLE_FIELD_NUMBER: _ClassVar[int]
+    RESTORE_USER_FIELD_NUMBER: _ClassVar[int]
     SEEN_EPOCH_FIELD_NUMBER: _ClassVar[int]
     is_passed_on: bool
     add_user: str
@@ -162,8 +181,9 @@ class ChangeAccessRequest(_message.Message):
     revoke_token: UserToken
     set_role: Role
     remove_role: str
+    restore_user: User
     seen_epoch: int
-    def __init__(self, is_passed_on: bool = ..., add_user: _Optional[str] = ..., remove_user: _Optional[str] = ..., grant: _Optional[_Union[UserRole, _Mapping]] = ..., revoke: _Optional[_Union[UserRole, _Mapping]] = ..., add_token: _Optional[_Union[UserToken, _Mapping]] = ..., revoke_token: _Optional[_Union[UserToken, _Mapping]] = ..., set_role: _Optional[_Union[Role, _Mapping]] = ..., remove_role: _Optional[str] = ..., seen_epoch: _Optional[int] = ...) -> None: ...
+    def __init__(self, is_passed_on: bool = ..., add_user: _Optional[str] = ..., remove_user: _Optional[str] = ..., grant: _Optional[_Union[UserRole, _Mapping]] = ..., revoke: _Optional[_Union[UserRole, _Mapping]] = ..., add_token: _Optional[_Union[UserToken, _Mapping]] = ..., revoke_token: _Optional[_Union[UserToken, _Mapping]] = ..., set_role: _Optional[_Union[Role, _Mapping]] = ..., remove_role: _Optional[str] = ..., restore_user: _Optional[_Union[User, _Mapping]] = ..., seen_epoch: _Optional[int] = ...) -> None: ...
 
 class ChangeAccessResponse(_message.Message):
     __slots__ = ("epoch", "is_outdated")

@@ -49,6 +49,11 @@ class AdminStub(object):
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.BackupRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_admin__pb2.BackupChunk.FromString,
                 _registered_method=True)
+        self.RaiseRevisions = channel.unary_unary(
+                '/kvstore.v1.Admin/RaiseRevisions',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.RaiseRevisionsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.RaiseRevisionsResponse.FromString,
+                _registered_method=True)
         self.Scrub = channel.unary_unary(
                 '/kvstore.v1.Admin/Scrub',
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.ScrubRequest.SerializeToString,
@@ -121,6 +126,14 @@ class AdminServicer(object):
     def Backup(self, request, context):
         """The data of one partition as they are at one moment, with every write that was acknowledged
         before the call. To be sent to the partition's leader. All chunks but the last have data.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RaiseRevisions(self, request, context):
+        """Lets the partitions that this node leads skip revisions, as a restore does. To be sent to all
+        nodes, until every partition is in a response. FAILED_PRECONDITION: below feature level 2.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -219,6 +232,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.Backup,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.BackupRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_admin__pb2.BackupChunk.SerializeToString,
+            ),
+            'RaiseRevisions': grpc.unary_unary_rpc_method_handler(
+                    servicer.RaiseRevisions,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.RaiseRevisionsRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.RaiseRevisionsResponse.SerializeToString,
             ),
             'Scrub': grpc.unary_unary_rpc_method_handler(
                     servicer.Scrub,
@@ -352,6 +370,33 @@ class Admin(object):
             '/kvstore.v1.Admin/Backup',
             kvstore_dot_v1_dot_admin__pb2.BackupRequest.SerializeToString,
             kvstore_dot_v1_dot_admin__pb2.BackupChunk.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RaiseRevisions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/RaiseRevisions',
+            kvstore_dot_v1_dot_admin__pb2.RaiseRevisionsRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.RaiseRevisionsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -1,0 +1,99 @@
+"""The steps of a restore that concern the cluster rather than its keys: revisions and users.
+
+Restoring keys needs neither admin rights nor a finished upgrade. So a step that the caller or the
+cluster cannot take is skipped with a warning.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from kvstore.backup.file_format import Footer
+from kvstore.cli.printing import say
+from kvstore.client import AsyncClient
+from kvstore.client.admin.access import Users
+from kvstore.client.admin.revisions import raise_revisions
+from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.cluster.revisions import revision_floor
+from kvstore.errors import InvalidArgument, KVStoreError, PermissionDenied
+from kvstore.security.access import Access
+
+
+class Added(NamedTuple):
+    """How many users and roles a restore has added."""
+
+    users: int = 0
+    roles: int = 0
+
+    def __str__(self) -> str:
+        users, roles = self
+        return f"{users} user{'s' * (users != 1)} and {roles} role{'s' * (roles != 1)}"
+
+
+async def continue_revisions(
+    client: AsyncClient, footer: Footer, *, refuse_older_tokens: bool
+) -> None:
+    """Raises all partitions above every revision that the cluster of the backup has given out."""
+    highest = max(section.start.revision for section in footer.sections)
+    floor = revision_floor(highest, time.time_ns() // 1000)
+    try:
+        await _require_upgrade(client)
+        await raise_revisions(client, floor)
+    except (InvalidArgument, PermissionDenied) as problem:
+        say(f"revisions and fencing tokens start again, so stop all old lock holders: {problem}")
+        return
+    # Only now that all new tokens are above the floor may a partition refuse lower ones.
+    if refuse_older_tokens:
+        try:
+            await raise_revisions(client, floor, refuse_older_tokens=True)
+        except PermissionDenied as problem:
+            say(f"a partition accepts old fences until a new holder writes to it: {problem}")
+
+
+async def try_restore_users(client: AsyncClient, saved: Access | None) -> Added:
+    """Adds the users and roles of a backup if that is possible, and warns otherwise."""
+    if saved is None:
+        say("the backup has no users and roles: create them again if the cluster needs them")
+    if saved is None or not (saved.users or saved.roles):
+        return Added()
+    again = "add them with kvstore restore --users-only"
+    try:
+        await _require_upgrade(client)
+    except InvalidArgument as problem:
+        say(f"users and roles were not restored: {problem}, and {again}")
+        return Added()
+    try:
+        return await restore_users(client, saved)
+    except PermissionDenied:
+        say(f"users and roles were not restored: an admin can {again}")
+        return Added()
+    except (KVStoreError, KeyboardInterrupt):
+        say(f"all keys were restored, but perhaps not all users and roles: {again}")
+        raise
+
+
+async def restore_users(client: AsyncClient, saved: Access) -> Added:
+    """Adds the users and roles whose names are free, and warns of the consequences."""
+    await _require_upgrade(client)
+    before = await Users(client).restore(saved)
+    _warn_of_clashes("users", saved.users, before.users)
+    _warn_of_clashes("roles", saved.roles, before.roles)
+    added = Added(len(saved.users.keys() - before.users), len(saved.roles.keys() - before.roles))
+    if any(added):
+        say(
+            "tokens, users and rights that were revoked after the backup are valid again: check"
+            " kvstore user list and kvstore role list"
+        )
+    return added
+
+
+def _warn_of_clashes(kind: str, saved: Mapping[str, object], own: Mapping[str, object]) -> None:
+    if names := [name for name, each in saved.items() if own.get(name, each) != each]:
+        say(f"kept the cluster's own {kind}, which differ from the backup's: {', '.join(names)}")
+
+
+async def _require_upgrade(client: AsyncClient) -> None:
+    if (await client.cluster_map()).level < VERSIONED_RULES:
+        raise InvalidArgument("finish the upgrade of all nodes to 0.3.0")

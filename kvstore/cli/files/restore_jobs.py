@@ -1,0 +1,234 @@
+"""Implements `kvstore restore`."""
+
+from __future__ import annotations
+
+import time
+from argparse import Namespace
+from collections.abc import Iterator
+from pathlib import Path
+from typing import BinaryIO
+
+from kvstore.backup.contents import Contents
+from kvstore.backup.file_format import Footer, Header
+from kvstore.backup.reader import BackupReader, Chunk
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.files.backup_summary import describe, hex_hash, mib, scope
+from kvstore.cli.files.importer import Importer, Row, speed
+from kvstore.cli.files.packed_file import rereadable
+from kvstore.cli.files.restore_cluster import continue_revisions, restore_users, try_restore_users
+from kvstore.cli.options import Options
+from kvstore.cli.printing import reporting_change, say, shortened
+from kvstore.cli.progress import progress
+from kvstore.client import AsyncClient
+from kvstore.cluster.partition.map import ClusterSettings
+from kvstore.codec.record import decode_record
+from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument, PermissionDenied
+
+
+def restore(options: Options, typed: Namespace) -> int:
+    """Runs `kvstore restore`."""
+    try:
+        with rereadable(typed.file, _read_backup) as file:
+            job = _check if typed.check else _restore_users if typed.users_only else _restore
+            return job(options, file, typed)
+    except CorruptionError as problem:
+        if not typed.check:
+            raise
+        say(str(problem))
+        return ExitCode.NO
+
+
+def _read_backup(file: BinaryIO, name: str) -> None:
+    """Reads a backup to its end, and raises at its first wrong byte."""
+    with BackupReader(file, name) as reader:
+        for _chunk in reader.chunks():
+            pass
+
+
+def _check(options: Options, file: Path, typed: Namespace) -> int:
+    reader, contents = check(file)
+    described = describe(typed.file, reader.header, reader.footer)
+    result = {
+        **{name: described[name] for name in ("cluster_id", "taken", "records")},
+        "bytes": reader.size_bytes,
+        "contents_hash": hex_hash(contents.hash),
+    }
+    line = (
+        f"{typed.file} is whole: {contents.records} records of {reader.header.partitions}"
+        f" partitions of cluster {reader.header.cluster_id}, taken {described['taken']},"
+        f" {mib(reader.size_bytes)}, contents {hex_hash(contents.hash)}; {scope(reader.header)}"
+    )
+    options.show(result, line, described)
+    return ExitCode.DONE
+
+
+def _restore_users(options: Options, file: Path, typed: Namespace) -> int:
+    reader, _contents = check(file)
+    if reader.users is None:
+        raise ConfigurationError(f"{typed.file} has no users and roles")
+    saved = reader.users
+    added = options.run(lambda client: restore_users(client, saved))
+    with reporting_change():
+        options.show(added._asdict(), f"restored {added}")
+    return ExitCode.DONE
+
+
+def _restore(options: Options, file: Path, typed: Namespace) -> int:
+    """Restores `file`, which may be a copy of `typed.file`."""
+    started_s = time.monotonic()
+    with BackupReader.open(file) as reader:  # refuse a foreign file before asking the cluster
+        settings = options.run(lambda client: _prepare(client, reader.header, typed))
+    reader, contents = check(file, settings)
+    put, found = options.run(lambda client: _load(client, file, reader.footer, typed))
+    records, contents_hash = contents.records, hex_hash(contents.hash)
+    if found is not None and not found.is_left_of(contents):
+        say(
+            f"read back {found.records} records, contents {hex_hash(found.hash)}, and {typed.file}"
+            f" has {records}, contents {contents_hash}: somebody else writes to the cluster, or"
+            " this is a bug"
+        )
+        return ExitCode.NO
+    # Users come last, so that their programs cannot see a part of the keys.
+    added = options.run(lambda client: try_restore_users(client, reader.users))
+    took, seconds = speed(put, time.monotonic() - started_s)
+    there = f", {records - put} were there already" if records > put else ""
+    same = f"; read back, contents {contents_hash} as in {typed.file}" if typed.verify else ""
+    result = {"records": records, "put": put, **seconds}
+    more = {"contents_hash": contents_hash, "verified": typed.verify, **added._asdict()}
+    users = f"; added {added}" if any(added) else ""
+    with reporting_change():
+        options.show(result, f"restored {put} records {took}{there}{same}{users}", more)
+    return ExitCode.DONE
+
+
+async def _prepare(client: AsyncClient, header: Header, typed: Namespace) -> ClusterSettings:
+    """Refuses an unfit cluster before the file is read, and returns the cluster's settings."""
+    try:
+        if not typed.resume:
+            await refuse_non_empty(client)
+    except PermissionDenied as problem:
+        if not header.has_users:
+            raise
+        raise PermissionDenied(
+            f"{problem}. If the cluster has no user for that yet, run kvstore restore --users-only"
+            f" {typed.file} with a node's certificate, and then restore as one of those users"
+        ) from problem
+    return (await client.cluster_map()).settings
+
+
+async def _load(
+    client: AsyncClient, file: Path, footer: Footer, typed: Namespace
+) -> tuple[int, Contents | None]:
+    """Puts the rows that the cluster lacks. Returns their number and, with --verify, a summary of
+    the cluster's contents afterwards."""
+    present: frozenset[int] = frozenset()
+    if typed.resume:
+        present = await chunks_present(client, file)
+    else:
+        # Checking the file may have taken long, so ask once more.
+        await refuse_non_empty(client)
+    await continue_revisions(client, footer, refuse_older_tokens=not typed.accept_old_fences)
+    with (
+        BackupReader.open(file) as reader,
+        progress(reader.size_bytes, lines="restoring") as advance,
+    ):
+        rows = backup_rows(reader, present)
+        importer = Importer(rows, lambda done: advance(reader.position_bytes, done))
+        try:
+            await importer.run(client)
+        except BaseException:
+            say(
+                f"{importer.done} records had been put when the restore ended: to go on, kvstore"
+                f" restore --resume {typed.file}"
+            )
+            raise
+    return importer.done, await read_back(client) if typed.verify else None
+
+
+def check(path: Path, settings: ClusterSettings | None = None) -> tuple[BackupReader, Contents]:
+    """Reads the whole file. Raises what BackupReader raises, and InvalidArgument if a key or value
+    is too large for a cluster with `settings`."""
+    contents = Contents()
+    with (
+        BackupReader.open(path) as reader,
+        progress(reader.size_bytes, lines="checking") as advance,
+    ):
+        for chunk in reader.chunks():
+            for row in _rows(chunk):
+                if settings is not None:
+                    _check_limits(row, settings)
+                contents.add(row.key, row.value, expires=row.ttl_ms > 0)
+            advance(reader.position_bytes, contents.records)
+    return reader, contents
+
+
+def _check_limits(row: Row, settings: ClusterSettings) -> None:
+    key, size, limit = f"key {shortened(row.key)}", len(row.key), f"{settings.key_bytes_max}"
+    if size <= settings.key_bytes_max:
+        key, size = f"the value of {key}", len(row.value)
+        if size <= settings.value_bytes_max:
+            return
+        limit = f"{settings.value_bytes_max} (--value-bytes-max of its first start)"
+    raise InvalidArgument(f"{key} has {size} bytes; the cluster's limit is {limit}")
+
+
+def _rows(chunk: Chunk) -> list[Row]:
+    found = ((key, decode_record(record)) for key, record in chunk)
+    return [Row(key, each.value, each.expiry_ms) for key, each in found]
+
+
+def backup_rows(reader: BackupReader, present: frozenset[int] = frozenset()) -> Iterator[Row]:
+    """Yields the rows of the file, except for the chunks whose numbers are in `present`."""
+    for number, chunk in enumerate(reader.chunks()):
+        if number not in present:
+            yield from _rows(chunk)
+
+
+async def refuse_non_empty(client: AsyncClient) -> None:
+    """Raises InvalidArgument if the cluster has a key. This asks every partition."""
+    async for key in client.scan_keys(limit=1):
+        raise InvalidArgument(
+            f"the cluster is not empty: it has key {shortened(key)}; restore into an empty one, or"
+            " give --resume if this is what an earlier restore of the same file left"
+        )
+
+
+async def chunks_present(client: AsyncClient, path: Path) -> frozenset[int]:
+    """Returns the numbers of the file's chunks that the cluster already has. Raises InvalidArgument
+    if the cluster has a key or a value that is not in the file."""
+    whole: list[int] = []
+    found = seen = 0
+    with (
+        BackupReader.open(path) as reader,
+        progress(reader.size_bytes, lines="comparing") as advance,
+    ):
+        for number, chunk in enumerate(reader.chunks()):
+            rows = _rows(chunk)
+            present = await client.get_many([row.key for row in rows])
+            for row in rows:
+                if present.get(row.key, row.value) != row.value:
+                    raise InvalidArgument(
+                        f"key {shortened(row.key)} has another value in the cluster than in {path}"
+                    )
+            if len(present) == len(rows):
+                whole.append(number)
+            found += len(present)
+            seen += len(rows)
+            advance(reader.position_bytes, seen)
+    there = await client.count()
+    if there > found:  # fewer keys are fine: some may have expired meanwhile
+        raise InvalidArgument(
+            f"the cluster has {there} keys, and {found} of them are in {path}: it holds more than"
+            " an earlier restore of this file has left"
+        )
+    return frozenset(whole)
+
+
+async def read_back(client: AsyncClient) -> Contents:
+    """Reads all keys and values of the cluster."""
+    contents = Contents()
+    with progress(None, lines="reading back") as advance:
+        async for key, record in client.scan_records():
+            contents.add(key, record.value, expires=record.expiry_ms > 0)
+            advance(0, contents.records)
+    return contents

@@ -1,0 +1,68 @@
+"""Raises the revisions of all partitions, so that fencing tokens keep growing after a restore."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Final, Protocol
+
+from kvstore.client.admin.leaders import ChangeRun
+from kvstore.client.dispatch.core import Core
+from kvstore.client.transport.retry import Failure
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.methods import Method
+
+RAISE_REVISIONS: Final = Method(pb.RaiseRevisionsRequest, pb.RaiseRevisionsResponse)
+
+
+class _Client(Protocol):
+    """The parts of AsyncClient that this module uses."""
+
+    _core: Core
+
+    async def cluster_map(self) -> ClusterMap: ...
+
+
+async def raise_revisions(
+    client: _Client, floor: int, *, refuse_older_tokens: bool = False
+) -> None:
+    """Makes every partition continue above revision `floor`. Safe to repeat.
+
+    With `refuse_older_tokens`, writes with a fencing token below `floor` raise Fenced from now on.
+    Raises PermissionDenied, and InvalidArgument if the cluster is below feature level 2.
+    """
+    dispatcher, deadline_s = await client._core.refreshed(None)
+    request = pb.RaiseRevisionsRequest(floor=floor, refuse_older_tokens=refuse_older_tokens)
+    await _RaiseRun(dispatcher.connections, client.cluster_map, deadline_s).run(request)
+
+
+class _RaiseRun(ChangeRun):
+    """Asks all nodes, until the leader of each partition has responded."""
+
+    async def run(self, request: pb.RaiseRevisionsRequest) -> None:
+        await self._taken(partial(self._ask_all, request, set()))
+
+    async def _ask_all(
+        self, request: pb.RaiseRevisionsRequest, raised: set[int], cluster_map: ClusterMap
+    ) -> bool | None:
+        """Adds partitions to `raised`. Returns True once it has all, and otherwise None."""
+        timeout_s = self._left_s() / 2  # a silent node must leave time to ask its successors
+        calls = [
+            asyncio.ensure_future(self._answer_of(node, RAISE_REVISIONS, request, timeout_s))
+            for node in cluster_map.nodes
+        ]
+        try:
+            for call in asyncio.as_completed(calls):
+                if (answer := await call) is not None:
+                    raised.update(answer.partition_ids)
+                    self._may_be_taken |= bool(raised)
+                if len(raised) == len(cluster_map.partitions):
+                    return True
+        finally:
+            for each in calls:
+                each.cancel()
+            await asyncio.gather(*calls, return_exceptions=True)
+        missing = min(set(range(len(cluster_map.partitions))) - raised)
+        self._note(Failure(f"no leader of partition {missing} has raised its revision"))
+        return None

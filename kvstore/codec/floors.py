@@ -1,0 +1,37 @@
+"""The argument of a RAISE_FLOORS operation, by which a restore skips lost revisions.
+
+```
+u64 revision | u64 token                                                      little-endian
+```
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import Final, NamedTuple
+
+ALL_LOCKS: Final = b""
+"""The name under which a partition stores the lowest fencing token that it accepts for any lock.
+No lock has this name."""
+
+_FLOORS: Final = Struct("<QQ")
+
+
+class Floors(NamedTuple):
+    """Lower bounds for a partition. Neither ever decreases."""
+
+    revision: int
+    """Later writes get higher revisions."""
+    token: int
+    """Writes with a lower fencing token are refused."""
+
+
+def encode_floors(floors: Floors) -> bytes:
+    """Encodes `floors` as the argument of an operation."""
+    return _FLOORS.pack(floors.revision, floors.token)
+
+
+def decode_floors(data: bytes) -> Floors:
+    """Decodes the argument of an operation that a leader has proposed."""
+    revision, token = _FLOORS.unpack(data)
+    return Floors(revision, token)

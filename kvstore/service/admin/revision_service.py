@@ -1,0 +1,101 @@
+"""Raises the revisions of partitions, so that fencing tokens keep growing after a restore.
+
+Skipping revisions loses no change, so running watches continue. Only an admin may skip past the
+clock (cluster/revisions.py): other callers can neither exhaust the revisions nor spoil a later
+restore.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from kvstore.cluster.ids import group_of
+from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.codec.command import OperationKind, encode_command
+from kvstore.codec.floors import Floors, encode_floors
+from kvstore.errors import InvalidArgument, PermissionDenied, ResourceExhausted, Unavailable
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.replica.requests import Status, WriteRequest
+from kvstore.security.access import Rights
+from kvstore.service.admin.meta_calls import never
+from kvstore.service.auth import audit
+from kvstore.service.auth.caller_context import CALLER_CONTEXT
+from kvstore.service.kv.batch import BatchReply
+from kvstore.service.node_view import NodeView
+from kvstore.service.rpc.handlers import Context, time_left_s
+
+FLOOR_MAX: Final = 1 << 62
+"""The highest floor, which leaves as many revisions below the largest fencing token."""
+CLOCK_SKEW_S: Final = 60
+"""How far ahead of this node's clock the floor of a caller without admin rights may be."""
+CALLS_MAX: Final = 4
+"""The most calls that a node serves at once. Each proposes one entry per partition."""
+
+_PATH: Final = "/kvstore.v1.Admin/RaiseRevisions"
+_KINDS: Final = bytes((OperationKind.RAISE_FLOORS,))
+
+
+class RevisionService:
+    """Serves Admin.RaiseRevisions."""
+
+    def __init__(self, view: NodeView, wall_ms: Callable[[], int]) -> None:
+        self._view = view
+        self._wall_ms = wall_ms
+        self._calls = asyncio.Semaphore(CALLS_MAX)
+
+    async def raise_revisions(
+        self, request: pb.RaiseRevisionsRequest, context: Context
+    ) -> pb.RaiseRevisionsResponse:
+        """Raises the partitions that this node leads, and returns those that have applied it."""
+        self._check(request)
+        if self._calls.locked():
+            raise ResourceExhausted(f"this node is already serving {CALLS_MAX} such calls")
+        async with self._calls:
+            floors = Floors(request.floor, request.floor if request.refuse_older_tokens else 0)
+            raised = await self._propose(floors, time_left_s(context))
+        return pb.RaiseRevisionsResponse(partition_ids=raised)
+
+    def _check(self, request: pb.RaiseRevisionsRequest) -> None:
+        if not self._view.partitions:
+            raise Unavailable("the cluster is still starting")
+        if self._view.cluster_level < VERSIONED_RULES:
+            raise never("revisions cannot be raised until all nodes run 0.3.0: finish the upgrade")
+        if request.floor > FLOOR_MAX:
+            raise InvalidArgument(f"floor is {request.floor}; the limit is {FLOOR_MAX}")
+        caller = CALLER_CONTEXT.get()
+        if caller is None or caller.rights is None or caller.is_of_member:
+            return
+        if reason := denial(request, caller.rights, self._wall_ms()):
+            audit.refused(caller, _PATH, reason)
+            raise PermissionDenied(reason)
+
+    async def _propose(self, floors: Floors, timeout_s: float) -> list[int]:
+        view = self._view
+        led = [partition for partition, leader in view.leaders().items() if leader == view.me]
+        if not led:
+            return []
+        command = encode_command(_KINDS, [b""], [encode_floors(floors)])
+        reply = BatchReply(asyncio.get_running_loop().create_future(), len(led))
+        ticks = int(timeout_s * 1000 / view.tick_ms)
+        for slot, partition in enumerate(led):
+            view.host.write(group_of(partition), WriteRequest(reply, slot, command), ticks)
+        await reply.done
+        answers = zip(led, reply.answers, strict=True)
+        return [each for each, answer in answers if answer and answer.status is Status.OK]
+
+
+def denial(request: pb.RaiseRevisionsRequest, rights: Rights, wall_ms: int) -> str:
+    """Returns why a caller with `rights` may not make `request`, or "" if the caller may."""
+    if rights.is_admin:
+        return ""
+    if request.floor > (wall_ms + CLOCK_SKEW_S * 1000) * 1000:
+        return (
+            "only an admin may raise revisions beyond the node's time in microseconds: check the"
+            " clocks of this machine and of the nodes"
+        )
+    # Such a user can already shut out the holder of any lock, by writing with a higher token.
+    if request.refuse_older_tokens and not rights.writes.are_all:
+        return "only an admin, or a user who may write all keys, may have older tokens refused"
+    return ""

@@ -1,0 +1,237 @@
+"""What a restore does beyond the keys: revisions, fences, users and roles. With real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from kvstore import AsyncClient, Client, Fenced, InvalidArgument, LocalCluster, PermissionDenied
+from kvstore.backup.reader import BackupReader
+from kvstore.client.admin.access import Users
+from kvstore.client.admin.revisions import raise_revisions
+from kvstore.codec.change import Fence
+from kvstore.security.access import Access, Role, User
+from kvstore.service.admin.revision_service import FLOOR_MAX
+from tests.backup.files import write_file
+from tests.conftest import Command, Finished
+from tests.support.guarded import NAMES, Guarded
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
+
+
+@dataclass
+class Secure:
+    """A cluster that requires users, and the command line."""
+
+    cluster: LocalCluster
+    command: Command
+    folder: Path
+
+    def run(self, *words: object, token: str = "", node: bool = False) -> Finished:
+        """Runs a command as the user admin, as the owner of `token`, or as a node."""
+        tls = self.cluster.tls
+        assert tls is not None
+        login = ["--tls-cert", tls.cert, "--tls-key", tls.key]
+        if node:
+            certs = Path(tls.ca).parent
+            login = ["--tls-cert", certs / "n1.pem", "--tls-key", certs / "n1.key"]
+        if token:
+            (self.folder / "token").write_text(token)
+            login = ["--token-file", self.folder / "token"]
+        at = ["--endpoints", self.cluster.endpoints, "--timeout", "30", "--tls-ca", tls.ca]
+        return self.command(*map(str, (*words, *at, *login)))
+
+    def done(self, *words: object, token: str = "", node: bool = False) -> Finished:
+        finished = self.run(*words, token=token, node=node)
+        assert finished.code == 0, finished.err
+        return finished
+
+    def user(self, name: str, *rights: str) -> str:
+        """Creates a user with a role of the same name, and returns its token."""
+        self.done("role", "set", name, *rights)
+        self.done("user", "add", name)
+        self.done("user", "grant", name, name)
+        return self.done("user", "token", name).out.decode().strip()
+
+    def client(self, token: str | None = None) -> AsyncClient[bytes]:
+        return AsyncClient(self.cluster.endpoints, tls=self.cluster.tls, token=token, timeout_s=30)
+
+
+@pytest.fixture
+def secure(command: Command, tmp_path: Path) -> Iterator[Secure]:
+    with LocalCluster(nodes=1, partitions=3, secure=True) as cluster:
+        yield Secure(cluster, command, tmp_path)
+
+
+def restore(command: Command, cluster: LocalCluster, *words: object) -> None:
+    at = ("--endpoints", cluster.endpoints, "--timeout", "30")
+    finished = command("restore", *map(str, words), *at)
+    assert finished.code == 0, finished.err
+
+
+def fence_of(kv: Client[bytes]) -> Fence:
+    with kv.lock("{job}lock") as lock:
+        kv.put("{job}state", "done", fence=lock.fence)
+        return lock.fence
+
+
+def test_tokens_keep_growing_and_nothing_of_the_old_cluster_is_believed(
+    command: Command, tmp_path: Path
+) -> None:
+    path = tmp_path / "a.backup"
+    with LocalCluster(nodes=1, partitions=2) as old, Client(old.endpoints, timeout_s=30) as kv:
+        revision = kv.put("config", "1")
+        assert command("backup", str(path), "--endpoints", old.endpoints).code == 0
+        with kv.watch(prefix="{job}") as watch:
+            former, cursor, session = fence_of(kv), watch.cursor, kv.token()
+    for partitions in (5, 1):  # the second restore knows nothing of the first
+        with (
+            LocalCluster(nodes=1, partitions=partitions) as new,
+            Client(new.endpoints, timeout_s=30) as kv,
+        ):
+            restore(command, new, path)
+            for key in ("{job}state", *"abcdef"):
+                with pytest.raises(Fenced):
+                    kv.put(key, "former", fence=former)
+            with pytest.raises(InvalidArgument, match="cluster"), kv.watch(cursor=cursor):
+                pass
+            with pytest.raises(InvalidArgument, match="cluster"):
+                kv.merge_token(session)
+            assert kv.get_record("config").mod_revision > revision
+            present = fence_of(kv)
+            assert present.token > former.token
+            for key in "abcdef":
+                kv.put(key, "present", fence=present)
+            former = present
+
+
+def test_programs_with_their_own_tokens_can_keep_them(command: Command, tmp_path: Path) -> None:
+    write_file(tmp_path / "a.backup", {b"a": b"1"})
+    with LocalCluster(nodes=1, partitions=1) as new, Client(new.endpoints, timeout_s=30) as kv:
+        restore(command, new, tmp_path / "a.backup", "--accept-old-fences")
+        assert kv.put("a", "2", fence=Fence(b"external", 7)) > 1 << 50
+
+
+def test_an_admin_restores_users_and_the_cluster_keeps_its_own(secure: Secure) -> None:
+    path = secure.folder / "a.backup"
+    secure.done("put", "app/a", "1")
+    app, old_web = secure.user("app", "--read", "app/"), secure.user("web", "--read", "app/")
+    assert b"with users and roles" in secure.done("backup", path).out
+    assert app.rpartition("_")[2].encode() not in path.read_bytes()
+
+    with LocalCluster(nodes=1, partitions=2, secure=True) as cluster:
+        new = Secure(cluster, secure.command, secure.folder)
+        own_web = new.user("web", "--read", "web/")
+        restored = new.done("restore", path)
+        assert b"added 1 user and 1 role" in restored.out
+        assert "revoked after the backup are valid again" in restored.err
+        assert "kept the cluster's own users, which differ from the backup's: web" in restored.err
+        assert "kept the cluster's own roles, which differ from the backup's: web" in restored.err
+        assert new.done("get", "app/a", token=app).out == b"1"
+        assert "may not read" in new.run("get", "app/a", token=own_web).err
+        assert "token is nobody's" in new.run("get", "app/a", token=old_web).err
+
+
+def test_keys_need_no_admin_and_what_is_left_out_is_said(secure: Secure) -> None:
+    without, whole = secure.folder / "without", secure.folder / "whole"
+    token = secure.user("ops", "--read", "", "--write", "app/")
+    secure.done("put", "app/a", "1")
+    assert "only an admin can back them up" in secure.done("backup", without, token=token).err
+    assert b"no users and roles" in secure.command("restore", "--check", str(without)).out
+    with BackupReader.open(without) as reader:
+        assert reader.users is None
+    assert secure.run("restore", "--users-only", without).code == 2
+    secure.done("backup", whole)
+
+    secure.done("delete", "app/a")
+    said = secure.done("restore", whole, token=token).err
+    assert "users and roles were not restored: an admin can" in said
+    assert "accepts old fences" in said
+    assert "start again" not in said
+    secure.done("delete", "app/a")
+    assert "the backup has no users and roles" in secure.done("restore", without).err
+
+
+def test_a_node_certificate_brings_back_the_users_who_restore_the_keys(secure: Secure) -> None:
+    path = secure.folder / "a.backup"
+    token = secure.user("ada", "--read", "", "--write", "", "--admin")
+    secure.done("put", "a", "1")
+    secure.done("backup", path)
+    for words in ("delete a", "user remove ada", "role remove ada"):
+        secure.done(*words.split())
+
+    assert "run kvstore restore --users-only" in secure.run("restore", path, node=True).err
+    secure.done("restore", "--users-only", path, node=True)
+    secure.done("restore", path, token=token)
+    assert secure.done("get", "a", token=token).out == b"1"
+
+
+def test_a_user_can_neither_exhaust_revisions_nor_disturb_watches_and_locks(secure: Secure) -> None:
+    token = secure.user("ops", "--read", "", "--write", "ops/")
+
+    async def attempt() -> None:
+        async with secure.client() as admin, secure.client(token) as ops:
+            now_us = time.time_ns() // 1000
+            async with admin.watch() as watch, admin.lock("lock", ttl=600) as lock:
+                cursor = watch.cursor
+                with pytest.raises(PermissionDenied, match="beyond the node's time"):
+                    await raise_revisions(ops, now_us + 3600 * 10**6)
+                with pytest.raises(PermissionDenied, match="may write all keys"):
+                    await raise_revisions(ops, now_us, refuse_older_tokens=True)
+                with pytest.raises(InvalidArgument, match="the limit is"):
+                    await raise_revisions(admin, FLOOR_MAX + 1)
+                await raise_revisions(ops, now_us)
+                revision = await admin.put("after", "1", fence=lock.fence)
+                assert revision == now_us + 1
+                async with admin.watch(cursor=cursor) as resumed:
+                    for each in (watch, resumed):
+                        await anext(one async for one in each if one.revision == revision)
+
+    asyncio.run(attempt())
+
+
+def test_a_restored_token_cannot_take_the_place_of_another_users(secure: Secure) -> None:
+    token = secure.user("app", "--read", "app/")
+
+    async def restore_twin() -> Access:
+        async with secure.client() as admin:
+            users = Users(admin)
+            twin = User("twin", ("app",), (await users.export()).users["app"].tokens)
+            await users.restore(Access(0, [Role("app", is_admin=True)], [twin]))
+            return await users.export()
+
+    after = asyncio.run(restore_twin())
+    assert after.users["twin"] == User("twin", ("app",))
+    assert after.user_of(token) == "app"
+    assert not after.roles["app"].is_admin
+
+
+async def test_before_the_upgrade_is_finished_both_commands_work_and_warn(
+    command: Command, tmp_path: Path
+) -> None:
+    cluster, path = Guarded(tmp_path), str(tmp_path / "a.backup")
+    cluster.election_ms = 2000
+    at = ("--endpoints", cluster.endpoints, "--timeout", "30", "--tls-ca", str(cluster.tls().ca))
+    try:
+        for name in NAMES:
+            await cluster.start(name, level=1, auth="off")
+        async with cluster.client() as kv:
+            await kv.put("a", "1")
+            backed_up = await asyncio.to_thread(command, "backup", path, *at)
+            await kv.delete("a")
+            restored = await asyncio.to_thread(command, "restore", path, *at)
+            assert await kv.get("a") == b"1"
+            with pytest.raises(InvalidArgument, match="finish the upgrade"):
+                await raise_revisions(kv, 1000)
+    finally:
+        for name in list(cluster.nodes):
+            await cluster.stop(name)
+    assert "half of a transaction: finish the upgrade" in backed_up.err
+    assert "fencing tokens start again" in restored.err
+    with BackupReader.open(Path(path)) as reader:
+        assert reader.header.format_version == 1
