@@ -35,6 +35,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "export": ("files.transfer", "Write all keys and values to a file: JSON, CSV or TSV."),
     "backup": ("files.backup", "Write all keys and values of a running cluster to a file."),
     "restore": ("files.backup", "Load a backup into an empty cluster."),
+    "mirror": ("files.mirror", "Keep another cluster up to date."),
     "status": ("admin.cluster", "Show nodes, partitions, leaders and lag."),
     "top": ("top.top", "Watch nodes, busy partitions and hot keys as they change."),
     "hot": ("admin.hot", "Show the most requested keys."),

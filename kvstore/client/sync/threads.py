@@ -411,6 +411,11 @@ class SyncWatch(Generic[V]):
         """For each partition, the revision up to which all changes have been returned."""
         return self._source.progress
 
+    @property
+    def is_in_snapshot(self) -> bool:
+        """Whether `snapshot_and_watch` may still return keys that existed when it began."""
+        return self._source.is_in_snapshot
+
 
 class ThreadedLock:
     """A named lock with one holder at a time: the blocking form of Lock. Made by `Client.lock`.

@@ -164,6 +164,12 @@ class AsyncWatch(Generic[V]):
         place = self._watched.since if self._run is None else self._run.place
         return dict(place.revisions)
 
+    @property
+    def is_in_snapshot(self) -> bool:
+        """Whether `snapshot_and_watch` may still return keys that existed when it began."""
+        place = self._watched.since if self._run is None else self._run.place
+        return place.covered is not None
+
 
 def _let_go(known: weakref.ref[WatchRun]) -> None:
     """Closes the run of a watch that was garbage collected. May be called on any thread."""

@@ -1,0 +1,103 @@
+"""Implements `kvstore mirror`."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import time
+from argparse import Namespace
+from itertools import islice
+from typing import Final
+
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.options import Options
+from kvstore.cli.printing import say, shortened
+from kvstore.cli.progress import progress
+from kvstore.client import AsyncClient
+from kvstore.client.admin.revisions import raise_revisions
+from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.cluster.revisions import revision_floor
+from kvstore.codec.text import to_json
+from kvstore.errors import InvalidArgument, PermissionDenied
+from kvstore.mirror.compare import compare
+from kvstore.mirror.mirror import Mirror, Status
+from kvstore.mirror.sides import current_revisions, naming
+
+_LOOK_S: Final = 0.1
+_DIFFERENCES_SHOWN: Final = 10
+
+
+async def follow(source: AsyncClient, to: Options, options: Options, typed: Namespace) -> int:
+    """Runs the mirror and prints its status, until it fails or is interrupted."""
+    async with to.client() as target:
+        with naming("target"):
+            # Below that level, deleting an absent key does not fence out an earlier mirror.
+            if (await target.cluster_map()).level < VERSIONED_RULES:
+                raise InvalidArgument("finish the upgrade of all its nodes to 0.3.0")
+        mirror = Mirror(source, target, typed.prefix, say)
+        await mirror.start(overwrite=typed.overwrite)
+        await _continue_revisions(source, target, typed.prefix)
+        running = asyncio.create_task(mirror.run())
+        try:
+            await _report(mirror, running, options, typed.interval)
+            await running
+        finally:
+            running.cancel()
+            await asyncio.wait((running,))
+
+
+async def _continue_revisions(source: AsyncClient, target: AsyncClient, prefix: bytes) -> None:
+    """Keeps the target's fencing tokens above the source's, for programs that switch over."""
+    with naming("source"):
+        highest = max((await current_revisions(source, prefix)).values())
+    try:
+        with naming("target"):
+            await raise_revisions(target, revision_floor(highest, time.time_ns() // 1000))
+    except PermissionDenied as problem:
+        say(f"the target's fencing tokens may be lower than the source's: {problem}")
+
+
+async def _report(
+    mirror: Mirror, running: asyncio.Task[object], options: Options, interval_s: float
+) -> None:
+    """Prints the status every `interval_s`, and when the mirror first knows its lag."""
+    next_s, had_lag = time.monotonic() + interval_s, False
+    while not running.done():
+        status = mirror.status
+        if time.monotonic() >= next_s or (status.lag_s is not None and not had_lag):
+            _show(status, options)
+            next_s, had_lag = time.monotonic() + interval_s, status.lag_s is not None
+        await asyncio.wait((running,), timeout=min(_LOOK_S, interval_s))
+
+
+def _show(status: Status, options: Options) -> None:
+    lag_s = None if status.lag_s is None else round(status.lag_s, 3)
+    lag = "unknown" if lag_s is None else f"{lag_s:.1f} s"
+    result = {"phase": status.phase.value, "changes": status.changes, "lag_s": lag_s}
+    options.show(result, f"{status.phase}: {status.changes} changes applied, lag {lag}")
+    sys.stdout.flush()
+
+
+async def verify(source: AsyncClient, to: Options, options: Options, typed: Namespace) -> int:
+    """Compares both clusters, and prints the result."""
+    async with to.client() as target:
+        with progress(None, lines="comparing", unit="keys") as advance:
+            found = await compare(
+                source,
+                target,
+                typed.prefix,
+                settle_s=typed.wait,
+                progress=lambda keys: advance(0, keys),
+            )
+    different = len(found.differences) + found.unlisted
+    shown = list(islice(found.differences.items(), _DIFFERENCES_SHOWN))
+    lines = [f"{shortened(key)}: {difference}" for key, difference in shown]
+    lines.append(
+        f"the clusters differ in {different} keys; the source has {found.keys}"
+        if different
+        else f"both clusters are equal: {found.keys} keys"
+    )
+    examples = [{"key": to_json(key), "difference": difference} for key, difference in shown]
+    result = {"equal": not different, "keys": found.keys, "different": different}
+    options.show(result, "\n".join(lines), {"examples": examples})
+    return ExitCode.NO if different else ExitCode.DONE

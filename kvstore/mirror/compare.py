@@ -1,0 +1,115 @@
+"""Compares the keys of a mirror's source and target, while the mirror may be running.
+
+A key that differs may only be on its way, so it is read again for a while before it counts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from typing import Final, Literal
+
+from kvstore import AsyncClient, Record
+from kvstore.mirror.sides import is_state_key, naming, require_distinct
+
+SUSPECTS_MAX: Final = 10_000
+"""The most differing keys that are remembered and read again."""
+_READ_AT_ONCE: Final = 100
+_AGAIN_S: Final = 0.1
+
+
+@dataclass(slots=True)
+class Comparison:
+    """The result of a comparison."""
+
+    keys: int = 0
+    """How many keys the source had."""
+    differences: dict[bytes, str] = field(default_factory=dict)
+    """How each key differs, for up to SUSPECTS_MAX keys. Empty if the clusters are equal."""
+    unlisted: int = 0
+    """How many further keys differed, and were not read again."""
+
+
+async def compare(
+    source: AsyncClient,
+    target: AsyncClient,
+    prefix: bytes = b"",
+    *,
+    settle_s: float,
+    progress: Callable[[int], None] = lambda _keys: None,
+) -> Comparison:
+    """Compares values, and whether keys have a TTL. Differences get `settle_s` to disappear."""
+    await require_distinct(source, target)
+    result = Comparison()
+    async with aclosing(_pairs(source, target, prefix)) as pairs:
+        async for key, original, copy in pairs:
+            result.keys += original is not None
+            progress(result.keys)
+            if difference := _difference(original, copy):
+                if len(result.differences) < SUSPECTS_MAX:
+                    result.differences[key] = difference
+                else:
+                    result.unlisted += 1
+    loop = asyncio.get_running_loop()
+    until_s = loop.time() + settle_s
+    while result.differences and loop.time() < until_s:
+        await asyncio.sleep(_AGAIN_S)
+        result.differences = await _still_different(source, target, list(result.differences))
+    return result
+
+
+async def _still_different(
+    source: AsyncClient, target: AsyncClient, keys: list[bytes]
+) -> dict[bytes, str]:
+    differences: dict[bytes, str] = {}
+    for start in range(0, len(keys), _READ_AT_ONCE):
+        some = keys[start : start + _READ_AT_ONCE]
+        with naming("source"):
+            originals = await source.get_many_records(some)
+        with naming("target"):
+            copies = await target.get_many_records(some)
+        for key in some:
+            if difference := _difference(originals.get(key), copies.get(key)):
+                differences[key] = difference
+    return differences
+
+
+def _difference(original: Record | None, copy: Record | None) -> str:
+    """Says how the two records of a key differ; empty if they do not."""
+    if original is None:
+        return "" if copy is None else "only in the target"
+    if copy is None:
+        return "only in the source"
+    if original.value != copy.value:
+        return "the values differ"
+    return "" if bool(original.expiry_ms) == bool(copy.expiry_ms) else "only one has a TTL"
+
+
+async def _pairs(
+    source: AsyncClient, target: AsyncClient, prefix: bytes
+) -> AsyncGenerator[tuple[bytes, Record | None, Record | None], None]:
+    """Yields each key of either cluster in order, with its record in the source and the target."""
+    async with (
+        aclosing(_rows("source", source, prefix)) as originals,
+        aclosing(_rows("target", target, prefix)) as copies,
+    ):
+        original, copy = await anext(originals, None), await anext(copies, None)
+        while keys := [row[0] for row in (original, copy) if row is not None]:
+            key, left, right = min(keys), None, None
+            if original is not None and original[0] == key:
+                left, original = original[1], await anext(originals, None)
+            if copy is not None and copy[0] == key:
+                right, copy = copy[1], await anext(copies, None)
+            yield key, left, right
+
+
+async def _rows(
+    side: Literal["source", "target"], client: AsyncClient, prefix: bytes
+) -> AsyncGenerator[tuple[bytes, Record], None]:
+    with naming(side):
+        async with aclosing(client.scan_records(prefix=prefix)) as rows:
+            async for row in rows:
+                if not is_state_key(row[0]):
+                    yield row

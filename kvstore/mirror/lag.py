@@ -1,0 +1,43 @@
+"""Measures the lag of a mirror without comparing the clocks of two machines. Does no I/O."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from typing import Final
+
+SAMPLES_MAX: Final = 256
+
+
+class Lag:
+    """Compares samples of the source's revisions with those that the target has received."""
+
+    def __init__(self) -> None:
+        self._ahead: deque[tuple[float, Mapping[int, int]]] = deque()
+        """The samples that the target has not reached, oldest first."""
+        self._applied: Mapping[int, int] = {}
+        self._complete_s: float | None = None
+        """The time of the latest sample that the target has reached."""
+
+    def note_source(self, at_s: float, revisions: Mapping[int, int]) -> None:
+        """Records the source's `revisions`, from reads that began at `at_s`."""
+        if len(self._ahead) == SAMPLES_MAX:
+            self._ahead = deque(list(self._ahead)[::2])
+        self._ahead.append((at_s, revisions))
+        self._advance()
+
+    def note_target(self, revisions: Mapping[int, int]) -> None:
+        """Records that the target has all changes up to `revisions`."""
+        self._applied = revisions
+        self._advance()
+
+    def seconds(self, now_s: float) -> float | None:
+        """Returns an age such that the target has every older write; None if none is known."""
+        return None if self._complete_s is None else now_s - self._complete_s
+
+    def _advance(self) -> None:
+        while self._ahead and self._has_reached(self._ahead[0][1]):
+            self._complete_s = self._ahead.popleft()[0]
+
+    def _has_reached(self, revisions: Mapping[int, int]) -> bool:
+        return all(self._applied.get(partition, -1) >= at for partition, at in revisions.items())

@@ -1,0 +1,215 @@
+"""Copies the keys of a source cluster into a target, and then applies every change.
+
+Changes are applied in batches, and the cursor is saved only after them. Applying a change again is
+harmless, because all later changes of its key follow. So every failure has the same remedy: claim
+the target anew (target.py), and continue from the cursor.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass, replace
+from enum import StrEnum, unique
+from typing import Final, NoReturn
+
+from kvstore import (
+    AsyncClient,
+    AsyncWatch,
+    Change,
+    ClusterReplaced,
+    Delete,
+    HistoryGone,
+    KVStoreError,
+    OutcomeUnknown,
+    Put,
+    ResourceExhausted,
+    Unavailable,
+)
+from kvstore.mirror.lag import Lag
+from kvstore.mirror.sides import (
+    current_revisions,
+    gather_all,
+    is_state_key,
+    naming,
+    require_distinct,
+)
+from kvstore.mirror.target import State, Target
+
+BATCH_CHANGES: Final = 2048
+SWEPT_KEYS: Final = 1024
+"""How many keys of the target are checked for staleness between two batches."""
+SAVE_S: Final = 1.0
+"""The interval at which the cursor is saved."""
+SAMPLE_S: Final = 0.2
+"""The interval at which the source's revisions are read, for up to _SAMPLED_PARTITIONS."""
+RETRY_S: Final = 0.5
+_SAMPLED_PARTITIONS: Final = 128
+_ABSENT: Final = 0.0
+"""What `ttl` returns for a key that does not exist."""
+
+
+@unique
+class Phase(StrEnum):
+    """What a mirror is doing."""
+
+    COPYING = "copying"
+    SWEEPING = "removing stale keys"
+    FOLLOWING = "following"
+    RETRYING = "retrying"
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """The progress of a running mirror."""
+
+    phase: Phase
+    changes: int
+    """How many keys and changes this mirror has applied."""
+    lag_s: float | None
+    """The target has every write that is older than this. None until the mirror has caught up."""
+
+
+class Mirror:
+    """Keeps the keys with `prefix` in `target` equal to those in `source`.
+
+    Call `start`, and then `run`. `warn` receives a message for each failure that is overcome.
+    """
+
+    def __init__(
+        self,
+        source: AsyncClient,
+        target: AsyncClient,
+        prefix: bytes = b"",
+        warn: Callable[[str], None] = lambda _message: None,
+    ) -> None:
+        self._source = source
+        self._target_client = target
+        self._target = Target(target, prefix)
+        self._prefix = prefix
+        self._warn = warn
+        self._state: State
+        self._phase = Phase.COPYING
+        self._changes = 0
+        self._lag = Lag()
+        self._now_s = asyncio.get_running_loop().time
+
+    @property
+    def status(self) -> Status:
+        """The current progress."""
+        return Status(self._phase, self._changes, self._lag.seconds(self._now_s()))
+
+    async def start(self, *, overwrite: bool = False) -> None:
+        """Claims the target, which ends any other mirror of the same prefix there.
+
+        Raises InvalidArgument if the target has keys that no mirror of this source has put.
+        `overwrite` accepts those, and copies everything again.
+        """
+        source_id = await require_distinct(self._source, self._target_client)
+        with naming("source"):  # change nothing in the target if the keys cannot be read
+            async with self._source.watch(prefix=self._prefix, keys_only=True):
+                pass
+        fresh = State(source_id, owner=secrets.token_hex(16))
+        self._state = await self._target.take_over(fresh, overwrite=overwrite)
+
+    async def run(self) -> NoReturn:
+        """Mirrors until cancelled, and waits out any outage of either cluster.
+
+        Raises Fenced if another mirror takes over, ClusterReplaced, and errors of permissions or
+        limits.
+        """
+        sampling = asyncio.create_task(self._sample_source())
+        try:
+            has_failed = False
+            while True:
+                try:
+                    if has_failed:
+                        await self._target.reclaim(self._state)
+                    await self._follow()
+                except ClusterReplaced:
+                    raise
+                except HistoryGone as problem:
+                    self._warn(f"{problem}; copying all keys again")
+                    self._state = replace(self._state, cursor=None, has_stale_keys=True)
+                except (Unavailable, OutcomeUnknown, ResourceExhausted) as problem:
+                    self._warn(f"{problem}; trying again")
+                has_failed, self._phase = True, Phase.RETRYING
+                await asyncio.sleep(RETRY_S)
+        finally:
+            sampling.cancel()
+            await asyncio.wait((sampling,))
+
+    async def _follow(self) -> NoReturn:
+        """Applies changes from the state's cursor on, until something fails."""
+        cursor = self._state.cursor
+        async with AsyncExitStack() as closing:
+            with naming("source"):
+                watch = await closing.enter_async_context(
+                    self._source.snapshot_and_watch(prefix=self._prefix)
+                    if cursor is None
+                    else self._source.watch(cursor=cursor)
+                )
+            sweep_from, saved_s = b"", self._now_s()
+            while True:
+                await self._apply_batch(watch)
+                if self._phase is Phase.SWEEPING:
+                    sweep_from = await self._sweep(sweep_from)
+                if self._now_s() - saved_s >= SAVE_S:
+                    await self._target.save(self._state)
+                    saved_s = self._now_s()
+
+    async def _apply_batch(self, watch: AsyncWatch[bytes]) -> None:
+        wait_s = 0.0 if self._phase is Phase.SWEEPING else SAMPLE_S
+        with naming("source"):
+            changes = await watch.take(BATCH_CHANGES, wait_s=wait_s)
+        cursor, revisions, is_copying = watch.cursor, watch.progress, watch.is_in_snapshot
+        await self._target.write(await self._writes_of(changes))
+        self._changes += len(changes)
+        self._state = replace(self._state, cursor=cursor)
+        if is_copying:
+            self._phase = Phase.COPYING
+        elif self._state.has_stale_keys:
+            self._phase = Phase.SWEEPING
+        else:
+            self._phase = Phase.FOLLOWING
+            self._lag.note_target(revisions)
+
+    async def _writes_of(self, changes: Sequence[Change[bytes]]) -> list[Put | Delete]:
+        """Returns one write for each changed key.
+
+        Changes carry no TTL, so this reads the current ones. If a key has changed again since, that
+        later change follows and corrects the write.
+        """
+        values = {each.key: each.value for each in changes if not is_state_key(each.key)}
+        ttls = await self._ttls([key for key, value in values.items() if value is not None])
+        return [
+            Delete(key) if value is None or ttls[key] == _ABSENT else Put(key, value, ttls[key])
+            for key, value in values.items()
+        ]
+
+    async def _sweep(self, start: bytes) -> bytes:
+        """Deletes those of the target's next keys that the source lacks. Returns where to go on.
+
+        This must follow the copy, which does not report keys that were deleted before their turn.
+        """
+        page = await self._target.keys(start, SWEPT_KEYS)
+        ttls = await self._ttls([key for key in page if not is_state_key(key)])
+        await self._target.write(Delete(key) for key, ttl in ttls.items() if ttl == _ABSENT)
+        if len(page) == SWEPT_KEYS:
+            return page[-1] + b"\0"
+        self._state = replace(self._state, has_stale_keys=False)
+        return b""
+
+    async def _ttls(self, keys: Sequence[bytes]) -> dict[bytes, float | None]:
+        with naming("source"):
+            return dict(zip(keys, await gather_all(map(self._source.ttl, keys)), strict=True))
+
+    async def _sample_source(self) -> NoReturn:
+        while True:
+            at_s, revisions = self._now_s(), dict[int, int]()
+            with suppress(KVStoreError):  # then the lag grows
+                revisions = await current_revisions(self._source, self._prefix)
+                self._lag.note_source(at_s, revisions)
+            await asyncio.sleep(SAMPLE_S * max(1, len(revisions) / _SAMPLED_PARTITIONS))

@@ -1,0 +1,59 @@
+"""Helpers for the calls to either cluster of a mirror."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Final, Literal, TypeVar, cast
+
+from kvstore import AsyncClient, InvalidArgument, KVStoreError, Receipt
+
+T = TypeVar("T")
+
+STATE_NAME: Final = b".kvstore-mirror"
+"""Appended to the prefix, this is the key of a mirror's state in the target."""
+
+
+def is_state_key(key: bytes) -> bool:
+    """Returns whether `key` is reserved for the state of any mirror, and so is not mirrored."""
+    return STATE_NAME in key
+
+
+@contextmanager
+def naming(side: Literal["source", "target"]) -> Iterator[None]:
+    """Adds the name of the cluster to the message of a client error."""
+    try:
+        yield
+    except KVStoreError as problem:
+        problem.args = (f"{side}: {problem}",)
+        raise
+
+
+async def gather_all(calls: Iterable[Awaitable[T]]) -> list[T]:
+    """Runs `calls` concurrently. If any fails, raises its error after all have ended."""
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    for each in results:
+        if isinstance(each, BaseException):
+            raise each
+    return cast("list[T]", results)
+
+
+async def current_revisions(client: AsyncClient, prefix: bytes) -> dict[int, int]:
+    """Returns the current revision of each partition that may have keys with `prefix`."""
+    receipts: list[Receipt] = []
+    await client.count(prefix=prefix + STATE_NAME, receipts=receipts)  # a range with hardly a key
+    return {each.partition: each.revision for each in receipts}
+
+
+async def require_distinct(source: AsyncClient, target: AsyncClient) -> str:
+    """Returns the id of the source cluster. Raises InvalidArgument if the target is the same."""
+    with naming("source"):
+        source_id = (await source.cluster_map()).cluster_id
+    with naming("target"):
+        target_id = (await target.cluster_map()).cluster_id
+    if source_id == target_id:
+        raise InvalidArgument(
+            f"source and target are the same cluster, {source_id}: name another one with --to"
+        )
+    return source_id

@@ -1,0 +1,177 @@
+"""A mirror's exclusive access to its target, and the state that it keeps there.
+
+To *claim* the target, a mirror puts the state key. The revision of that put is the fencing token of
+all its writes, and every partition sees the token before the first of them. So neither an earlier
+mirror nor a delayed write from before the claim can overwrite newer data.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from dataclasses import asdict, dataclass, replace
+from itertools import count, islice
+from typing import Any, Final
+
+from kvstore import (
+    AsyncClient,
+    ConditionFailed,
+    Delete,
+    Fence,
+    Fenced,
+    InvalidArgument,
+    Put,
+    Receipt,
+)
+from kvstore.mirror.sides import STATE_NAME, current_revisions, gather_all, naming
+
+_FORMAT: Final = 1
+_FENCED_AT_ONCE: Final = 256
+_OVERWRITE: Final = "--overwrite replaces its keys by those of the source, and deletes all others"
+
+
+@dataclass(frozen=True, slots=True)
+class State:
+    """How far a target has been brought. Stored as JSON."""
+
+    source: str
+    """The id of the source cluster."""
+    owner: str
+    """The random id of the mirror that has claimed the target."""
+    cursor: str | None = None
+    """The target has all changes up to this watch cursor. None if the copy has yet to begin."""
+    has_stale_keys: bool = True
+    """Whether the target may have keys whose deletion no change will report."""
+
+
+class Target:
+    """Writes to the keys with one prefix, until another mirror claims them."""
+
+    def __init__(self, client: AsyncClient, prefix: bytes) -> None:
+        self._client = client
+        self._prefix = prefix
+        self._key = prefix + STATE_NAME
+        self._fence: Fence | None = None
+        self._saved: State | None = None
+        self._revision = 0
+        """The revision of the state key, as last read or written; 0 if it was absent."""
+
+    async def take_over(self, fresh: State, *, overwrite: bool) -> State:
+        """Claims the target from any earlier mirror, and returns the state to continue from.
+
+        Unless `overwrite` is set, raises InvalidArgument if the target has keys of another origin.
+        """
+        while True:
+            with naming("target"):
+                state = fresh if overwrite else await self._inherited(fresh)
+                try:
+                    revision = await self._put(state, None if overwrite else self._revision)
+                except ConditionFailed:
+                    continue  # the earlier mirror has just saved its progress
+            await self._fence_all(revision)
+            return state
+
+    async def reclaim(self, state: State) -> None:
+        """Claims the target again after a failure. Raises Fenced if another mirror has it now."""
+        while True:
+            with naming("target"):
+                found = await self._load()
+                if found is None or found.owner != state.owner:
+                    raise self._superseded()
+                try:
+                    revision = await self._put(state, self._revision)
+                except ConditionFailed:
+                    continue
+            await self._fence_all(revision)
+            return
+
+    async def save(self, state: State) -> None:
+        """Stores `state` if it has changed. Raises Fenced if another mirror has the target now."""
+        with naming("target"):
+            try:
+                if state != self._saved:
+                    await self._put(state, self._revision)
+                elif await self._load() != state:
+                    raise self._superseded()
+            except ConditionFailed:
+                raise self._superseded() from None
+
+    async def write(
+        self, writes: Iterable[Put | Delete], receipts: list[Receipt] | None = None
+    ) -> None:
+        """Applies writes to distinct keys. Raises Fenced if another mirror has the target now."""
+        with naming("target"):
+            await gather_all(self._apply(each, receipts) for each in writes)
+
+    async def keys(self, start: bytes, limit: int) -> list[bytes]:
+        """Returns up to `limit` keys of the target from `start` on."""
+        with naming("target"):
+            found = self._client.scan_keys(prefix=self._prefix, start=start, limit=limit)
+            return [key async for key in found]
+
+    async def _apply(self, write: Any, receipts: list[Receipt] | None) -> None:
+        try:
+            await self._client.apply(write, fence=self._fence, receipts=receipts)
+        except Fenced:
+            raise self._superseded() from None
+        except InvalidArgument as problem:
+            raise InvalidArgument(f"key {write.key[:100]!r}: {problem}") from problem
+
+    async def _inherited(self, fresh: State) -> State:
+        found = await self._load()
+        if found is None:
+            async for key in self._client.scan_keys(prefix=self._prefix, limit=1):
+                raise InvalidArgument(f"it has key {key[:100]!r}, and is no mirror; {_OVERWRITE}")
+            return fresh
+        if found.source != fresh.source:
+            raise InvalidArgument(
+                f"it mirrors cluster {found.source}, not {fresh.source}; {_OVERWRITE}"
+            )
+        return replace(found, owner=fresh.owner)
+
+    async def _load(self) -> State | None:
+        record = await self._client.get_record(self._key)
+        self._revision = 0 if record is None else record.mod_revision
+        if record is None:
+            return None
+        state = _decode(record.value)
+        if state is None:
+            raise InvalidArgument(f"key {self._key!r} is no state of this release; {_OVERWRITE}")
+        return state
+
+    async def _put(self, state: State, if_revision: int | None) -> int:
+        value = json.dumps({"format": _FORMAT, **asdict(state)})
+        self._revision = await self._client.put(self._key, value, if_revision=if_revision)
+        self._saved = state
+        return self._revision
+
+    async def _fence_all(self, token: int) -> None:
+        """Shows `token` to every partition, by deleting absent keys until each has had one."""
+        self._fence = Fence(self._key, token)
+        with naming("target"):
+            left = set(await current_revisions(self._client, self._prefix))
+        deletes = (Delete(b"%b/%d" % (self._key, number)) for number in count())
+        while left:
+            receipts: list[Receipt] = []
+            await self.write(islice(deletes, _FENCED_AT_ONCE), receipts)
+            left -= {each.partition for each in receipts}
+
+    def _superseded(self) -> Fenced:
+        return Fenced(f"another mirror has taken over, or key {self._key!r} was changed")
+
+
+def _decode(value: bytes) -> State | None:
+    try:
+        fields = json.loads(value)
+    except ValueError:
+        return None
+    match fields:
+        case {
+            "format": int(number),
+            "source": str(source),
+            "owner": str(owner),
+            "cursor": str() | None as cursor,
+            "has_stale_keys": bool(has_stale_keys),
+        } if number == _FORMAT:
+            return State(source, owner, cursor, has_stale_keys)
+    return None

@@ -1,0 +1,114 @@
+"""`kvstore mirror` as a process, between clusters that lose nodes or require users."""
+
+from __future__ import annotations
+
+import json
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from kvstore import Client, KVStoreError, LocalCluster
+from tests.conftest import Command, one_sentence
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
+
+
+@contextmanager
+def mirroring(*arguments: str) -> Iterator[subprocess.Popen[str]]:
+    """Runs a mirror, and kills it at the end. Yields once it has caught up."""
+    line = (sys.executable, "-m", "kvstore", "mirror", "--output", "json", *arguments)
+    with subprocess.Popen(line, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert any(json.loads(each)["lag_s"] is not None for each in process.stdout)
+            yield process
+        finally:
+            process.kill()
+
+
+def change_keys(kv: Client, random: Random) -> None:
+    keys = [f"key/{random.randrange(300)}" for _ in range(100)]
+    with suppress(KVStoreError):  # whatever the source has applied must reach the target
+        kv.put_many({key: random.randbytes(8) for key in keys}, ttl=random.choice([None, 3600]))
+        for key in keys[:10]:
+            kv.delete(key)
+
+
+def test_both_clusters_end_up_equal_after_kills_on_both_sides_and_of_the_mirror(
+    command: Command,
+) -> None:
+    random = Random(1)
+    with (
+        LocalCluster(partitions=4) as source,
+        LocalCluster(partitions=8) as target,
+        Client(source.endpoints, timeout_s=30) as kv,
+    ):
+        patient = ("--endpoints", source.endpoints, "--to", target.endpoints, "--timeout", "60")
+        change_keys(kv, random)
+        with mirroring(*patient):
+            for cluster in (source, target):
+                change_keys(kv, random)
+                cluster.kill("n1")
+                change_keys(kv, random)
+        kv.put("while-away", "v")
+        differing = command("mirror", "--verify", *patient, "--prefix", "while", "--wait", "0")
+        with mirroring(*patient):
+            for cluster in (source, target):
+                cluster.start("n1")
+                change_keys(kv, random)
+                cluster.kill("n2")
+                change_keys(kv, random)
+            verified = command("mirror", "--verify", "--wait", "120", *patient)
+        assert differing.code == 1
+        assert differing.out.startswith(b"while-away: only in the source\n")
+        assert verified.out == b"both clusters are equal: %d keys\n" % kv.count()
+
+
+def test_each_side_has_its_own_credentials(command: Command, tmp_path: Path) -> None:
+    with (
+        LocalCluster(nodes=1, partitions=1, secure=True) as source,
+        LocalCluster(nodes=1, partitions=2, secure=True) as target,
+        Client(source.endpoints, tls=source.tls, timeout_s=30) as original,
+        Client(target.endpoints, tls=target.tls, timeout_s=30) as copy,
+    ):
+        logins: list[str] = []
+        for cluster, flag, rights in ((source, "--", ""), (target, "--to-", "--write app/")):
+            tls, file = cluster.tls, tmp_path / f"{flag}token"
+            admin = f"--endpoints {cluster.endpoints} --timeout 30 --tls-ca {tls.ca}"
+            admin += f" --tls-cert {tls.cert} --tls-key {tls.key}"
+            for words in (f"role set m --read app/ {rights}", "user add m", "user grant m m"):
+                assert command(*words.split(), *admin.split()).code == 0
+            file.write_bytes(command("user", "token", "m", *admin.split()).out)
+            logins += [f"{flag}tls-ca", str(tls.ca), f"{flag}token-file", str(file)]
+        both = ("--endpoints", source.endpoints, "--to", target.endpoints, "--timeout", "30")
+        original.put("app/a", "1")
+
+        without_token = command("mirror", *both, *logins[:-2])
+        assert one_sentence(without_token).startswith("target: ")
+        assert "show a token" in without_token.err
+        assert one_sentence(command("mirror", *both, *logins)).startswith("source: ")
+        with mirroring(*both, *logins, "--prefix", "app/") as process:
+            assert copy.get("app/a") == b"1"
+            process.send_signal(signal.SIGINT)
+            assert process.wait() == 130
+
+
+@pytest.mark.parametrize(
+    ("arguments", "sentence"),
+    [
+        ((), "--to is missing"),
+        (("--to", "127.0.0.1:1", "--verify", "--overwrite"), "--verify changes nothing"),
+        (("--to", "127.0.0.1:1", "--to-tls-cert", "a.pem"), "--to-tls-ca is missing"),
+    ],
+)
+def test_wrong_usage_is_exit_code_2(
+    command: Command, arguments: tuple[str, ...], sentence: str
+) -> None:
+    finished = command("mirror", "--endpoints", "127.0.0.1:1", *arguments)
+    assert finished.code == 2
+    assert one_sentence(finished).startswith(sentence)
