@@ -14,14 +14,15 @@ from kvstore.errors import ConfigurationError
 def add_backup(parser: Parser) -> None:
     """Write all keys and values of a running cluster to a file.
 
-    The cluster keeps serving. The backup holds every write that was acknowledged before it began.
-    It shows each partition as it was at one moment, and different partitions at different moments.
-    If the node that sends a partition fails, another one sends that partition from its start.
-    Users, roles and login tokens are not in a backup.
+    The cluster keeps serving. The backup shows one moment of the whole cluster, with every write
+    that was acknowledged before it began. If a node that sends data fails, the backup starts over.
+    With --per-partition only that partition does, but the backup may hold half of a transaction.
+
+    If you are an admin, the backup also has users, roles and the hashes of login tokens.
 
     The file is called FILE.partial until it is complete, checked and synced. An existing FILE stays
-    as it is, unless you give --force. If FILE is a device, a pipe, or - for standard output, each
-    partition goes there when it is complete.
+    as it is, unless you give --force. If FILE is a device, a pipe, or - for standard output, the
+    data wait in a temporary file until they are complete.
 
     examples:
       kvstore backup monday.backup
@@ -32,6 +33,7 @@ def add_backup(parser: Parser) -> None:
     parser.add_argument("file", metavar="FILE", type=Path)
     parser.switch("--force", "Replace FILE if it exists.")
     parser.switch("--compress", "Compress with zlib: smaller, and slower.")
+    parser.switch("--per-partition", "Read each partition at its own moment, and pause no writes.")
     parser.set_defaults(run=_backup)
 
 

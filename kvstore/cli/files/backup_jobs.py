@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from argparse import Namespace
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from importlib.metadata import version
 from pathlib import Path
@@ -18,11 +19,13 @@ from kvstore.cli.printing import reporting_change, say
 from kvstore.cli.progress import progress
 from kvstore.client import AsyncClient
 from kvstore.client.admin.access import Users
-from kvstore.client.admin.backup import BrokenOff
+from kvstore.client.admin.backup import BackupEvent, BrokenOff, StartOver, snapshot_events
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.backup import SectionEnd, SectionStart
-from kvstore.errors import KVStoreError, PermissionDenied
+from kvstore.errors import KVStoreError, PermissionDenied, Unavailable
 from kvstore.security.access import Access
+
+_Events = AsyncGenerator[BackupEvent | StartOver, None]
 
 _NOT_UPGRADED: Final = (
     "this backup has no users and roles, and shows each partition at its own moment, so it may hold"
@@ -39,7 +42,9 @@ def back_up(options: Options, typed: Namespace) -> None:
             naming(file),
             BackupWriter(file, replace=typed.force, compress=typed.compress) as writer,
         ):
-            header, footer = options.run(lambda client: take(client, writer))
+            header, footer = options.run(
+                lambda client: take(client, writer, per_partition=typed.per_partition)
+            )
             size = writer.bytes
     except (KVStoreError, KeyboardInterrupt):
         say(f"{'only a part' if is_stream(file) else 'nothing'} was written to {file}")
@@ -58,8 +63,10 @@ def back_up(options: Options, typed: Namespace) -> None:
         options.show(result, line, describe(file, header, footer))
 
 
-async def take(client: AsyncClient, writer: BackupWriter) -> tuple[Header, Footer]:
-    """Backs up the partitions one after another, and returns the file's header and footer."""
+async def take(
+    client: AsyncClient, writer: BackupWriter, *, per_partition: bool = False
+) -> tuple[Header, Footer]:
+    """Backs up the cluster, and returns the file's header and footer."""
     cluster = await client.cluster_map()
     settings = cluster.settings
     is_upgraded = cluster.level >= VERSIONED_RULES
@@ -74,28 +81,56 @@ async def take(client: AsyncClient, writer: BackupWriter) -> tuple[Header, Foote
         settings.replication_factor,
         settings.key_bytes_max,
         settings.value_bytes_max,
+        is_snapshot=is_upgraded and not per_partition,
         has_users=users is not None,
     )
     writer.header(header, users)
-    done = 0
-    with progress(header.partitions, lines="backing up") as advance:
-        for partition in range(header.partitions):
-            records = 0
-            async with aclosing(client.backup(partition)) as events:
-                async for event in events:
-                    if isinstance(event, SectionStart):
-                        records = 0
-                        writer.start(event)
-                    elif isinstance(event, BrokenOff):
-                        say(f"partition {partition} broke off and is begun anew: {event.reason}")
-                    elif isinstance(event, SectionEnd):
-                        writer.end(event)
-                        done += event.records
-                    else:
-                        records += int.from_bytes(event[:4], "little")
-                        writer.rows(event)
-                        advance(partition, done + records)
+    source = _snapshot(client) if header.is_snapshot else _each_partition(client, header.partitions)
+    async with aclosing(source) as events:
+        await _write(events, writer, header.partitions)
     return header, writer.finish()
+
+
+async def _snapshot(client: AsyncClient) -> _Events:
+    try:
+        async with aclosing(snapshot_events(client._core)) as events:
+            async for event in events:
+                yield event
+    except Unavailable as problem:
+        raise type(problem)(
+            f"{problem}. If the cluster is never calm for long enough, --per-partition backs up"
+            " each partition at its own moment"
+        ) from problem
+
+
+async def _each_partition(client: AsyncClient, partitions: int) -> _Events:
+    for partition in range(partitions):
+        async with aclosing(client.backup(partition)) as events:
+            async for event in events:
+                yield event
+
+
+async def _write(events: _Events, writer: BackupWriter, partitions: int) -> None:
+    partition = done = records = 0
+    with progress(partitions, lines="backing up") as advance:
+        async for event in events:
+            match event:
+                case SectionStart():
+                    partition, records = event.partition, 0
+                    writer.start(event)
+                case bytes():
+                    records += int.from_bytes(event[:4], "little")
+                    writer.rows(event)
+                    advance(partition, done + records)
+                case SectionEnd():
+                    writer.end(event)
+                    done += event.records
+                case BrokenOff():
+                    say(f"partition {partition} broke off and is begun anew: {event.reason}")
+                case StartOver():
+                    say(f"the snapshot is lost, and the backup starts over: {event.reason}")
+                    writer.start_over()
+                    done = 0
 
 
 async def _users(client: AsyncClient) -> Access | None:

@@ -34,7 +34,7 @@ def add_mirror(parser: Parser) -> None:
     """
     add = parser.option
     add("--to HOST:PORT,…", "Nodes of the target cluster. Required.")
-    add("--prefix P", "Only keys that begin with P.", from_argument)
+    add("--prefix P", "Only keys with the prefix P.", from_argument)
     parser.switch("--verify", "Compare both clusters, and change nothing.")
     add("--wait TIME", "How long --verify waits for a key. [default: 5]", duration(or_zero=True))
     parser.switch("--overwrite", "Copy everything anew, and delete what only the target has.")

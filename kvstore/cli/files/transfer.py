@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from argparse import Namespace
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -19,6 +20,7 @@ from kvstore.errors import KVStoreError, Unavailable
 if TYPE_CHECKING:
     from kvstore.cli.files.row_layout import Layout
     from kvstore.client import AsyncClient
+    from kvstore.client.snapshot.snapshot import AsyncSnapshot
     from kvstore.codec.record import Record
 
 _FORMATS = ("jsonl", "json", "csv", "tsv")
@@ -67,13 +69,14 @@ def add_export(parser: Parser) -> None:
     the same keys and values.
 
     Rows are sorted by the bytes of their keys. A file appears, or replaces the old one, when it is
-    complete. Like a scan, an export is no snapshot.
+    complete. Like a scan, an export shows keys at different moments, unless you give --snapshot.
 
     A spreadsheet evaluates cells such as =1+1 as formulas. --spreadsheet keeps them text. Without
     it, cells stay as they are, and the command warns of formulas.
 
     examples:
       kvstore export everything.jsonl.xz
+      kvstore export accounts.csv --prefix account/ --snapshot
       kvstore export cities.csv --prefix city/ --key 'city/{country}/{name}'
       kvstore export prices.csv --delimiter ';' --encoding utf-8-sig --spreadsheet
       kvstore export - | kvstore import - --endpoints 10.0.0.9:7001
@@ -81,6 +84,7 @@ def add_export(parser: Parser) -> None:
     _add_layout(parser, _FORMATS)
     parser.switch("--spreadsheet", "Put an apostrophe before cells that look like formulas.")
     parser.option("--prefix P", "Only keys with the prefix P.", from_argument)
+    parser.switch("--snapshot", "Show all keys at one moment, with whole transactions.")
     parser.surplus = "--prefix {}"
     parser.set_defaults(run=_export, quotes=None)
 
@@ -162,12 +166,14 @@ def _export(options: Options, typed: Namespace) -> None:
 
         async def work(client: AsyncClient) -> None:
             nonlocal count
-            ttls = TtlReader(client, (await client.cluster_map()).settings.partitions)
-            async for key, record in client.scan_records(prefix=typed.prefix):
-                if (found := await ttls.living(key, record)) is not None:
-                    writer.write(key, *found)
-                    count += 1
-                    advance(0, count)
+            partitions = (await client.cluster_map()).settings.partitions
+            async with client.snapshot() if typed.snapshot else nullcontext(client) as source:
+                ttls = TtlReader(source, partitions)
+                async for key, record in source.scan_records(prefix=typed.prefix):
+                    if (found := await ttls.living(key, record)) is not None:
+                        writer.write(key, *found)
+                        count += 1
+                        advance(0, count)
 
         options.run(work)
     took, seconds = speed(count, time.monotonic() - started_s)
@@ -186,7 +192,7 @@ class TtlReader:
     Asking a node for the TTL of the first expiring key of each partition gives the clock's offset.
     """
 
-    def __init__(self, client: AsyncClient, partitions: int) -> None:
+    def __init__(self, client: AsyncClient | AsyncSnapshot[bytes], partitions: int) -> None:
         self._client = client
         self._partitions = partitions
         self._zero_s: dict[int, float | None] = {}

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
 from kvstore.client.admin.leaders import ChangeRun
-from kvstore.client.dispatch.core import Core
 from kvstore.client.transport.retry import Failure
+from kvstore.client.view import ClientView
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
@@ -16,25 +16,21 @@ from kvstore.net.methods import Method
 RAISE_REVISIONS: Final = Method(pb.RaiseRevisionsRequest, pb.RaiseRevisionsResponse)
 
 
-class _Client(Protocol):
-    """The parts of AsyncClient that this module uses."""
-
-    _core: Core
-
-    async def cluster_map(self) -> ClusterMap: ...
-
-
 async def raise_revisions(
-    client: _Client, floor: int, *, refuse_older_tokens: bool = False
+    client: ClientView[bytes], floor: int, *, refuse_older_tokens: bool = False
 ) -> None:
     """Makes every partition continue above revision `floor`. Safe to repeat.
 
     With `refuse_older_tokens`, writes with a fencing token below `floor` raise Fenced from now on.
     Raises PermissionDenied, and InvalidArgument if the cluster is below feature level 2.
     """
+
+    async def newest_map() -> ClusterMap:
+        return (await client._core.refreshed(None))[0].routing.map
+
     dispatcher, deadline_s = await client._core.refreshed(None)
     request = pb.RaiseRevisionsRequest(floor=floor, refuse_older_tokens=refuse_older_tokens)
-    await _RaiseRun(dispatcher.connections, client.cluster_map, deadline_s).run(request)
+    await _RaiseRun(dispatcher.connections, newest_map, deadline_s).run(request)
 
 
 class _RaiseRun(ChangeRun):

@@ -19,6 +19,7 @@ from kvstore import AsyncClient, Client, LocalCluster
 from kvstore.backup.writer import BackupWriter
 from kvstore.cli.files.backup_jobs import take
 from kvstore.cli.files.importer import Importer
+from kvstore.cli.files.transfer import TtlReader
 from kvstore.errors import Unavailable
 from tests.backup.files import write_file
 from tests.conftest import Command, Finished, one_sentence
@@ -68,7 +69,9 @@ def some_backup(tmp_path: Path) -> Path:
     return tmp_path / "some.backup"
 
 
-async def back_up_and_kill(cluster: LocalCluster, path: Path, data: dict[bytes, bytes]) -> None:
+async def back_up_and_kill(
+    cluster: LocalCluster, path: Path, data: dict[bytes, bytes], per_partition: bool
+) -> None:
     """Puts `data`, and backs up; kills the leader of the first partition as soon as some of that is
     there."""
     async with AsyncClient(cluster.endpoints, timeout_s=20) as kv:
@@ -85,11 +88,18 @@ async def back_up_and_kill(cluster: LocalCluster, path: Path, data: dict[bytes, 
                     cluster.kill(leader)
 
         with Killing(path) as writer:
-            _header, footer = await take(kv, writer)
+            _header, footer = await take(kv, writer, per_partition=per_partition)
         assert footer.records == len(data)
 
 
+@pytest.mark.parametrize(
+    ("per_partition", "warning"),
+    [(False, b"the backup starts over: "), (True, b"partition 0 broke off and is begun anew: ")],
+    ids=["snapshot", "per partition"],
+)
 def test_a_backup_goes_on_when_the_leader_is_killed_and_all_comes_back(
+    per_partition: bool,
+    warning: bytes,
     command: Command,
     empty: LocalCluster,
     tmp_path: Path,
@@ -98,9 +108,9 @@ def test_a_backup_goes_on_when_the_leader_is_killed_and_all_comes_back(
     path = tmp_path / "a.backup"
     data = {b"k%04d" % number: os.urandom(60_000) for number in range(800)}
     with LocalCluster(nodes=3, partitions=2) as cluster:
-        asyncio.run(back_up_and_kill(cluster, path, data))
+        asyncio.run(back_up_and_kill(cluster, path, data, per_partition))
     said = capsysbinary.readouterr().err
-    assert said.count(b"kvstore: partition 0 broke off and is begun anew: ") == 1
+    assert warning in said
     assert command("restore", "--check", str(path)).code == 0
     restored = only_object(
         command("restore", str(path), "--verify", "--output", "json", *at(empty))
@@ -117,7 +127,7 @@ def test_a_backup_says_what_is_in_it(
         partition = kv.locate("backup/key").partition
     path = tmp_path / "a.backup"
     taken = only_object(at_cluster("backup", str(path), "--output", "json"))
-    assert taken["file"] == str(path)
+    assert (taken["file"], taken["snapshot"], taken["has_users"]) == (str(path), True, True)
     assert [each["partition"] for each in taken["partitions"]] == list(range(16))
     assert taken["partitions"][partition]["revision"] >= revision
     assert taken["records"] == sum(each["records"] for each in taken["partitions"]) >= 1
@@ -127,10 +137,29 @@ def test_a_backup_says_what_is_in_it(
         name: value for name, value in taken.items() if name != "seconds"
     }
     small = tmp_path / "small.backup"
-    line = at_cluster("backup", str(small), "--compress").out.decode()
+    line = at_cluster("backup", str(small), "--compress", "--per-partition").out.decode()
+    assert "each partition at its own moment" in line
     assert line.startswith(f"backed up {taken['records']} records, ")
     again = only_object(at_cluster("restore", "--check", str(small), "--output", "json"))
     assert again["contents_hash"] == checked["contents_hash"]
+
+
+def test_an_export_of_a_snapshot_has_no_later_write_and_keeps_ttls(
+    command: Command, empty: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    living = TtlReader.living
+    with Client(empty.endpoints, timeout_s=20) as kv:
+        kv.put_many(dict.fromkeys("abc", "before"), ttl=1000)
+
+        async def write_meanwhile(reader: TtlReader, *row: Any) -> Any:
+            await asyncio.to_thread(kv.put_many, dict.fromkeys("abcd", "after"))
+            return await living(reader, *row)
+
+        monkeypatch.setattr(TtlReader, "living", write_meanwhile)
+        exported = command("export", "-", "--snapshot", *at(empty))
+    rows = [json.loads(line) for line in exported.out.splitlines()]
+    assert [(row["key"], row["value"]) for row in rows] == [(key, "before") for key in "abc"]
+    assert all(500_000 < row["ttl_ms"] <= 1_000_000 for row in rows)
 
 
 def test_an_existing_file_is_replaced_only_by_force(
