@@ -68,6 +68,12 @@ class SpaceWatch:
         return self.space is Space.ENOUGH or (self.space is Space.SHORT and only_deletes(command))
 
     @property
+    def is_short(self) -> bool:
+        """Whether the disk itself lacks space, unlike an engine that is only stalled."""
+        is_below = self.free_bytes is not None and self.free_bytes < self._reserve_bytes
+        return is_below or not self._log_has_room
+
+    @property
     def is_full(self) -> bool:
         """Whether less than half of the reserve is free, whatever has filled the disk."""
         return self.free_bytes is not None and self.free_bytes < self._reserve_bytes // 2

@@ -83,13 +83,17 @@ async def count_pages(
 
 
 async def all_or_first_error(jobs: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
-    """Runs `jobs` concurrently and returns their results. The first error cancels the others."""
+    """Runs `jobs` concurrently and returns their results. The first error cancels the others.
+
+    Before Python 3.13, a TaskGroup that fails leaves its caller marked as cancelled. An enclosing
+    `asyncio.timeout` would later raise CancelledError instead of TimeoutError.
+    """
+    tasks = [asyncio.create_task(job) for job in jobs]
     try:
-        async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(job) for job in jobs]
-    except BaseExceptionGroup as problems:
-        raise problems.exceptions[0] from None
-    return [task.result() for task in tasks]
+        return await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
 
 
 async def delete_keys(

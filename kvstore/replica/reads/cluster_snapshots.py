@@ -23,7 +23,6 @@ from kvstore.replica.reads.pause_budget import PauseBudget
 from kvstore.replica.reads.read_server import encoded, first_records
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, SnapshotRead, Status
-from kvstore.replica.space import Space
 from kvstore.storage.state.partition_view import PartitionView
 
 PAUSE_S_MAX: Final = 0.5
@@ -36,7 +35,7 @@ EARLY_S_MAX: Final = 1.0
 """A pause may begin with this much rest left, which is then taken later. Without this tolerance,
 concurrent clients would each be admitted by some nodes and refused by others."""
 SNAPSHOTS_MAX: Final = 16
-"""A node's limit on open snapshots per user. Anonymous callers count as one user."""
+"""A node's limit on open snapshots per user. Without permissions, all callers are one user."""
 SNAPSHOTS_OF_ALL_MAX: Final = 64
 IDLE_S_MAX: Final = 30.0
 AGE_S_MAX: Final = 6 * 3600.0
@@ -96,7 +95,7 @@ class ClusterSnapshots:
     def require_room(self, user: str) -> None:
         """Raises ResourceExhausted if `user` may not open another snapshot."""
         if sum([owner == user for owner, _id in self._snapshots]) >= SNAPSHOTS_MAX:
-            whose = f"user {user} has" if user else "anonymous callers have"
+            whose = f"user {user} has" if user else "callers have"
             raise ResourceExhausted(
                 f"{whose} {SNAPSHOTS_MAX} snapshots open, which is the limit per user; close some"
             )
@@ -227,7 +226,7 @@ class ClusterSnapshots:
         """Releases the snapshots that have reached a limit."""
         if not self._snapshots and not self._user_budgets:
             return
-        now_s, has_space = self._monotonic_s(), self._shared.space.space is Space.ENOUGH
+        now_s, has_space = self._monotonic_s(), not self._shared.space.is_short
         for (user, snapshot_id), snapshot in list(self._snapshots.items()):
             snapshot.had_space |= has_space
             age_s_max = PAUSE_S_MAX if snapshot.is_pausing else AGE_S_MAX

@@ -59,9 +59,12 @@ def is_member(node: str, cluster_map: ClusterMap | None) -> bool:
 
 
 def current_user() -> str:
-    """Returns the name of the current caller's user; empty for an anonymous caller."""
+    """Returns the name of the current caller's user. Empty while permissions are off, because
+    `Batch` calls are not identified then."""
     caller_context = CALLER_CONTEXT.get()
-    return "" if caller_context is None else caller_context.caller.user or ""
+    if caller_context is None or caller_context.rights is None:
+        return ""
+    return caller_context.caller.user or ""
 
 
 def current_limits() -> Rights | None:

@@ -27,6 +27,7 @@ from kvstore.service.kv.events import EventCalls
 from kvstore.service.kv.gateway import GatewayCalls
 from kvstore.service.kv.gateway_watch import WatchCalls
 from kvstore.service.kv.kv_service import KVService
+from kvstore.service.kv.snapshots import SnapshotCalls
 from kvstore.service.peer.peer_service import PeerService
 from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, time_left_s, with_status
 from tests.http2.support import until
@@ -36,7 +37,7 @@ from tests.service.door import Door, link_of
 @pytest.mark.parametrize(
     ("service", "rooms"),
     [
-        (KV, (KVService, EventCalls, GatewayCalls, WatchCalls)),
+        (KV, (KVService, EventCalls, GatewayCalls, WatchCalls, SnapshotCalls)),
         (
             ADMIN,
             (
