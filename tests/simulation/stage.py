@@ -1,0 +1,155 @@
+"""A simulated cluster for scripted tests: programs whose calls a test can hold back."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from itertools import count
+from typing import Any, TypeVar
+
+from kvstore.client import AsyncClient
+from kvstore.cluster.ids import PartitionId, group_of
+from kvstore.cluster.partition.ranges import partition_of_hash
+from kvstore.codec.routing import key_hash
+from kvstore.net.methods import Method
+from kvstore.proof.simulation.cluster import Cluster
+from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.runtime.channel import SimulatedChannel
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
+from kvstore.proof.simulation.runtime.machine import Machine
+from kvstore.proof.simulation.runtime.process_loop import endings_unheard
+from kvstore.proof.simulation.runtime.trace import Trace
+from kvstore.replica.replica import Replica
+from kvstore.security.login import NO_LOGIN, Login
+from tests.simulation.test_smooth_moves import PARTITIONS, a_cluster
+
+T = TypeVar("T")
+
+WITHIN_S = 60.0
+Holds = Callable[[str, Any], bool]
+"""Whether a request to the node of that name has to wait."""
+
+
+def key_in(partition: int, prefix: str = "key/") -> str:
+    keys = (f"{prefix}{number}" for number in count())
+    return next(
+        key for key in keys if partition_of_hash(key_hash(key.encode()), PARTITIONS) == partition
+    )
+
+
+class Stage:
+    """Three healthy nodes with default settings. Time passes only while a test waits."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self._numbers = count(1)
+
+    def program(self, token: str | None = None) -> Program:
+        return Program(self, f"program{next(self._numbers)}", token)
+
+    def wait(self, seconds: float) -> None:
+        kernel = self.cluster.kernel
+        kernel.run_until(kernel.now_ns + int(seconds * NS_PER_S))
+
+    def until(self, condition: Callable[[], object]) -> None:
+        kernel = self.cluster.kernel
+        assert kernel.run_until(kernel.now_ns + int(WITHIN_S * NS_PER_S), lambda: bool(condition()))
+
+    def result(self, task: asyncio.Task[T]) -> T:
+        self.until(task.done)
+        return task.result()
+
+    def leader(self, partition: int) -> SimulatedNode:
+        def leaders() -> list[SimulatedNode]:
+            replicas = [(node, replica_of(node, partition)) for node in self.cluster.nodes]
+            return [node for node, replica in replicas if replica and replica.is_leader]
+
+        self.until(lambda: len(leaders()) == 1)
+        return leaders()[0]
+
+    def others(self, node: SimulatedNode) -> list[SimulatedNode]:
+        return [each for each in self.cluster.nodes if each is not node]
+
+    def transfer(self, partition: int, to: SimulatedNode) -> None:
+        self.leader(partition).host.transfer(group_of(PartitionId(partition)), to.replica_id)
+        self.until(lambda: (replica := replica_of(to, partition)) and replica.is_leader)
+
+
+def replica_of(node: SimulatedNode, partition: int) -> Replica | None:
+    return node.host.replicas.get(group_of(PartitionId(partition)))
+
+
+class Program(Machine):
+    """A process with one client, `kv`."""
+
+    def __init__(self, stage: Stage, name: str, token: str | None) -> None:
+        super().__init__(stage.cluster.kernel, name)
+        self._stage = stage
+        self._loop = self.new_process()
+        self.sent: list[tuple[str, Any]] = []
+        """Each request that was let through, with the name of its node."""
+        self.held: list[asyncio.Future[None]] = []
+        self.holds: Holds = lambda _node, _request: False
+        self.kv = AsyncClient(
+            stage.cluster.endpoints,
+            random=self.kernel.random(name),
+            open_channel=self._open,
+            boot_time=self._loop.time,
+            token=token,
+        )
+
+    def start(self, job: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        return self._loop.create_task(job)
+
+    def run(self, job: Coroutine[Any, Any, T]) -> T:
+        return self._stage.result(self.start(job))
+
+    def start_until(self, job: Coroutine[Any, Any, T], holds: Holds) -> asyncio.Task[T]:
+        """Runs `job` up to the first request that `holds` keeps back."""
+        self.holds = holds
+        task = self.start(job)
+        self._stage.until(lambda: self.held)
+        return task
+
+    def release(self) -> None:
+        """Sends the requests that were held back, and holds no more."""
+        self.holds = lambda _node, _request: False
+        while self.held:
+            if not (gate := self.held.pop(0)).done():
+                gate.set_result(None)
+
+    def _open(self, address: str, login: Login = NO_LOGIN) -> _Gate:
+        cluster = self._stage.cluster
+        return _Gate(self, cluster.machine_at(address), self.open_channel(cluster, address, login))
+
+
+class _Gate:
+    """A Channel that lets its program hold requests back."""
+
+    def __init__(self, program: Program, node: str, channel: SimulatedChannel) -> None:
+        self._program, self._node, self._channel = program, node, channel
+        self.is_ready, self.is_down = channel.is_ready, channel.is_down
+        self.connected, self.close = channel.connected, channel.close
+
+    async def call(self, method: Method[Any, Any], request: Any, timeout_s: float) -> Any:
+        if self._program.holds(self._node, request):
+            self._program.held.append(asyncio.get_running_loop().create_future())
+            await self._program.held[-1]
+        self._program.sent.append((self._node, request))
+        return await self._channel.call(method, request, timeout_s)
+
+
+@contextmanager
+def a_stage(**settings: object) -> Iterator[Stage]:
+    stage = Stage(a_cluster(Kernel(1, Trace()), None, **settings))
+    try:
+        for node in stage.cluster.machines.values():
+            node.start()
+        stage.wait(6.0)
+        yield stage
+    finally:
+        with endings_unheard():
+            stage.cluster.kernel.end()
+            gc.collect()
