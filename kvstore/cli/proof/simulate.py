@@ -41,7 +41,8 @@ def add_simulate(parser: Parser) -> None:
       moves       all of these, while partitions move from node to node
       elastic     all of these, while nodes join, leave and are replaced
       mixed       all faults, while all features are used on the same twenty keys
-      upgrade     the same, while nodes of older releases are replaced
+      snapshots   the same, with snapshots and backups of the whole cluster all the time
+      upgrade     like mixed, while nodes of older releases are replaced
       progress    no faults; a crowd keeps a key busy, and other calls must get a turn
 
     examples:

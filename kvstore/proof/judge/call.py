@@ -40,6 +40,8 @@ class Feature(StrEnum):
     CONSISTENT_SCAN = "consistent-scan"
     WATCH = "watch"
     BACKUP = "backup"
+    SNAPSHOT = "snapshot"
+    CLUSTER_BACKUP = "cluster-backup"
 
 
 @unique

@@ -70,7 +70,7 @@ class Run:
         ]
         for client in self.clients:
             client.witnesses = [other for other in self.clients if other is not client]
-        self.guests, self._workloads = draw_guests(self.cluster, self.journal, profile.guests)
+        self.guests, self._workloads = draw_guests(self.cluster, self.journal, profile)
         self._guests_share_keys = profile.guests is not Guests.SOME
         self.injector: Final = Injector(self.cluster, self.clients, profile)
         self.upgrade: Final = Upgrade(self.cluster, profile)

@@ -65,6 +65,8 @@ class Profile:
     elastic_kinds: tuple[str, ...] = ()
     """The additional kinds of fault in elastic seeds."""
     guests: Guests = Guests.SOME
+    snapshots: bool = False
+    """The mixed workload takes snapshots and backups all the time, also of a bank."""
     upgrades: float = 0.3
     """Share of seeds that begin with nodes of older releases."""
 

@@ -5,12 +5,14 @@ Accounts start at zero and may go negative, so a bank's total is always zero.
 
 from __future__ import annotations
 
+import asyncio
 from random import Random
 from typing import Final
 
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.operation import Kind
+from kvstore.proof.workloads.mixed.snapshots import read_backup
 from kvstore.proof.workloads.session import Session
 from kvstore.proof.workloads.workload import READ_BACK_S, Workload
 
@@ -51,6 +53,25 @@ class Transfers(Workload):
                 lambda txn: _balances(txn, _accounts(key)), timeout_s=READ_BACK_S
             )
             answer.outputs = tuple([b"%d" % each for each in held])
+
+
+class AuditedTransfers(Transfers):
+    """Transfers money, and meanwhile reads the balances from snapshots and backups."""
+
+    async def _operate(self, session: Session, random: Random, bank: bytes) -> None:
+        if random.random() < 0.7:
+            await super()._operate(session, random, bank)
+            return
+        await asyncio.sleep(random.expovariate(1 / 0.01))  # until transfers are under way
+        accounts = _accounts(bank)
+        with session.asking(Kind.BALANCES, bank) as answer:
+            if random.random() < 0.5:
+                records, _revisions = await read_backup(session.client, bank)
+                values = {key: record.value for key, record in records.items()}
+            else:
+                async with session.client.snapshot() as then:
+                    values = await then.get_many(accounts)
+            answer.outputs = tuple([values.get(account, b"0") for account in accounts])
 
 
 def _accounts(bank: bytes) -> list[bytes]:

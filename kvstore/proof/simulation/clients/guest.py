@@ -14,14 +14,16 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from kvstore.errors import KVStoreError
+from kvstore.proof.judge.call import Feature
 from kvstore.proof.simulation.clients.journal import RunJournal
 from kvstore.proof.simulation.runtime.machine import Machine
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-from kvstore.proof.simulation.shape import Guests
+from kvstore.proof.simulation.shape import Guests, Profile
 from kvstore.proof.workloads import WORKLOADS, Workload
 from kvstore.proof.workloads.mixed import Mixed
 from kvstore.proof.workloads.mixed.crowds import Crowds
 from kvstore.proof.workloads.session import Session
+from kvstore.proof.workloads.transfers import AuditedTransfers
 from kvstore.proof.workloads.watch import Watches
 
 if TYPE_CHECKING:
@@ -128,14 +130,18 @@ class Guest(Machine):
 
 
 def draw_guests(
-    cluster: Cluster, journal: RunJournal, kind: Guests
+    cluster: Cluster, journal: RunJournal, profile: Profile
 ) -> tuple[list[Guest], list[Workload]]:
     """Draws the guests of a seed and their workloads."""
     random = cluster.kernel.random("guests")
-    if kind is Guests.MIXED:
+    if profile.guests is Guests.MIXED:
         guests, sessions = random.choice(((2, 2), (3, 1), (4, 1)))
-        visits = Visits([Mixed(b"")], sessions, 0.35, 0.1, count(_FIRST_CLIENT))
-    elif kind is Guests.CROWDS:
+        workloads: list[Workload] = [Mixed(b"")]
+        if profile.snapshots:
+            always = (Feature.SNAPSHOT, Feature.CLUSTER_BACKUP)
+            workloads = [Mixed(b"", always), AuditedTransfers(b"")]
+        visits = Visits(workloads, sessions, 0.35, 0.1, count(_FIRST_CLIENT))
+    elif profile.guests is Guests.CROWDS:
         guests = 1
         visits = Visits([Crowds(b"")], 1, 1.5, 0.1, count(_FIRST_CLIENT), is_steady=True)
     else:

@@ -61,6 +61,16 @@ PROFILES: Final = {
             guests=Guests.MIXED,
             upgrades=0.0,
         ),
+        Profile(
+            "snapshots",
+            (*_ALL, *_kinds_of("moves")),
+            noisy_network=True,
+            drifting_clocks=True,
+            always=("move", "kill"),
+            guests=Guests.MIXED,
+            snapshots=True,
+            upgrades=0.0,
+        ),
         Profile("upgrade", _ALL, noisy_network=True, guests=Guests.MIXED, upgrades=1.0),
         Profile("progress", (), guests=Guests.CROWDS, upgrades=0.0),
         Profile(

@@ -8,7 +8,7 @@ common beat, and each step runs several actors at once.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -18,7 +18,7 @@ from typing import Final
 from kvstore.cluster import levels
 from kvstore.errors import Unavailable
 from kvstore.proof.judge.call import Action, Feature
-from kvstore.proof.workloads.mixed import reads, transactions, watches, writes
+from kvstore.proof.workloads.mixed import reads, snapshots, transactions, watches, writes
 from kvstore.proof.workloads.mixed.actor import Actor, together
 from kvstore.proof.workloads.mixed.space import Space
 from kvstore.proof.workloads.session import Session
@@ -62,6 +62,8 @@ USES: Final[dict[Feature, Callable[[Actor], Awaitable[None]]]] = {
     Feature.CONSISTENT_SCAN: partial(reads.scan, consistent=True),
     Feature.WATCH: watches.watch,
     Feature.BACKUP: reads.back_up,
+    Feature.SNAPSHOT: snapshots.read_snapshot,
+    Feature.CLUSTER_BACKUP: snapshots.back_up_cluster,
 }
 """How an actor uses each feature."""
 
@@ -86,8 +88,10 @@ class Mixed(Workload):
     name = "mixed"
     is_spread = True
 
-    def __init__(self, prefix: bytes) -> None:
+    def __init__(self, prefix: bytes, always: Sequence[Feature] = ()) -> None:
+        """Every phase has the features in `always`."""
         super().__init__(prefix)
+        self._always = always
         self._space = Space(self._prefix)
         self._recorder = watches.ReferenceRecorder(self._space)
         self._steps = 0
@@ -138,7 +142,7 @@ class Mixed(Workload):
     def _begin_phase(self, random: Random) -> None:
         features = random.sample(list(USES), min(len(USES), random.choice(_PHASE_FEATURES)))
         writers = [each for each in _WRITERS if each in USES] or features
-        self._features = list(dict.fromkeys([*features, random.choice(writers)]))
+        self._features = list(dict.fromkeys([*features, random.choice(writers), *self._always]))
         first = random.choice(self._space.keys)
         near = random.sample(self._space.beside(first), random.randint(1, 3))
         self._hot = [first, *near, *random.sample(self._space.keys, random.randint(0, 2))]

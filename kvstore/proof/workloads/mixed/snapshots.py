@@ -1,0 +1,82 @@
+"""Snapshots and backups of the whole cluster.
+
+Each is recorded as one call that reads all its keys at one moment, at the revisions that it names.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import aclosing
+from typing import Final
+
+from kvstore.client import AsyncClient
+from kvstore.client.admin.backup import StartOver, snapshot_events
+from kvstore.codec.backup import SectionStart, decode_rows
+from kvstore.codec.record import Record, decode_record
+from kvstore.errors import DeadlineExceeded
+from kvstore.proof.judge.call import Call, Feature
+from kvstore.proof.judge.finding import Violation
+from kvstore.proof.workloads.mixed.actor import Actor
+from kvstore.proof.workloads.mixed.reads import draw_prefix
+
+_BACKUP_S_MAX: Final = 3.0
+"""A backup fails after this long. It would otherwise wait out most faults."""
+_READS_MAX: Final = 3
+_BETWEEN_READS_S_MEAN: Final = 0.02
+
+
+async def read_snapshot(actor: Actor) -> None:
+    """Takes a snapshot, and reads keys and ranges from it while others go on writing."""
+    random, call = actor.random, Call((Feature.SNAPSHOT,))
+    with actor.calling(call):
+        async with actor.client.snapshot() as then:
+            call.revisions = then.revisions
+            for _ in range(random.randint(1, _READS_MAX)):
+                await asyncio.sleep(random.expovariate(1 / _BETWEEN_READS_S_MEAN))
+                if random.random() < 0.3:
+                    records = {key: await then.get_record(key) for key in actor.some_keys(3)}
+                    call.accesses += actor.found([], records)
+                    continue
+                prefix = draw_prefix(actor)
+                rows = [row async for row in then.scan_records(prefix=prefix)]
+                if (count := await then.count(prefix=prefix)) != len(rows):
+                    detail = f"a snapshot counts {count} keys, and its scan has {len(rows)}"
+                    raise Violation("snapshots", detail)
+                call.accesses += actor.found(actor.space.under(prefix), dict(rows))
+
+
+async def back_up_cluster(actor: Actor) -> None:
+    """Reads a backup of all partitions at one moment."""
+    call = Call((Feature.CLUSTER_BACKUP,))
+    with actor.calling(call):
+        records, call.revisions = await read_backup(actor.client, actor.space.prefix)
+        call.accesses = actor.found(actor.space.keys, records)
+
+
+async def read_backup(
+    client: AsyncClient, prefix: bytes
+) -> tuple[dict[bytes, Record], dict[int, int]]:
+    """Backs up the cluster. Returns the records with `prefix`, and each partition's revision."""
+    try:
+        async with asyncio.timeout(_BACKUP_S_MAX):
+            return await _read_events(client, prefix)
+    except TimeoutError:
+        raise DeadlineExceeded(f"the backup took more than {_BACKUP_S_MAX:g} s") from None
+
+
+async def _read_events(
+    client: AsyncClient, prefix: bytes
+) -> tuple[dict[bytes, Record], dict[int, int]]:
+    records: dict[bytes, Record] = {}
+    revisions: dict[int, int] = {}
+    async with aclosing(snapshot_events(client._core)) as events:
+        async for event in events:
+            if isinstance(event, StartOver):
+                records.clear()
+            elif isinstance(event, SectionStart):
+                revisions[event.partition] = event.revision
+            elif isinstance(event, bytes):
+                for key, stored in zip(*decode_rows(event), strict=True):
+                    if key.startswith(prefix):
+                        records[key] = decode_record(stored)
+    return records, revisions
