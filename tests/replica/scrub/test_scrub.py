@@ -563,5 +563,5 @@ def test_a_damaged_replica_waits_for_a_late_verdict_while_the_leader_replies(mon
     world.tick(2 * scrubber.SILENCE_TICKS_MAX)
     assert damaged.problem is None
     deliver(*delayed[0])
-    world.tick(2)
+    world.tick(2 * scrubber.ASK_TICKS)
     assert isinstance(damaged.problem, CorruptionError)
