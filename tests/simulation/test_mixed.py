@@ -17,11 +17,11 @@ from kvstore.cluster import levels
 from kvstore.proof.judge.call import Feature
 from kvstore.proof.judge.mixed.meetings import PAIRS
 from kvstore.proof.simulation.campaign import Task, run_task
-from kvstore.proof.simulation.cluster import Cluster
 from kvstore.proof.simulation.faults import PROFILES
 from kvstore.proof.simulation.run import Run, run_seed
 from kvstore.proof.simulation.runtime.trace import Report, Trace
 from kvstore.proof.simulation.shape import Profile, Shape
+from kvstore.proof.simulation.soundness import Soundness
 from kvstore.proof.workloads.mixed import workload
 from kvstore.replica.reads.read_server import ScanViews
 from kvstore.replica.requests import ReadRequest, SectionResult
@@ -95,13 +95,13 @@ def test_promises_are_kept_and_a_seed_repeats_exactly(profile: str) -> None:
 
 def test_an_upgrade_goes_through_all_feature_levels(monkeypatch: pytest.MonkeyPatch) -> None:
     seen: set[int] = set()
-    follow = Cluster.follow
+    follow = Soundness.follow
 
-    def noted(cluster: Cluster, cluster_map: Any) -> None:
-        follow(cluster, cluster_map)
-        seen.add(0 if cluster.map is None else cluster.map.level)
+    def noted(soundness: Soundness, cluster_map: Any) -> None:
+        follow(soundness, cluster_map)
+        seen.add(cluster_map.level)
 
-    monkeypatch.setattr(Cluster, "follow", noted)
+    monkeypatch.setattr(Soundness, "follow", noted)
     for report in reports(replace(PROFILES["upgrade"], kinds=()), has_three_nodes):
         assert report.failure is None, f"seed {report.seed}"
         if report.meetings and seen == set(range(levels.LEVEL + 1)):
