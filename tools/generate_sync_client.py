@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-ROOM: Final = Path(__file__).resolve().parent.parent / "kvstore" / "client"
+PACKAGE: Final = Path(__file__).resolve().parent.parent / "kvstore" / "client"
 SOURCES: Final = ("async_reader.py", "async_client.py", "lock/lock.py")
-TARGET: Final = ROOM / "sync" / "sync_client.py"
+TARGET: Final = PACKAGE / "sync" / "sync_client.py"
 
 HEAD: Final = '''\
 # Written by tools/generate_sync_client.py from async_reader.py, async_client.py and lock.py.
@@ -44,14 +44,14 @@ _ON_ONE_KEY: Final = frozenset(
 _WORDS: Final = ((r"\bawait ", ""), (r"\basync (with|for)\b", r"\1"), ("aclosing", "closing"))
 """What examples in docstrings say in other words."""
 
-_THREADS: Final = ast.parse((ROOM / "sync" / "threads.py").read_text())
+_THREADS: Final = ast.parse((PACKAGE / "sync" / "threads.py").read_text())
 _IMPORT: Final = (ast.Import, ast.ImportFrom)
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 def render() -> str:
     """The whole module."""
-    trees = [ast.parse((ROOM / name).read_text()) for name in SOURCES]
+    trees = [ast.parse((PACKAGE / name).read_text()) for name in SOURCES]
     reader, client, lock = trees
     text = "\n".join(
         [

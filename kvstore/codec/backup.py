@@ -17,11 +17,10 @@ from typing import Final
 import xxhash
 
 from kvstore.cluster.ids import Index, PartitionId, Term
-from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.byteslist import CodecError, decode_list, encode_list
 from kvstore.codec.limits import KEY_BYTES_MAX, VALUE_BYTES_MAX_CEILING
 from kvstore.codec.record import HEADER_BYTES, RECORD_FORMAT
-from kvstore.codec.routing import key_hash
+from kvstore.codec.routing import partition_for
 
 CHUNK_BYTES: Final = 256 << 10
 """The target size of a chunk's keys and records. A single larger row gets its own chunk."""
@@ -94,7 +93,7 @@ class SectionTally:
         if keys and keys[0] <= self._last_key:
             raise CodecError(f"key {keys[0]!r} stands after {self._last_key!r}")
         for key in keys:
-            if partition_of_hash(key_hash(key), self._partitions) != self._partition:
+            if partition_for(key, self._partitions) != self._partition:
                 raise CodecError(f"key {key!r} does not belong to partition {self._partition}")
         if keys:
             self._last_key = keys[-1]

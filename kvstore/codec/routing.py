@@ -7,6 +7,8 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
+from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.tags import routing_key
 
 hash64: Final[Callable[[bytes], int]] = xxh3_64_intdigest
@@ -24,3 +26,8 @@ def key_hash(key: bytes) -> int:
     if _OPENING in key:
         key = routing_key(key)
     return xxh3_64_intdigest(key)
+
+
+def partition_for(key: bytes, partitions: int) -> PartitionId:
+    """Returns the partition of `key` in a cluster with this many partitions."""
+    return partition_of_hash(key_hash(key), partitions)

@@ -168,7 +168,7 @@ class Compactor:
 
     def tick(self) -> None:
         """Starts a compaction if one is due. Call this after the host's tick."""
-        if self._is_busy or self._host.is_stopped or not self._host.space.has_room_to_flush:
+        if self._is_busy or self._host.is_stopped or not self._host.space.has_space_to_flush:
             # On a full disk a flush fails, and the engine then refuses writes until space is freed.
             return
         self._waited_ticks += 1

@@ -19,10 +19,9 @@ from typing import Final
 from kvstore.client import AsyncClient
 from kvstore.client.txn.resolve import abort, txn_statuses_of
 from kvstore.cluster.errors import ProposalRefused
-from kvstore.cluster.ids import GroupId, Index, PartitionId, group_of
-from kvstore.cluster.partition.ranges import partition_of_hash
+from kvstore.cluster.ids import GroupId, Index, group_of
 from kvstore.codec.command import OperationKind, encode_command
-from kvstore.codec.routing import key_hash
+from kvstore.codec.routing import partition_for
 from kvstore.codec.steps import (
     INTENT_MS_MAX,
     Resolve,
@@ -256,4 +255,4 @@ class IntentResolver:
     def _group(self, key: bytes) -> GroupId:
         cluster_map = self._host.meta.map
         partitions = 1 if cluster_map is None else len(cluster_map.partitions)
-        return group_of(PartitionId(partition_of_hash(key_hash(key), partitions)))
+        return group_of(partition_for(key, partitions))

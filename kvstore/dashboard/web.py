@@ -14,7 +14,7 @@ HEAD_BYTES_MAX: Final = 32 << 10
 """Enough for a key of 4,096 bytes, which takes three times that in a query string."""
 _BODY_BYTES_MAX: Final = 4 << 10
 _TIMEOUT_S: Final = 20.0
-_VISITORS_MAX: Final = 128
+_CONNECTIONS_MAX: Final = 128
 
 _SAFETY: Final = {
     # The page loads nothing from other origins, cannot be framed, and builds no HTML from strings.
@@ -97,20 +97,20 @@ class Site:
 
     def __init__(self, answer: Callable[[HttpRequest], Awaitable[Response]]) -> None:
         self._answer = answer
-        self._visitors = 0
+        self._connections = 0
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serves the one request of a connection."""
-        self._visitors += 1
+        self._connections += 1
         try:
-            if self._visitors <= _VISITORS_MAX:
+            if self._connections <= _CONNECTIONS_MAX:
                 async with asyncio.timeout(_TIMEOUT_S):
                     writer.write((await self._response(reader)).encoded())
                     await writer.drain()
         except (TimeoutError, ConnectionError, asyncio.IncompleteReadError):
             pass  # the client disconnected or timed out
         finally:
-            self._visitors -= 1
+            self._connections -= 1
             writer.close()
 
     async def _response(self, reader: asyncio.StreamReader) -> Response:

@@ -15,7 +15,7 @@ METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 _TEXT_TYPE: Final = "text/plain; charset=utf-8"
 _REQUEST_BYTES_MAX: Final = 16 << 10
 _TIMEOUT_S: Final = 10.0
-_VISITORS_MAX: Final = 64
+_CONNECTIONS_MAX: Final = 64
 
 _log: Final = structlog.get_logger("kvstore.node")
 
@@ -27,7 +27,7 @@ class HttpPort(ABC):
         """Binds `listen` ("host:port"). Raises ConfigurationError on failure."""
         self._socket = bind(listen, "--metrics-listen")
         self._server: asyncio.Server
-        self._visitors = 0
+        self._connections = 0
 
     @abstractmethod
     async def page(self, path: bytes) -> bytes:
@@ -45,9 +45,9 @@ class HttpPort(ABC):
         self._server.close()
 
     async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._visitors += 1
+        self._connections += 1
         try:
-            if self._visitors <= _VISITORS_MAX:
+            if self._connections <= _CONNECTIONS_MAX:
                 async with asyncio.timeout(_TIMEOUT_S):
                     head = await reader.readuntil(b"\r\n\r\n")
                     writer.write(await self._response(head))
@@ -57,7 +57,7 @@ class HttpPort(ABC):
         except asyncio.LimitOverrunError:
             writer.write(response(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE))
         finally:
-            self._visitors -= 1
+            self._connections -= 1
             writer.close()
 
     async def _response(self, head: bytes) -> bytes:

@@ -79,7 +79,7 @@ class SpaceWatch:
         return self.free_bytes is not None and self.free_bytes < self._reserve_bytes // 2
 
     @property
-    def has_room_to_flush(self) -> bool:
+    def has_space_to_flush(self) -> bool:
         """Whether the engine may flush.
 
         A flush lets the log release segments, so it stays allowed until a quarter of the reserve is

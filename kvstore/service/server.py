@@ -35,8 +35,8 @@ from kvstore.service.rpc.handlers import (
 from kvstore.service.rpc.listener import (
     Listener,
     Refusals,
-    Silent,
-    Strangers,
+    RejectedCallers,
+    SilentConnections,
     bind,
     has_room_for_client,
     has_room_for_peer,
@@ -73,8 +73,8 @@ class NodeServer:
         self._listener = Listener(bind(listen))
         self._tls = tls
         self._turn = asyncio.Lock()
-        self._silent = Silent()
-        self._strangers = Strangers()
+        self._silent = SilentConnections()
+        self._rejected = RejectedCallers()
         self._refusals = Refusals()
         self._requests = Shares(REQUESTS_BYTES_MAX)
         self._health = HealthService()
@@ -97,17 +97,17 @@ class NodeServer:
         if self._tls is not None and not self._tls.files.is_optional:
             peers = f"/{PEER.full_name}/"
             methods |= {path: _of_nodes(methods[path]) for path in methods if peers in path}
-        self._listener.start(lambda visitor: self._on_visitor(visitor, methods))
+        self._listener.start(lambda accepted: self._on_accepted(accepted, methods))
 
-    def _on_visitor(self, visitor: socket.socket, methods: Methods) -> None:
+    def _on_accepted(self, accepted: socket.socket, methods: Methods) -> None:
         """Serves a new connection. When descriptors are short, clients are refused but peers are
         still served; when they are too short even for peers, the connection is closed.
         """
-        has_room = has_room_for_client(visitor.fileno())
+        has_room = has_room_for_client(accepted.fileno())
         if not has_room:
             self._refusals.note()
-            if not has_room_for_peer(visitor.fileno()):
-                visitor.close()
+            if not has_room_for_peer(accepted.fileno()):
+                accepted.close()
                 return
         make = partial(
             ServerLink,
@@ -117,17 +117,17 @@ class NodeServer:
             admit=self._requests.take,
             release=self._requests.leave,
         )
-        arrival = asyncio.get_running_loop().create_task(self._take_in(visitor, make))
+        arrival = asyncio.get_running_loop().create_task(self._take_in(accepted, make))
         self._arrivals[arrival] = None
         arrival.add_done_callback(self._arrivals.pop)
 
-    async def _take_in(self, visitor: socket.socket, make: partial[ServerLink]) -> None:
+    async def _take_in(self, accepted: socket.socket, make: partial[ServerLink]) -> None:
         link = make()
         protocol: asyncio.Protocol = link
         if self._tls is not None:
-            first = await self._silent.first_byte(visitor)
+            first = await self._silent.first_byte(accepted)
             if not first:
-                visitor.close()
+                accepted.close()
                 return
             if first[0] in TLS_BEGINS:
                 context = self._tls.serving()
@@ -136,21 +136,21 @@ class NodeServer:
                     context,
                     link.identify,
                     is_server=True,
-                    report=lambda reason: self._strangers.note(link.peer, reason),
+                    report=lambda reason: self._rejected.note(link.peer, reason),
                 )
             elif not self._tls.files.is_optional:
                 protocol = link = ServerLink({}, self.links, refusal=TLS_ONLY)
         loop = asyncio.get_running_loop()
         if protocol is link:
-            await loop.connect_accepted_socket(lambda: protocol, visitor)
+            await loop.connect_accepted_socket(lambda: protocol, accepted)
         else:
             # One handshake at a time: each takes milliseconds, and all clients of a restarted node
             # reconnect at once.
             async with self._turn:
-                await loop.connect_accepted_socket(lambda: protocol, visitor)
+                await loop.connect_accepted_socket(lambda: protocol, accepted)
                 await asyncio.sleep(0)
         if not link.has_methods:
-            self._strangers.note(link.peer, "it does not speak TLS, which is required")
+            self._rejected.note(link.peer, "it does not speak TLS, which is required")
         if not link.is_closed:
             link.keep_alive(_IDLE_S, _ANSWER_S, without_calls=True)
 

@@ -49,8 +49,8 @@ def read_sources(tree: Path = ROOT) -> dict[Path, str]:
     """The modules of the product; generated ones have no mistakes of ours."""
     return {
         path: path.read_text()
-        for room in ("cluster", "kvstore")
-        for path in sorted((tree / room).rglob("*.py"))
+        for package in ("cluster", "kvstore")
+        for path in sorted((tree / package).rglob("*.py"))
         if "generated" not in path.parts and not path.is_relative_to(tree / "kvstore" / "cluster")
     }
 

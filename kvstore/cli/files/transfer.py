@@ -13,8 +13,7 @@ from kvstore.cli.options import Options, need_standard_input
 from kvstore.cli.parser import Parser, from_argument
 from kvstore.cli.printing import reporting_change, say
 from kvstore.cli.progress import progress
-from kvstore.cluster.partition.ranges import partition_of_hash
-from kvstore.codec.routing import key_hash
+from kvstore.codec.routing import partition_for
 from kvstore.errors import KVStoreError, Unavailable
 
 if TYPE_CHECKING:
@@ -203,7 +202,7 @@ class TtlReader:
         is found to have changed since `record`, returns its new state, or None if it is gone."""
         if not record.expiry_ms:
             return record.value, 0
-        partition = partition_of_hash(key_hash(key), self._partitions)
+        partition = partition_for(key, self._partitions)
         while record.expiry_ms and partition not in self._zero_s:
             try:
                 left_s = await self._client.ttl(key)

@@ -14,8 +14,7 @@ from kvstore.client.transport.connection import Connections
 from kvstore.client.transport.retry import Verdict, judge
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
-from kvstore.cluster.partition.ranges import partition_of_hash
-from kvstore.codec.routing import key_hash
+from kvstore.codec.routing import partition_for
 from kvstore.codec.tags import routing_key
 from kvstore.codec.text import to_cell
 from kvstore.errors import InvalidArgument, KVStoreError, Unavailable
@@ -100,7 +99,7 @@ async def ask_hot_keys(
     return tuple(
         HotKey(
             key,
-            PartitionId(partition_of_hash(key_hash(key), partitions)),
+            partition_for(key, partitions),
             per_s[key],
             min(1.0, per_s[key] / all_per_s),
         )

@@ -44,8 +44,7 @@ from kvstore.client.transport.retry import (
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import NodeInfo
-from kvstore.cluster.partition.ranges import partition_of_hash
-from kvstore.codec.routing import key_hash
+from kvstore.codec.routing import partition_for
 from kvstore.errors import ClientClosed, Unavailable
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.wire.map import leaders_from_wire
@@ -129,7 +128,7 @@ class Dispatcher:
         The future yields the revision for a put or delete, and otherwise the revision and the
         encoded result.
         """
-        queue = self.writes.queues[partition_of_hash(key_hash(key), self.partitions)]
+        queue = self.writes.queues[partition_for(key, self.partitions)]
         future = self._add(queue, key, len(argument), deadline_s, receipts)
         section = queue.section
         section.codes.append(code)
@@ -174,7 +173,7 @@ class Dispatcher:
 
     def read(self, key: bytes, deadline_s: float) -> asyncio.Future[bytes | None]:
         """Queues a linearizable read. The future yields the stored record, or None."""
-        queue = self.reads.queues[partition_of_hash(key_hash(key), self.partitions)]
+        queue = self.reads.queues[partition_for(key, self.partitions)]
         return self._add(queue, key, 0, deadline_s)
 
     def ask(
@@ -203,7 +202,7 @@ class Dispatcher:
 
     def partition_of(self, key: bytes) -> PartitionId:
         """Returns the partition of `key`."""
-        return partition_of_hash(key_hash(key), self.partitions)
+        return partition_for(key, self.partitions)
 
     def _add(
         self,

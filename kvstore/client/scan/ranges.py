@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.routing import key_hash
+from kvstore.codec.routing import partition_for
 from kvstore.codec.scan import after_prefix
 from kvstore.codec.tags import routing_key
 from kvstore.codec.tokens import Cursor, decode_cursor
@@ -38,12 +37,12 @@ class Range:
         That is one partition if the range is a single key, or if all its keys share a hash tag.
         """
         if self.end == self.start + b"\0":
-            return [partition_of_hash(key_hash(self.start), count)]
+            return [partition_for(self.start, count)]
         tagged = self.start[: self.start.find(b"}") + 1]
         after = after_prefix(tagged)
         if routing_key(tagged) == tagged or after is None or self.end is None or self.end > after:
             return range(count)
-        return [partition_of_hash(key_hash(tagged), count)]
+        return [partition_for(tagged, count)]
 
     def beyond(self, key: bytes) -> Range:
         """Returns the rest of the range after `key`, in scan direction."""

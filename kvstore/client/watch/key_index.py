@@ -77,18 +77,20 @@ class KeyIndex(Generic[T]):
         """Returns the subscribers whose ranges contain `key`."""
         return self._found[bisect_right(self._bounds, key) - 1]
 
-    def add(self, who: T, ranges: Iterable[KeyRange]) -> None:
-        """Registers `who` for `ranges`, which must be disjoint."""
+    def add(self, subscriber: T, ranges: Iterable[KeyRange]) -> None:
+        """Registers `subscriber` for `ranges`, which must be disjoint."""
         for start, end in ranges:
             for place in range(self._cut(start), self._cut(end)):
-                self._found[place] = (*self._found[place], who)
+                self._found[place] = (*self._found[place], subscriber)
 
-    def remove(self, who: T, ranges: Iterable[KeyRange]) -> None:
-        """Unregisters `who` from the `ranges` for which it was added."""
+    def remove(self, subscriber: T, ranges: Iterable[KeyRange]) -> None:
+        """Unregisters `subscriber` from the `ranges` for which it was added."""
         for start, end in ranges:
             first, last = self._cut(start), self._cut(end)
             for place in range(first, last):
-                self._found[place] = tuple([each for each in self._found[place] if each is not who])
+                self._found[place] = tuple(
+                    [each for each in self._found[place] if each is not subscriber]
+                )
             for place in range(min(last, len(self._bounds) - 1), max(first, 1) - 1, -1):
                 if self._found[place] == self._found[place - 1]:
                     del self._bounds[place], self._found[place]

@@ -8,11 +8,10 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId, PartitionId
 from kvstore.cluster.levels import VERSIONED_RULES
-from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.cluster.recovery import Copy, TransactionPart
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.codec.meta import encode_map
-from kvstore.codec.routing import key_hash
+from kvstore.codec.routing import partition_for
 from kvstore.codec.steps import shown_name
 from kvstore.errors import InvalidArgument, KVStoreError, Unavailable
 from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
@@ -134,7 +133,7 @@ class RecoveryService:
 
     def _partition(self, key: bytes) -> PartitionId:
         partitions = 1 if self.meta.map is None else len(self.meta.map.partitions)
-        return PartitionId(partition_of_hash(key_hash(key), partitions))
+        return partition_for(key, partitions)
 
 
 def _shown(key: bytes) -> bytes:

@@ -10,8 +10,7 @@ from typing import Final
 
 from kvstore.client import AsyncClient
 from kvstore.client.admin.status import ClusterStatus, GroupStatus
-from kvstore.cluster.partition.ranges import partition_of_hash
-from kvstore.codec.routing import key_hash
+from kvstore.codec.routing import partition_for
 from kvstore.errors import KVStoreError
 from kvstore.local.waiting import entries_behind
 from kvstore.proof.chaos.recorder import Recorder
@@ -195,6 +194,6 @@ def probe_keys(prefix: bytes, partitions: int) -> list[bytes]:
     number = 0
     while len(found) < partitions:
         key = prefix + b"probe/%d" % number
-        found.setdefault(partition_of_hash(key_hash(key), partitions), key)
+        found.setdefault(partition_for(key, partitions), key)
         number += 1
     return [found[partition] for partition in range(partitions)]

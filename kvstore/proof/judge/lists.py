@@ -56,7 +56,7 @@ def judge_list(operations: Sequence[Operation]) -> list[Finding]:
         return []
     return (
         _forks(reads, longest)
-        or _strangers(*longest, appends)
+        or _rejected(*longest, appends)
         or _out_of_place(*longest, appends)
         or _misplaced(reads, longest, appends)
     )
@@ -85,7 +85,7 @@ def _forks(reads: Iterable[Read], longest: Read) -> list[Finding]:
     return findings
 
 
-def _strangers(read: Operation, content: bytes, appends: dict[bytes, Operation]) -> list[Finding]:
+def _rejected(read: Operation, content: bytes, appends: dict[bytes, Operation]) -> list[Finding]:
     """Returns findings for elements that are duplicated, made up, or from a refused append."""
     findings = []
     seen = set()

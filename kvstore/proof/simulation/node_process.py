@@ -14,7 +14,7 @@ from kvstore.node.node import Node
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.node_world import World
-from kvstore.proof.simulation.reasons import is_want_of_room, may_stop, was_named
+from kvstore.proof.simulation.reasons import is_out_of_space, may_stop, was_named
 from kvstore.proof.simulation.roster import Roster
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.soundness import Soundness
@@ -96,7 +96,7 @@ class NodeProcess:
             machine.is_rotten or was_named(machine.damage, problem) or self._has_no_log_yet()
         ):
             return True
-        machine.has_failed_to_begin = machine.may_fail or is_want_of_room(problem)
+        machine.has_failed_to_begin = machine.may_fail or is_out_of_space(problem)
         gives_up = machine.is_rotten or machine.rejoins or machine.damage is not None
         # A partition may have lost replicas since then.
         is_expendable = machine.is_expendable and self._soundness.can_do_without(machine.name)
@@ -104,7 +104,7 @@ class NodeProcess:
             machine.lose("removed")
         elif gives_up and is_last_copy and not is_expendable:
             machine.lose("last copy")
-        elif (machine.may_fail or is_want_of_room(problem)) and not isinstance(
+        elif (machine.may_fail or is_out_of_space(problem)) and not isinstance(
             problem, CorruptionError
         ):
             if machine.loop is not None:

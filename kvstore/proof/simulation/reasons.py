@@ -109,7 +109,7 @@ class Leadership:
         )
 
 
-def is_want_of_room(problem: BaseException | None) -> bool:
+def is_out_of_space(problem: BaseException | None) -> bool:
     """Returns whether `problem` was caused by a completely full disk.
 
     The node then cannot record anything, not even that its data is corrupt, and is restarted later.
@@ -138,7 +138,7 @@ def may_stop(node: SimulatedNode, problem: BaseException) -> bool:
     if isinstance(problem, CorruptionError):
         return node.is_rotten or was_named(node.damage, problem)
     fails = isinstance(problem, CommitLogFailed | KVStoreError | OSError)
-    return fails and (node.may_fail or is_want_of_room(problem))
+    return fails and (node.may_fail or is_out_of_space(problem))
 
 
 def watch_reads(node: SimulatedNode, engine: SimulatedEngine) -> None:

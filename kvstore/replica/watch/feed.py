@@ -11,7 +11,7 @@ from typing import Final
 from kvstore.errors import HistoryGone
 from kvstore.replica.replica import Replica
 from kvstore.replica.watch.events_call import EntryEvents, EventsCall, EventsStatus, FoundEvents
-from kvstore.replica.watch.key_ranges import Wishes
+from kvstore.replica.watch.key_ranges import PrefixIndex
 from kvstore.storage.state.partition_state import PartitionState
 
 READ_BYTES = 1 << 20
@@ -77,10 +77,10 @@ class PartitionFeed:
             )
         return self._nothing
 
-    def read_on(self, wishes: Wishes[EventsCall], told: dict[EventsCall, None]) -> None:
+    def read_on(self, waiters: PrefixIndex[EventsCall], told: dict[EventsCall, None]) -> None:
         """Distributes new events to the parked calls, and adds the recipients to `told`.
 
-        `wishes` finds the calls that may want a key.
+        `waiters` finds the calls that may want a key.
         """
         state = self._state
         revision, index = state.revision, state.settled_index
@@ -91,7 +91,7 @@ class PartitionFeed:
                     entry = EntryEvents(data)
                     self._give_whole(entry, told)
                     if self._pickers:
-                        self._give_some(entry, wishes, told)
+                        self._give_some(entry, waiters, told)
                 self._through = page.through if page.more else revision
         except HistoryGone:
             for call in self.calls():
@@ -108,13 +108,13 @@ class PartitionFeed:
                 told[call] = None
 
     def _give_some(
-        self, entry: EntryEvents, wishes: Wishes[EventsCall], told: dict[EventsCall, None]
+        self, entry: EntryEvents, waiters: PrefixIndex[EventsCall], told: dict[EventsCall, None]
     ) -> None:
         group, pickers, keys = self._group, self._pickers, entry.events.keys
         wanted: dict[EventsCall, list[int]] = {}
         for place, revision in enumerate(entry.events.revisions):
             key = keys[place]
-            for call in wishes.of(key) if revision else ():
+            for call in waiters.of(key) if revision else ():
                 if call in pickers and revision > call.after[group] and call.ranges.has(key):
                     places = wanted.setdefault(call, [])
                     if places[-1:] != [place]:

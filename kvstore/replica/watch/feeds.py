@@ -23,7 +23,7 @@ from kvstore.replica.replica import Replica
 from kvstore.replica.watch.events_call import EventsCall, EventsStatus, FoundEvents
 from kvstore.replica.watch.feed import READ_BYTES, PartitionFeed
 from kvstore.replica.watch.history import Histories
-from kvstore.replica.watch.key_ranges import Wishes
+from kvstore.replica.watch.key_ranges import PrefixIndex
 from kvstore.storage.state.partition_state import PartitionState
 
 SIFTED_BYTES = 128 << 10
@@ -53,7 +53,7 @@ class PartitionFeeds:
         self._histories = histories
         self.parked: Final[dict[GroupId, PartitionFeed]] = {}
         """The partitions with parked calls."""
-        self._wishes: Wishes[EventsCall] = Wishes()
+        self._waiters: PrefixIndex[EventsCall] = PrefixIndex()
         self._news: dict[GroupId, None] = {}
         """The partitions with parked calls that have applied new entries."""
         self._told: dict[EventsCall, None] = {}
@@ -142,7 +142,7 @@ class PartitionFeeds:
         self._expires[call] = expires
         self._expiring.setdefault(expires, {})[call] = None
         if not call.takes_all:
-            self._wishes.add(call, call.ranges.beginnings)
+            self._waiters.add(call, call.ranges.prefixes)
         for group in call.after:
             feed = self.parked.get(group)
             if feed is None:
@@ -160,7 +160,7 @@ class PartitionFeeds:
         self._expiring[self._expires.pop(call)].pop(call, None)
         self._told.pop(call, None)
         if not call.takes_all:
-            self._wishes.remove(call, call.ranges.beginnings)
+            self._waiters.remove(call, call.ranges.prefixes)
         for group in call.after:
             feed = self.parked.get(group)
             if feed is None:
@@ -241,7 +241,7 @@ class PartitionFeeds:
         for group in news:
             feed = self.parked.get(group)
             if feed is not None:
-                feed.read_on(self._wishes, self._told)
+                feed.read_on(self._waiters, self._told)
         self._answer_some()
 
     def _answer_some(self) -> None:

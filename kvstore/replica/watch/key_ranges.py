@@ -25,12 +25,12 @@ class KeyRanges:
     An end of None is unbounded. An empty list of ranges means all keys.
     """
 
-    __slots__ = ("_ends", "_starts", "beginnings")
+    __slots__ = ("_ends", "_starts", "prefixes")
 
     def __init__(self, ranges: Sequence[tuple[bytes, bytes | None]]) -> None:
         self._starts = [start for start, _end in ranges]
         self._ends = [end for _start, end in ranges]
-        self.beginnings: Final = tuple(dict.fromkeys(shared(*each) for each in ranges)) or (b"",)
+        self.prefixes: Final = tuple(dict.fromkeys(shared(*each) for each in ranges)) or (b"",)
         """Every key in the ranges starts with one of these prefixes."""
 
     @property
@@ -62,7 +62,7 @@ def shared(start: bytes, end: bytes | None) -> bytes:
     return start[:length]
 
 
-class Wishes(Generic[T]):
+class PrefixIndex(Generic[T]):
     """An index from key prefixes to the subscribers that may want those keys."""
 
     def __init__(self) -> None:
@@ -70,24 +70,24 @@ class Wishes(Generic[T]):
         # The number of prefixes of each length.
         self._lengths: dict[int, int] = {}
 
-    def add(self, who: T, beginnings: Iterable[bytes]) -> None:
-        """Subscribes `who` to the prefixes `beginnings`."""
-        for beginning in beginnings:
-            wanting = self._of.get(beginning)
+    def add(self, subscriber: T, prefixes: Iterable[bytes]) -> None:
+        """Subscribes `subscriber` to the prefixes `prefixes`."""
+        for prefix in prefixes:
+            wanting = self._of.get(prefix)
             if wanting is None:
-                wanting = self._of[beginning] = {}
-                self._lengths[len(beginning)] = self._lengths.get(len(beginning), 0) + 1
-            wanting[who] = None
+                wanting = self._of[prefix] = {}
+                self._lengths[len(prefix)] = self._lengths.get(len(prefix), 0) + 1
+            wanting[subscriber] = None
 
-    def remove(self, who: T, beginnings: Iterable[bytes]) -> None:
-        """Unsubscribes `who` from the prefixes that it was added with."""
-        for beginning in beginnings:
-            wanting = self._of[beginning]
-            del wanting[who]
+    def remove(self, subscriber: T, prefixes: Iterable[bytes]) -> None:
+        """Unsubscribes `subscriber` from the prefixes that it was added with."""
+        for prefix in prefixes:
+            wanting = self._of[prefix]
+            del wanting[subscriber]
             if wanting:
                 continue
-            del self._of[beginning]
-            length = len(beginning)
+            del self._of[prefix]
+            length = len(prefix)
             self._lengths[length] -= 1
             if not self._lengths[length]:
                 del self._lengths[length]

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from kvstore.cluster.ids import PartitionId
-from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.byteslist import CodecError, decode_list
 from kvstore.codec.change import (
     INTEGER_MAX,
@@ -30,7 +29,7 @@ from kvstore.codec.command import (
     decode_command,
 )
 from kvstore.codec.limits import SECTION_OPERATIONS_MAX, Limits, check_versioned_rules
-from kvstore.codec.routing import key_hash
+from kvstore.codec.routing import partition_for
 from kvstore.codec.scan import Scan, decode_scan
 from kvstore.codec.steps import (
     ID_BYTES,
@@ -105,7 +104,7 @@ def _check_keys(
 ) -> None:
     for key in keys:
         limits.check_key(key)
-        if partition_of_hash(key_hash(key), partitions) != partition:
+        if partition_for(key, partitions) != partition:
             raise InvalidArgument(f"key {key!r} does not belong to partition {partition}")
 
 
@@ -149,7 +148,7 @@ def _check_step(
         prepare = decode_prepare(argument)
         transaction = prepare.transaction
         limits.check_key(prepare.primary)
-        if partition_of_hash(key_hash(prepare.primary), partitions) == partition:
+        if partition_for(prepare.primary, partitions) == partition:
             raise InvalidArgument(
                 "the primary partition of a transaction decides, and does not prepare"
             )

@@ -67,14 +67,14 @@ class Listener:
 
     def __init__(self, listening: socket.socket) -> None:
         self._socket = listening
-        self._on_visitor: Callable[[socket.socket], None]
+        self._on_accepted: Callable[[socket.socket], None]
         self._pause: asyncio.TimerHandle | None = None
         self._is_short = False
 
-    def start(self, on_visitor: Callable[[socket.socket], None]) -> None:
-        """Hands each connection to `on_visitor` from now on."""
+    def start(self, on_accepted: Callable[[socket.socket], None]) -> None:
+        """Hands each connection to `on_accepted` from now on."""
         self._socket.setblocking(False)
-        self._on_visitor = on_visitor
+        self._on_accepted = on_accepted
         self._listen()
 
     def close(self) -> None:
@@ -92,7 +92,7 @@ class Listener:
     def _accept(self) -> None:
         for _ in range(_ACCEPTS_AT_ONCE):
             try:
-                visitor, _address = self._socket.accept()
+                accepted, _address = self._socket.accept()
             except BlockingIOError:
                 return
             except ConnectionError:
@@ -101,7 +101,7 @@ class Listener:
                 self._rest(problem)
                 return
             self._is_short = False
-            self._on_visitor(visitor)
+            self._on_accepted(accepted)
 
     def _rest(self, problem: OSError) -> None:
         """Pauses accepting: no descriptor or memory is left, so an immediate retry would fail."""
@@ -145,26 +145,26 @@ def has_room_for_peer(descriptor: int) -> bool:
     return descriptor < files_max() - _reserved() // 2
 
 
-class Silent:
+class SilentConnections:
     """Connections that have sent nothing yet. Their first byte shows whether they use TLS."""
 
     def __init__(self) -> None:
         self._waiting: dict[asyncio.Future[None], None] = {}
 
-    async def first_byte(self, visitor: socket.socket) -> bytes:
+    async def first_byte(self, accepted: socket.socket) -> bytes:
         """Peeks at a connection's first byte. Returns empty bytes on timeout or error."""
         loop = asyncio.get_running_loop()
         heard: asyncio.Future[None] = loop.create_future()
         self._waiting[heard] = None
-        visitor.setblocking(False)
-        loop.add_reader(visitor, _complete, heard)
+        accepted.setblocking(False)
+        loop.add_reader(accepted, _complete, heard)
         try:
             await asyncio.wait((heard,), timeout=_TIMEOUT_S)
-            return visitor.recv(1, socket.MSG_PEEK)
+            return accepted.recv(1, socket.MSG_PEEK)
         except OSError:
             return b""
         finally:
-            loop.remove_reader(visitor)
+            loop.remove_reader(accepted)
             del self._waiting[heard]
 
     def close(self) -> None:
@@ -178,7 +178,7 @@ def _complete(future: asyncio.Future[None]) -> None:
         future.set_result(None)
 
 
-class Strangers:
+class RejectedCallers:
     """Logs callers rejected for their protocol or certificate, once a minute per host, so that the
     log cannot fill the disk.
     """

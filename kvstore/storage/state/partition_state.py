@@ -7,8 +7,7 @@ from struct import Struct
 from typing import Final
 
 from kvstore.cluster.ids import GroupId, Index
-from kvstore.cluster.partition.ranges import partition_of_hash
-from kvstore.codec.routing import key_hash
+from kvstore.codec.routing import partition_for
 from kvstore.codec.scan import Page, Scan
 from kvstore.codec.steps import (
     Holder,
@@ -170,7 +169,7 @@ class PartitionState:
                 Holder(
                     shown_name(intent.step.id),
                     clock_ms - intent.clock_ms,
-                    partition_of_hash(key_hash(intent.step.primary), partitions),
+                    partition_for(intent.step.primary, partitions),
                 )
             )
             for intent in found

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.replica.watch.key_ranges import KeyRanges, Wishes, shared
+from kvstore.replica.watch.key_ranges import KeyRanges, PrefixIndex, shared
 
 keys = st.text("ab\x7f\xff", max_size=4).map(lambda text: text.encode("latin-1"))
 
@@ -29,14 +29,14 @@ def test_a_key_is_in_the_ranges_that_begin_before_it_and_end_after_it(
 
 @given(st.lists(ranges(), max_size=6), keys)
 def test_a_key_finds_all_who_want_it(callers: list[KeyRanges], key: bytes) -> None:
-    wishes: Wishes[int] = Wishes()
-    for who, wanted in enumerate(callers):
-        wishes.add(who, wanted.beginnings)
-    found = set(wishes.of(key))
-    assert found >= {who for who, wanted in enumerate(callers) if wanted.has(key)}
-    for who, wanted in enumerate(callers):
-        wishes.remove(who, wanted.beginnings)
-    assert wishes.of(key) == []
+    index: PrefixIndex[int] = PrefixIndex()
+    for subscriber, wanted in enumerate(callers):
+        index.add(subscriber, wanted.prefixes)
+    found = set(index.of(key))
+    assert found >= {subscriber for subscriber, wanted in enumerate(callers) if wanted.has(key)}
+    for subscriber, wanted in enumerate(callers):
+        index.remove(subscriber, wanted.prefixes)
+    assert index.of(key) == []
 
 
 def test_a_prefix_and_a_key_are_found_by_all_their_bytes() -> None:

@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.cluster.partition.ranges import partition_of_hash
-from kvstore.codec.routing import key_hash
+from kvstore.codec.routing import partition_for
 from kvstore.errors import KVStoreError
 from kvstore.proof.judge.operation import Kind
 from kvstore.proof.simulation.clients.client import SimulatedClient
@@ -54,7 +53,7 @@ class Prober(SimulatedClient):
         served = frozenset(self._cluster.soundness.served_partitions(whole, self._healthy))
 
         def is_served(key: bytes) -> bool:
-            return partition_of_hash(key_hash(key), partitions) in served
+            return partition_for(key, partitions) in served
 
         steps: dict[bytes, list[Callable[[], Awaitable[None]]]] = {
             key: [partial(self.operate, Kind.GET, key)] for key in self.keys if is_served(key)
@@ -93,6 +92,6 @@ class Prober(SimulatedClient):
 def _key_in(partition: PartitionId, partitions: int) -> bytes:
     """Returns a key that hashes to `partition`."""
     number = 0
-    while partition_of_hash(key_hash(_PREFIX + b"%d" % number), partitions) != partition:
+    while partition_for(_PREFIX + b"%d" % number, partitions) != partition:
         number += 1
     return _PREFIX + b"%d" % number

@@ -7,9 +7,8 @@ from collections.abc import Iterable
 from itertools import count
 from typing import Final
 
-from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.change import Fence
-from kvstore.codec.routing import key_hash
+from kvstore.codec.routing import partition_for
 
 _TAGS: Final = (b"{a}/", b"{b}/", b"{c}/", b"{d}/")
 _KEYS_PER_TAG: Final = 5
@@ -38,7 +37,7 @@ class Space:
 
     def partition_of(self, key: bytes) -> int:
         """Returns the partition of `key`."""
-        return partition_of_hash(key_hash(key), self.partitions)
+        return partition_for(key, self.partitions)
 
     def is_spread(self, keys: Iterable[bytes]) -> bool:
         """Returns whether `keys` lie in several partitions."""
