@@ -15,6 +15,10 @@ hash64: Final[Callable[[bytes], int]] = xxh3_64_intdigest
 """The hash for keys and for the ring's virtual nodes: xxh3_64 with seed 0."""
 
 
+ANCHOR_PREFIX: Final = b"\0partition/"
+"""A transaction names a partition by a key. Where it has only read ranges, it makes up an *anchor*
+key with this prefix, which it neither reads nor writes."""
+
 _OPENING: Final = ord("{")
 
 

@@ -138,7 +138,7 @@ class StepStatus(IntEnum):
     HELD = 1
     """Another transaction holds a key; `rest` is that key."""
     CHANGED = 2
-    """The comparison at `number` does not hold."""
+    """The comparison at `number` does not hold. Range checks count after the comparisons."""
     FAILED = 3
     """The operation at `number` was refused; `rest` is its result (codec/change.py)."""
     ABORTED = 4

@@ -6,6 +6,8 @@ u16 n comparisons | each: u8 subject | u8 relation | u16 length | key | u32 leng
 then, and else:     u32 n | n × u8 operation kind | list of n keys | list of n arguments
 ```
 
+Format 2 continues with u16 n and n range checks (codec/range_check.py), which count as comparisons.
+
 If all comparisons hold, the `then` operations run; otherwise the `else` operations do. They run in
 order and atomically, and each sees the effects of earlier ones. If a change is refused, the
 transaction fails and changes nothing.
@@ -31,14 +33,24 @@ from typing import Final
 from kvstore.codec.byteslist import CodecError, decode_list, encode_list
 from kvstore.codec.change import Action, ChangeStatus, Mutation, decode_change, needs_clock
 from kvstore.codec.command import OperationKind
+from kvstore.codec.range_check import (
+    RANGE_KEYS_MAX,
+    RANGES_MAX,
+    RangeCheck,
+    decode_range_check,
+    encode_range_check,
+)
 from kvstore.codec.record import Record
 
 TRANSACTION_FORMAT: Final = 1
+RANGES_FORMAT: Final = 2
+"""The format of a transaction with range checks, from feature level 2 on."""
 OPERATIONS_MAX: Final = 1024
 """The limit on the number of comparisons, and on the number of operations in each branch."""
 
 _HEAD: Final = Struct("<BH")
 _COMPARISON: Final = Struct("<BBH")
+_U16: Final = Struct("<H")
 _U32: Final = Struct("<I")
 _U64: Final = Struct("<Q")
 _ANSWER: Final = Struct("<BH")
@@ -147,16 +159,20 @@ class Transaction:
     comparisons: Sequence[Comparison]
     then: Operations
     otherwise: Operations
+    ranges: Sequence[RangeCheck] = ()
+    """Further conditions, which must hold like the comparisons."""
 
     def __init__(
         self,
         comparisons: Sequence[Comparison],
         then: Operations,
         otherwise: Operations,
+        ranges: Sequence[RangeCheck] = (),
     ) -> None:
         self.comparisons = comparisons
         self.then = then
         self.otherwise = otherwise
+        self.ranges = ranges
 
     def keys(self) -> Iterator[bytes]:
         """Yields all keys that the transaction mentions, possibly with duplicates."""
@@ -167,8 +183,8 @@ class Transaction:
 
     @property
     def is_timed(self) -> bool:
-        """Whether any change of the transaction sets a TTL, and so needs the leader's clock."""
-        return any(
+        """Whether the transaction needs the leader's clock: it sets a TTL or checks a range."""
+        return bool(self.ranges) or any(
             kind == OperationKind.CHANGE and needs_clock(argument)
             for branch in (self.then, self.otherwise)
             for kind, argument in zip(branch.kinds, branch.arguments, strict=True)
@@ -200,7 +216,10 @@ def number_operand(number: int) -> bytes:
 
 def encode_transaction(transaction: Transaction) -> bytes:
     """Encodes `transaction` as the argument of an operation."""
-    parts = [_HEAD.pack(TRANSACTION_FORMAT, len(transaction.comparisons))]
+    ranges = transaction.ranges
+    parts = [
+        _HEAD.pack(RANGES_FORMAT if ranges else TRANSACTION_FORMAT, len(transaction.comparisons))
+    ]
     for each in transaction.comparisons:
         parts += (
             _COMPARISON.pack(each.subject, each.relation, len(each.key)),
@@ -215,6 +234,8 @@ def encode_transaction(transaction: Transaction) -> bytes:
             encode_list(branch.keys),
             encode_list(branch.arguments),
         )
+    if ranges:
+        parts += (_U16.pack(len(ranges)), *map(encode_range_check, ranges))
     return b"".join(parts)
 
 
@@ -230,7 +251,7 @@ def decode_transaction(data: bytes) -> Transaction:
 
 def _decode(data: bytes) -> Transaction:
     transaction_format, count = _HEAD.unpack_from(data)
-    if transaction_format != TRANSACTION_FORMAT:
+    if transaction_format not in (TRANSACTION_FORMAT, RANGES_FORMAT):
         raise CodecError(f"transactions of format {transaction_format} are not known here")
     _check_count(count)
     at = _HEAD.size
@@ -240,9 +261,27 @@ def _decode(data: bytes) -> Transaction:
         comparisons.append(comparison)
     then, at = _decode_operations(data, at)
     otherwise, at = _decode_operations(data, at)
+    ranges: Sequence[RangeCheck] = ()
+    if transaction_format == RANGES_FORMAT:
+        ranges, at = _decode_ranges(data, at)
     if at != len(data):
         raise CodecError("a transaction is followed by more bytes")
-    return Transaction(comparisons, then, otherwise)
+    return Transaction(comparisons, then, otherwise, ranges)
+
+
+def _decode_ranges(data: bytes, at: int) -> tuple[Sequence[RangeCheck], int]:
+    (count,) = _U16.unpack_from(data, at)
+    if not 1 <= count <= RANGES_MAX:
+        raise CodecError(f"{count} ranges in a transaction; the limit is 1 to {RANGES_MAX}")
+    at += _U16.size
+    ranges: list[RangeCheck] = []
+    for _ in range(count):
+        check, at = decode_range_check(data, at)
+        ranges.append(check)
+    keys = sum([check.count for check in ranges])
+    if keys > RANGE_KEYS_MAX:
+        raise CodecError(f"{keys} keys in a transaction's ranges; the limit is {RANGE_KEYS_MAX}")
+    return ranges, at
 
 
 def _decode_comparison(data: bytes, at: int) -> tuple[Comparison, int]:

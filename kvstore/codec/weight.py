@@ -45,7 +45,7 @@ def weight_of(kind: int, argument: bytes) -> int:
     else:
         transaction = decode_transaction(argument)
     branches = len(transaction.then.kinds) + len(transaction.otherwise.kinds)
-    return 1 + len(transaction.comparisons) + branches
+    return 1 + len(transaction.comparisons) + len(transaction.ranges) + branches
 
 
 def weight_bound(kinds: bytes, arguments: Sequence[bytes]) -> int:

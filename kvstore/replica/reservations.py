@@ -3,7 +3,8 @@
 Readers share a key's intent. With enough readers the key is never free, so it could neither be
 written nor expire. When a leader proposes a write or an expiry of a held key, it therefore
 *reserves* the key: new prepares yield, the intents drain, and the retry of the write succeeds. A
-lock is reserved likewise if its former holder keeps preparing with an older fencing token.
+prepare also yields if it has read a range with a reserved key. A lock is reserved likewise if its
+former holder keeps preparing with an older fencing token.
 
 Reservations exist only in the leader's memory. A prepare that yields enters the log as a YIELD
 operation, so the other operations of its command proceed, and all replicas reach the same result.
@@ -18,6 +19,7 @@ from typing import Final
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.command import SIMPLE_KINDS, OperationKind, decode_command, with_operations
 from kvstore.replica.context import Shared
+from kvstore.storage.state.held_ranges import first_in
 from kvstore.storage.state.intents import Claims, Intents, claims_in
 from kvstore.storage.state.partition_state import PartitionState
 
@@ -35,6 +37,8 @@ class _Reserved:
     """Keys that prepares may not write either."""
     locks: dict[bytes, tuple[int, float]] = field(default_factory=dict)
     """By lock: the fencing token that waits for the intents of older tokens."""
+    in_order: tuple[list[bytes], list[bytes]] | None = None
+    """The sorted keys of `from_readers` and `from_writers`, once a command has needed them."""
 
     def obstacle(self, claims: Claims) -> bytes | None:
         """Returns the reserved key or lock that makes a prepare with `claims` yield, if any."""
@@ -47,7 +51,15 @@ class _Reserved:
         for lock, token in claims.fences:
             if lock in self.locks and token < self.locks[lock][0]:
                 return lock
-        return None
+        return self._obstacle_in_ranges(claims) if claims.ranges else None
+
+    def _obstacle_in_ranges(self, claims: Claims) -> bytes | None:
+        if self.in_order is None:
+            self.in_order = sorted(self.from_readers), sorted(self.from_writers)
+        from_readers, from_writers = self.in_order
+        # Transactions that each write into a range that all have read must not wait for each other.
+        is_writer = first_in(sorted(claims.written), claims.ranges) is not None
+        return first_in(from_writers if is_writer else from_readers, claims.ranges)
 
     def note_writes(self, keys: Iterable[bytes], intents: Intents, until_s: float) -> None:
         """Reserves held `keys` against all prepares, for plain writes; releases the free ones."""
@@ -106,7 +118,7 @@ class Reservations:
         if not command.kinds.translate(None, SIMPLE_KINDS):
             reserved.note_writes(command.keys, intents, until_s)
             return data
-        kinds = bytearray(command.kinds)
+        kinds, reserved.in_order = bytearray(command.kinds), None
         for place, claims in enumerate(claims_in(command)):
             is_prepare = kinds[place] == OperationKind.PREPARE
             obstacle = reserved.obstacle(claims) if is_prepare else None

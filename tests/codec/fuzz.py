@@ -23,6 +23,7 @@ from kvstore.codec.byteslist import CodecError, checksum, encode_optional_list
 from kvstore.codec.change import Action, ChangeStatus, Mutation
 from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.limits import Limits
+from kvstore.codec.range_check import RangeCheck, encode_range_check
 from kvstore.codec.read_level import encode_level_read
 from kvstore.codec.record import encode_record
 from kvstore.codec.transaction import Comparison, Operations, Relation, Subject, Transaction
@@ -52,9 +53,12 @@ TRANSACTION = Transaction(
     Operations(b"\1\3\5", [b"a", b"b", b"c"], [b"v", CHANGES[0], b""]),
     Operations(),
 )
+RANGE = RangeCheck(b"a", b"b", 1, 2)
+WITH_RANGE = Transaction([], TRANSACTION.then, Operations(), [RANGE])
 ARGUMENTS = [
     (OperationKind.CHANGE, CHANGES[0]),
     (OperationKind.TRANSACTION, transaction.encode_transaction(TRANSACTION)),
+    (OperationKind.TRANSACTION, transaction.encode_transaction(WITH_RANGE)),
     (OperationKind.PREPARE, steps.encode_prepare(steps.Prepare(ID, 9, b"home", TRANSACTION))),
     (OperationKind.COMMIT, steps.encode_commit(steps.Commit(ID, 1, 2, [3], [b"k"], TRANSACTION))),
     (OperationKind.RESOLVE, steps.encode_resolve(steps.Resolve(ID, 1, 2))),
@@ -76,6 +80,7 @@ SAMPLES = [
     ),
     *(base64.urlsafe_b64decode(text + "==")[:-4] for text in TEXTS),
     RECORD,
+    encode_range_check(RANGE),
     encode_rows([b"a", b"b"], [RECORD, RECORD]),
     encode_optional_list([b"a", None]),
     encode_level_read(1, [b"a", b"b"]),

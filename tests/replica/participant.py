@@ -23,8 +23,8 @@ from tests.storage.apply.test_changes import operations
 GROUP = group_of(PartitionId(0))
 
 
-def prepare(name, *steps):
-    part = Transaction([], operations(*steps), Operations())
+def prepare(name, *steps, ranges=()):
+    part = Transaction([], operations(*steps), Operations(), ranges)
     step = Prepare(name.ljust(16), 1000, b"home", part)
     return OperationKind.PREPARE, b"any", encode_prepare(step)
 

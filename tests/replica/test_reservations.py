@@ -9,6 +9,7 @@ import pytest
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.raft.messages import AppendRequest
 from kvstore.codec.change import Action, Fence
+from kvstore.codec.range_check import KEYS_END, RangeCheck
 from kvstore.codec.steps import StepStatus, decode_step_answer
 from kvstore.replica.reservations import RESERVED_S
 from tests.replica.participant import GROUP, Participant, command_of, prepare, resolve
@@ -49,6 +50,25 @@ def test_readers_yield_to_a_transaction_that_writes(world, write):
     assert world.step(prepare(b"later", get(K))).status is DONE
 
 
+NO_KEYS = [RangeCheck(b"", KEYS_END, 0, 0)]
+
+
+@pytest.mark.parametrize("write", [put(K, b"1"), prepare(b"writer", put(K, b"1"))])
+def test_readers_of_a_range_yield_to_a_write_of_a_new_key(world, write):
+    world.step(prepare(b"first", ranges=NO_KEYS))
+    world.do(write)
+    assert world.step(prepare(b"later", ranges=NO_KEYS)).rest == K
+    assert world.step(prepare(b"beside", ranges=[RangeCheck(b"", K, 0, 0)])).status is DONE
+
+
+def test_transactions_that_write_into_their_range_do_not_yield_to_each_other(world):
+    one, other = (prepare(key, put(key, b"1"), ranges=NO_KEYS) for key in (b"a", b"b"))
+    world.step(prepare(b"first", ranges=NO_KEYS))
+    assert [world.step(one).status, world.step(other).status] == [HELD, HELD]
+    world.step(resolve(b"first"))
+    assert world.step(one).status is DONE
+
+
 def test_the_rest_of_a_command_goes_on_and_all_replicas_agree(world):
     world.step(prepare(b"first", get(K)))
     assert world.is_held(put(K, b"1"))
@@ -59,7 +79,7 @@ def test_the_rest_of_a_command_goes_on_and_all_replicas_agree(world):
     world.tick(10)
     for member in world.nodes:
         state = member.host.replicas[GROUP].state
-        assert (state.intents.held_keys(), state.revision) == ({b"b"}, 1)
+        assert (b"b" in state.intents, K in state.intents, state.revision) == (True, False, 1)
 
 
 def test_a_write_that_does_not_come_again_loses_its_reservation(world):

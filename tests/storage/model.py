@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from kvstore.codec.change import Action, ChangeStatus, Mutation, append_of, increment_of
+from kvstore.codec.range_check import RangeCheck
 from kvstore.codec.record import Record
 from kvstore.codec.steps import StepStatus
 from kvstore.codec.transaction import Branch, Comparison
@@ -38,6 +39,7 @@ class Part(NamedTuple):
     comparisons: list[Comparison]
     then: list[Write | Get]
     otherwise: tuple[Write | Get, ...] = ()
+    ranges: tuple[RangeCheck, ...] = ()
 
 
 class Prepare(NamedTuple):
@@ -86,6 +88,10 @@ def writes_in(operation):
 
 def keys_in(part):
     return {each.key for each in (*part.comparisons, *part.then, *part.otherwise)}
+
+
+def is_in_ranges(key, ranges):
+    return any(each.start <= key < each.end for each in ranges)
 
 
 def fences_in(operation):
@@ -140,7 +146,8 @@ class Partition:
         return any(map(self._is_held, keys)) or any(map(self._waits, fences))
 
     def _is_held(self, key):
-        return any(key in keys_in(intent.part) for intent in self.intents.values())
+        parts = [intent.part for intent in self.intents.values()]
+        return any(key in keys_in(part) or is_in_ranges(key, part.ranges) for part in parts)
 
     def _is_written(self, key):
         return any(key in intent.written for intent in self.intents.values())
@@ -235,6 +242,21 @@ class Partition:
     def _compares(self, comparisons):
         return all(each.holds_for(self.records.get(each.key)) for each in comparisons)
 
+    def _has_writer_in(self, ranges):
+        written = [key for intent in self.intents.values() for key in intent.written]
+        return any(is_in_ranges(key, ranges) for key in written)
+
+    def _range_holds(self, check):
+        """Removes expired keys on the way, up to the first key that shows a change."""
+        revisions = []
+        for key in sorted(key for key in self.records if is_in_ranges(key, [check])):
+            self.expire_all([key])
+            if key in self.records:
+                revisions.append(self.records[key].mod_revision)
+                if len(revisions) > check.count or revisions[-1] > check.revision:
+                    return False
+        return (len(revisions), max(revisions, default=0)) == (check.count, check.revision)
+
     def _tried(self, operations, clock_ms):
         """The writes that `operations` would make; None: one of them is refused."""
         trial = copy(self)
@@ -248,10 +270,11 @@ class Partition:
         for each in writes:
             self._make(*each)
 
-    def _part(self, comparisons, then, otherwise):
-        if any(self._is_written(each.key) for each in comparisons):
+    def _part(self, comparisons, then, otherwise, ranges):
+        if any(self._is_written(each.key) for each in comparisons) or self._has_writer_in(ranges):
             return Branch.FAILED
-        branch = Branch.THEN if self._compares(comparisons) else Branch.ELSE
+        holds = all(map(self._range_holds, ranges)) and self._compares(comparisons)
+        branch = Branch.THEN if holds else Branch.ELSE
         writes = self._tried(then if branch is Branch.THEN else otherwise, self.clock_ms)
         self._make_all(writes or [])
         return Branch.FAILED if writes is None else branch
@@ -261,6 +284,7 @@ class Partition:
             any(self._is_held(each.key) for each in writes_in(part))
             or any(map(self._is_written, keys_in(part)))
             or any(map(self._follows_older, fences_in(part)))
+            or self._has_writer_in(part.ranges)
         )
 
     def _checked(self, part, clock_ms):
@@ -276,6 +300,8 @@ class Partition:
         intent = self.intents.pop(name, None)
         if intent is None and self._has_rival(part):
             return StepStatus.HELD
+        if intent is None and not all(map(self._range_holds, part.ranges)):
+            return StepStatus.CHANGED
         intent = intent or Intent(self.index, self.clock_ms, part, [])
         status, intent.promised = self._checked(intent.part, intent.clock_ms)
         if status is StepStatus.DONE:
@@ -289,6 +315,8 @@ class Partition:
             return StepStatus.STALE
         if self._has_rival(part):
             return StepStatus.HELD
+        if not all(map(self._range_holds, part.ranges)):
+            return StepStatus.CHANGED
         status, writes = self._checked(part, self.clock_ms)
         if status is StepStatus.DONE:
             self._make_all(writes)

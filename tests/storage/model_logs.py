@@ -15,6 +15,7 @@ from kvstore.codec.change import (
 )
 from kvstore.codec.command import OperationKind
 from kvstore.codec.floors import Floors, encode_floors
+from kvstore.codec.range_check import KEYS_END, RangeCheck
 from kvstore.codec.transaction import (
     Comparison,
     Relation,
@@ -31,7 +32,7 @@ LOCKS = [b"lock", b"lock", b"lock", b"other lock"]
 NAMES = [letter * 16 for letter in (b"T", b"U", b"V")]
 VALUES = [b"", b"1", b"-9", b"x"]
 FEATURES = ["conditions", "counters", "TTLs", "fences", "transactions", "commits", "comparisons"]
-FEATURES += ["restores"]
+FEATURES += ["restores", "ranges"]
 
 
 class Draws:
@@ -87,7 +88,23 @@ class Draws:
             self.write(key) if random.random() < 0.8 else model.Get(key)
             for key in random.choices(keys, k=random.randint(1, 3))
         ]
-        return model.Part(comparisons, then)
+        has_ranges = self._partition.rules and self._has("ranges", 0.6)
+        ranges = tuple(self._range() for _ in range(random.randint(1, 2) if has_ranges else 0))
+        return model.Part(comparisons, then, ranges=ranges)
+
+    def _range(self):
+        """What a scan finds now, which hides expired keys. Sometimes it is a little off."""
+        random, partition = self._random, self._partition
+        start, end = sorted(random.sample([b"", *KEYS, KEYS_END], 2))
+        revisions = [
+            each.mod_revision
+            for key, each in partition.records.items()
+            if start <= key < end
+            if not 0 < each.expiry_ms <= partition.clock_ms + 1 or partition._is_held(key)
+        ]
+        more, later = random.choice([(0, 0)] * 8 + [(1, 0), (0, 1), (-1, 0), (0, -1)])
+        count, highest = len(revisions) + more, max(revisions, default=0) + later
+        return RangeCheck(start, end, max(0, count), max(0, highest))
 
     def _resolve(self, name):
         intent, choice = self._partition.intents.get(name), self._random.choice
@@ -134,7 +151,7 @@ class Draws:
 
 def _transaction(part):
     branches = [operations(*map(encoded, each)) for each in (part.then, part.otherwise)]
-    return Transaction(part.comparisons, *branches)
+    return Transaction(part.comparisons, *branches, part.ranges)
 
 
 def _write(key, change):

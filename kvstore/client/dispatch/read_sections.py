@@ -155,6 +155,12 @@ class SessionScans(ScanSection):
         return with_bound(self.bounds[0], super().body())
 
 
+class ProvisionalScans(SessionScans):
+    """Scans of the leader's applied state for transactions, which validate them at commit."""
+
+    is_anywhere: ClassVar[bool] = False
+
+
 class AheadScans(SessionScans):
     """Session scans at an index beyond what this client has seen, kept apart from other scans."""
 

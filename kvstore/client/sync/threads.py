@@ -262,6 +262,39 @@ class Transaction(TransactionWrites[V]):
         """Returns the remaining TTL of `key` in seconds: None without one, 0.0 if it is absent."""
         return self._background.run(self._source.ttl(key))
 
+    def scan(
+        self,
+        *,
+        prefix: bytes | str | None = None,
+        start: bytes | str | None = None,
+        end: bytes | str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> list[tuple[bytes, V]]:
+        """Returns the keys and values in a range, which must be unchanged at the commit."""
+        scan = self._source.scan(prefix=prefix, start=start, end=end, limit=limit, reverse=reverse)
+        return self._background.run(scan)
+
+    def count(
+        self,
+        *,
+        prefix: bytes | str | None = None,
+        start: bytes | str | None = None,
+        end: bytes | str | None = None,
+    ) -> int:
+        """Returns the number of keys in a range, which must be unchanged at the commit."""
+        return self._background.run(self._source.count(prefix=prefix, start=start, end=end))
+
+    def delete_range(
+        self,
+        *,
+        prefix: bytes | str | None = None,
+        start: bytes | str | None = None,
+        end: bytes | str | None = None,
+    ) -> None:
+        """Deletes the keys with start ≤ key < end that begin with `prefix`."""
+        self._source.delete_range(prefix=prefix, start=start, end=end)
+
     def do(self, operation: Write[Any]) -> None:
         """Does one operation: Put, Delete, Increment, Append or Touch."""
         self._source.do(operation)

@@ -4,11 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
+from itertools import count
 from typing import Final
 
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX
 from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.limits import Limits
+from kvstore.codec.range_check import RangeCheck
+from kvstore.codec.routing import ANCHOR_PREFIX, key_hash
 from kvstore.codec.transaction import (
     OPERATIONS_MAX,
     Comparison,
@@ -27,23 +32,32 @@ _REFERENCE_BYTES: Final = 12
 
 @dataclass(slots=True)
 class Part:
-    """The comparisons and operations of a transaction in one partition."""
+    """The conditions and operations of a transaction in one partition."""
 
     comparisons: list[Comparison] = field(default_factory=list)
     kinds: bytearray = field(default_factory=bytearray)
     keys: list[bytes] = field(default_factory=list)
     arguments: list[bytes] = field(default_factory=list)
+    ranges: list[RangeCheck] = field(default_factory=list)
+    anchor: bytes = b""
+    """Identifies the partition of a part that has only ranges."""
 
     @property
     def key(self) -> bytes:
         """Any one key of this part, which identifies the partition."""
-        return self.keys[0] if self.keys else self.comparisons[0].key
+        if self.keys:
+            return self.keys[0]
+        return self.comparisons[0].key if self.comparisons else self.anchor
+
+    def key_at(self, place: int) -> bytes:
+        """Returns the key of the refused operation at `place`. A part without any has its `key`."""
+        return self.keys[place] if self.keys else self.key
 
     @property
     def transaction(self) -> Transaction:
         """This part in its wire form."""
         operations = Operations(bytes(self.kinds), self.keys, self.arguments)
-        return Transaction(self.comparisons, operations, Operations())
+        return Transaction(self.comparisons, operations, Operations(), self.ranges)
 
     def add(self, kind: int, key: bytes, argument: bytes) -> None:
         """Adds an operation."""
@@ -53,6 +67,21 @@ class Part:
 
 
 Parts = Mapping[PartitionId, Part]
+
+
+def anchor_of(partition: PartitionId, partitions: int) -> bytes:
+    """Returns a made-up key that belongs to `partition`, one of this many `partitions`."""
+    return _anchors(partitions)[partition]
+
+
+@lru_cache(maxsize=8)
+def _anchors(partitions: int) -> dict[PartitionId, bytes]:
+    anchors: dict[PartitionId, bytes] = {}
+    keys = (ANCHOR_PREFIX + b"%d" % number for number in count())
+    while len(anchors) < partitions:
+        key = next(keys)
+        anchors.setdefault(partition_of_hash(key_hash(key), partitions), key)
+    return anchors
 
 
 def primary_of(parts: Parts) -> PartitionId:
@@ -73,20 +102,21 @@ def check_limits(parts: Parts, limits: Limits, cut: int) -> None:
     total = 0
     for partition, part in parts.items():
         where = f"in the partition of key {part.key[cut:]!r}"
-        _check(len(part.comparisons), OPERATIONS_MAX, f"reads {where}")
-        _check(len(part.keys), OPERATIONS_MAX, f"writes {where}")
+        check_limit(len(part.comparisons), OPERATIONS_MAX, f"reads {where}")
+        check_limit(len(part.keys), OPERATIONS_MAX, f"writes {where}")
         # A prepare refers to the primary, and the commit refers to all other partitions.
         named = parts.keys() - {primary} if partition == primary else {primary}
         size = len(part.key) + len(encode_transaction(part.transaction))
         size += sum(len(parts[each].key) + _REFERENCE_BYTES for each in named)
-        _check(size, operation_bytes_max(limits), f"bytes {where}")
+        check_limit(size, operation_bytes_max(limits), f"bytes {where}")
         total += size
-    _check(total, TRANSACTION_BYTES_MAX, "bytes in all")
+    check_limit(total, TRANSACTION_BYTES_MAX, "bytes in all")
 
 
-def _check(count: int, limit: int, what: str) -> None:
-    if count > limit:
+def check_limit(number: int, limit: int, what: str) -> None:
+    """Raises InvalidArgument if the transaction has more than `limit` of `what`."""
+    if number > limit:
         raise InvalidArgument(
-            f"the transaction has {count} {what}; the limit is {limit}. Nothing was applied; "
+            f"the transaction has {number} {what}; the limit is {limit}. Nothing was applied; "
             "split it into smaller transactions"
         )

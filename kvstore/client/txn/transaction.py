@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from asyncio import Future
+from asyncio import Future, wait
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Self
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from kvstore.client.dispatch.core import Begun, Core
 from kvstore.client.levels import require_versioned_rules
+from kvstore.client.scan.ranges import Range, asked_range
 from kvstore.client.txn.compare import (
     changed_key,
     parts_read,
@@ -16,15 +18,25 @@ from kvstore.client.txn.compare import (
 )
 from kvstore.client.txn.key_queue import Turn
 from kvstore.client.txn.parts import Part, Parts, check_limits
+from kvstore.client.txn.range_reads import (
+    RangePage,
+    RangeReads,
+    bounds_of,
+    read_pages,
+    records_in,
+    up_to,
+)
 from kvstore.client.txn.transaction_writes import TransactionWrites
 from kvstore.client.txn.two_phase import TwoPhase, not_applied, require_level
+from kvstore.client.txn.write_buffer import WriteBuffer
 from kvstore.client.values import ByKey, V
-from kvstore.codec.change import ChangeStatus, Mutation, changed_value, decode_answer, keeps_expiry
+from kvstore.cluster.ids import PartitionId
+from kvstore.codec.change import decode_answer
 from kvstore.codec.command import OperationKind
+from kvstore.codec.range_check import KEYS_END
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import (
     Branch,
-    change_of,
     decode_transaction_answer,
     encode_transaction,
 )
@@ -36,7 +48,7 @@ from kvstore.errors import (
     TransactionConflict,
 )
 from kvstore.operations import Append, Delete, Increment, Put, Touch
-from kvstore.operations.arguments import as_bytes
+from kvstore.operations.arguments import as_bytes, checked_flag
 from kvstore.operations.operation import Write, refusal
 from kvstore.operations.transaction import encoded_operation
 
@@ -68,9 +80,10 @@ class AsyncTransaction(TransactionWrites[V]):
         self._begun: Begun | None = None
         self._found: dict[bytes, Record | None] = {}
         """The records read from the cluster, by key."""
-        self._writes: list[tuple[OperationKind, bytes, bytes]] = []
-        self._mine: dict[bytes, list[Mutation]] = {}
-        """The buffered writes, by key."""
+        self._ranges = RangeReads()
+        self._range_starts: list[bytes] = []
+        """The starts of the ranges that were read, under which the transaction queues."""
+        self._writes = WriteBuffer(fence, len(client._prefix))
         self._is_over = False
         self._may_commit = turn is None
         """False while the function passed to `run` is running."""
@@ -84,7 +97,7 @@ class AsyncTransaction(TransactionWrites[V]):
 
     def __repr__(self) -> str:
         state = "over" if self._is_over else "open"
-        done = f"{len(self._found)} keys read, {len(self._writes)} writes"
+        done = f"{len(self._found)} keys read, {len(self._writes.operations)} writes"
         return f"<{type(self).__name__}, {state}: {done}>"
 
     async def __aenter__(self) -> Self:
@@ -111,7 +124,7 @@ class AsyncTransaction(TransactionWrites[V]):
         named = await self._read_named(keys)
         values: ByKey[V] = ByKey()
         for name, full in named.items():
-            value = self._client._as_value(name, self._present(full))
+            value = self._client._as_value(name, self._writes.value_of(full, self._found[full]))
             if value is not None:
                 values[name] = value
         return values
@@ -132,19 +145,74 @@ class AsyncTransaction(TransactionWrites[V]):
         """
         (full,) = (await self._read_named([key])).values()
         record = self._found[full]
-        if self._present(full) is None:
+        if self._writes.value_of(full, record) is None:
             return 0.0
-        value, setter = None if record is None else record.value, None
-        for change in self._mine.get(full, ()):
-            if value is None or not keeps_expiry(change):
-                setter = change
-            value = changed_value(change, value)[1]
+        setter = self._writes.ttl_setter(full, record)
         if setter is not None:
             return None if setter.ttl_ms is None else setter.ttl_ms / 1000
         if record is None or not record.expiry_ms:
             return None
         dispatcher, deadline_s = self._open()
         return await read_ttl_ms(dispatcher, full, deadline_s) / 1000
+
+    async def scan(
+        self,
+        *,
+        prefix: bytes | str | None = None,
+        start: bytes | str | None = None,
+        end: bytes | str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> list[tuple[bytes, V]]:
+        """Returns the keys with start ≤ key < end that begin with `prefix`, with their values.
+
+        The list is in byte order, or descending with `reverse`, and has at most `limit` entries.
+        The transaction commits only if no other write has changed, added or removed a key in the
+        range. With `limit`, that concerns the range up to the last key returned.
+        """
+        wanted = asked_range(self._client._prefix, prefix, start, end, limit)
+        values = await self._scan(replace(wanted, reverse=checked_flag("reverse", reverse)))
+        named = [(self._named(key), value) for key, value in values]
+        return [(key, cast("V", self._client._as_value(key, value))) for key, value in named]
+
+    async def count(
+        self,
+        *,
+        prefix: bytes | str | None = None,
+        start: bytes | str | None = None,
+        end: bytes | str | None = None,
+    ) -> int:
+        """Returns the number of keys that `scan` would return, and protects the range likewise."""
+        return len(await self._scan(asked_range(self._client._prefix, prefix, start, end)))
+
+    async def _scan(self, wanted: Range) -> list[tuple[bytes, bytes]]:
+        """Returns the keys and values in `wanted` after the buffered writes, and notes the read."""
+        self._open()
+        start, end = bounds_of(wanted)
+        if wanted.is_empty or start >= end:
+            return []
+        await self._queue_for([start])
+        pages = await self._read_pages(wanted)
+        self._open()  # another task may have committed meanwhile, without validating this read
+        stored = dict(records_in(pages))
+        keys = stored.keys() | self._writes.keys_between(start, end)
+        rows: list[tuple[bytes, bytes]] = []
+        try:
+            for key in sorted(keys, reverse=wanted.reverse):
+                if (value := self._writes.value_of(key, stored.get(key))) is not None:
+                    rows.append((key, value))
+                if len(rows) == wanted.limit:
+                    pages = [page.within(*bounds_of(up_to(wanted, key))) for page in pages]
+                    break
+        finally:
+            self._ranges.add(pages)  # an error of a buffered write depends on the read, too
+        return rows
+
+    async def _read_pages(self, wanted: Range) -> list[RangePage]:
+        dispatcher, deadline_s = self._context
+        await require_versioned_rules(dispatcher, deadline_s, "a range in a transaction")
+        self._range_starts.append(wanted.start)
+        return await read_pages(dispatcher, wanted, self._writes, deadline_s)
 
     async def _read_named(self, keys: Iterable[bytes | str]) -> dict[bytes, bytes]:
         """Reads the `keys` that are not known yet. Maps each key to its form with the prefix."""
@@ -161,28 +229,25 @@ class AsyncTransaction(TransactionWrites[V]):
         wanted = list(keys)
         if not wanted:
             return
-        if self._turn is not None and not self._found and self._turn.is_wanted(wanted):
-            now_s = dispatcher.loop.time()
-            await self._turn.take(wanted, now_s + (deadline_s - now_s) / 2)
+        await self._queue_for(wanted)
         records = await read_records(dispatcher, wanted, deadline_s)
         self._open()  # another task may have committed meanwhile, without validating these reads
         for key, record in records.items():
             self._found.setdefault(key, record)  # of two concurrent reads, keep the first
 
+    async def _queue_for(self, keys: list[bytes]) -> None:
+        """Before the first read, waits for this client's other transactions on `keys`."""
+        is_first = not self._found and not self._ranges
+        if self._turn is not None and is_first and self._turn.is_wanted(keys):
+            dispatcher, deadline_s = self._context
+            now_s = dispatcher.loop.time()
+            await self._turn.take(keys, now_s + (deadline_s - now_s) / 2)
+
     @property
     def _keys(self) -> list[bytes]:
-        """All keys that were read or will be written, including the client's prefix."""
-        return [*self._found, *self._mine]
-
-    def _present(self, key: bytes) -> bytes | None:
-        """Returns the value of `key` after the buffered writes. Raises if a write would fail."""
-        record = self._found[key]
-        value = None if record is None else record.value
-        for change in self._mine.get(key, ()):
-            answer, value = changed_value(change, value)
-            if answer.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
-                raise refusal(f"key {self._named(key)!r}", answer)
-        return value
+        """All keys that were read or will be written, and the starts of its ranges."""
+        deleted = [start for start, _end in self._writes.deleted_ranges]
+        return [*self._found, *self._writes.by_key, *self._range_starts, *deleted]
 
     def _named(self, key: bytes) -> bytes:
         """Returns `key` without the client's prefix."""
@@ -199,10 +264,38 @@ class AsyncTransaction(TransactionWrites[V]):
                 "operation must be a Put, Delete, Increment, Append or Touch, "
                 f"not {type(operation).__name__}"
             )
-        written = encoded_operation(prefix, operation, self._fence, dispatcher.routing.limits)
-        self._writes.append(written)
-        kind, key, argument = written
-        self._mine.setdefault(key, []).append(change_of(kind, argument))
+        limits = dispatcher.routing.limits
+        self._writes.add(*encoded_operation(prefix, operation, self._fence, limits), limits)
+
+    def delete_range(
+        self,
+        *,
+        prefix: bytes | str | None = None,
+        start: bytes | str | None = None,
+        end: bytes | str | None = None,
+    ) -> None:
+        """Deletes the keys with start ≤ key < end that begin with `prefix`.
+
+        At least one of the three is required. The commit reads the range as `scan` does, and each
+        key that it finds counts as a write.
+        """
+        dispatcher, _ = self._open()
+        if prefix is None and start is None and end is None:
+            raise InvalidArgument(
+                "delete_range needs prefix, start or end; start=b'' is for all keys there are"
+            )
+        first, last = bounds_of(asked_range(self._client._prefix, prefix, start, end))
+        if first < last:
+            self._writes.delete_range(first, last, dispatcher.routing.limits)
+
+    async def _look_up_deleted_ranges(self, dispatcher: Dispatcher) -> None:
+        """Reads the ranges of `delete_range`, and adds a delete for each stored key."""
+        for start, end in self._writes.deleted_ranges:
+            pages = await self._read_pages(Range(start, None if end == KEYS_END else end))
+            self._ranges.add(pages)
+            for key, _record in records_in(pages):
+                if key not in self._writes.by_key:
+                    self._writes.delete(key, dispatcher.routing.limits)
 
     # --- commit
 
@@ -221,10 +314,10 @@ class AsyncTransaction(TransactionWrites[V]):
     async def commit(self, *, in_order: bool = False) -> None:
         """Commits now, instead of at the end of the `begin` block.
 
-        Raises TransactionConflict if a key that was read has changed, or is about to. A transaction
-        commits only once: a second call, and the end of the block, report the same outcome. Inside
-        a function passed to `run`, the call raises InvalidArgument; return from the function
-        instead.
+        Raises TransactionConflict if a key or range that was read has changed, or is about to. A
+        transaction commits only once: a second call, and the end of the block, report the same
+        outcome. Inside a function passed to `run`, the call raises InvalidArgument; return from the
+        function instead.
         """
         if not self._may_commit:
             raise InvalidArgument(
@@ -252,11 +345,12 @@ class AsyncTransaction(TransactionWrites[V]):
     async def _commit_writes(self, *, in_order: bool) -> None:
         dispatcher, deadline_s = self._open()
         self._is_over = True
-        parts = parts_read(dispatcher, self._found)
-        for written in self._writes:
+        await self._look_up_deleted_ranges(dispatcher)
+        parts = self._parts_read(dispatcher)
+        for written in self._writes.operations:
             parts.setdefault(dispatcher.partition_of(written[1]), Part()).add(*written)
         check_limits(parts, dispatcher.routing.limits, len(self._client._prefix))
-        if any(change.keeps_ttl for changes in self._mine.values() for change in changes):
+        if self._writes.keeps_ttl:
             await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
         if dispatcher.loop.time() > deadline_s:
             raise DeadlineExceeded(
@@ -265,6 +359,12 @@ class AsyncTransaction(TransactionWrites[V]):
             )
         self._has_sent_writes = True
         await self._send(parts, in_order=in_order)
+
+    def _parts_read(self, dispatcher: Dispatcher) -> dict[PartitionId, Part]:
+        """Returns parts that require all keys and ranges that were read to be unchanged."""
+        parts = parts_read(dispatcher, self._found)
+        self._ranges.add_to(parts, dispatcher.partitions)
+        return parts
 
     async def _send(self, parts: Parts, *, in_order: bool) -> None:
         dispatcher, deadline_s = self._context
@@ -285,15 +385,16 @@ class AsyncTransaction(TransactionWrites[V]):
         """
         self._is_over = True
         dispatcher, deadline_s = self._context
+        await self._released()  # a refused commit may still hold the keys that it was to write
         states: set[tuple[int, int]] = set()
         changed = await changed_key(dispatcher, self._found, deadline_s, states)
         if changed is not None:
             raise _has_changed(self._named(changed))
-        if len(states) <= 1 or None not in self._found.values():
+        if not self._ranges and (len(states) <= 1 or None not in self._found.values()):
             return
-        # An absent key may have been created and deleted between two reads. Only a commit through
-        # the partitions can confirm the reads.
-        parts = parts_read(dispatcher, self._found)
+        # A key that is absent, or not in a range, may have been created and deleted between two
+        # reads. Only a commit through the partitions can confirm the reads.
+        parts = self._parts_read(dispatcher)
         check_limits(parts, dispatcher.routing.limits, len(self._client._prefix))
         try:
             await self._send(parts, in_order=in_order)
@@ -301,13 +402,19 @@ class AsyncTransaction(TransactionWrites[V]):
             problem = "the reads of the transaction could not be confirmed in time"
             raise not_applied(dispatcher, problem) from None
 
+    async def _released(self) -> None:
+        """Waits until the transaction's intents are released, or until its deadline."""
+        if self._is_free is not None and not self._is_free.done():
+            dispatcher, deadline_s = self._context
+            await wait((self._is_free,), timeout=max(0.0, deadline_s - dispatcher.loop.time()))
+
     @property
     def _context(self) -> Begun:
         """The dispatcher and the deadline, available even after the transaction has ended."""
         return self._begun or self._open()
 
     async def changed(self) -> bytes | None:
-        """Returns a key that has changed since the transaction read it, or None."""
+        """Returns a key that has changed since the transaction read it by name, or None."""
         if self._begun is None:
             return None
         dispatcher, deadline_s = self._begun
@@ -316,7 +423,7 @@ class AsyncTransaction(TransactionWrites[V]):
 
     async def _surely_changed(self) -> bytes | None:
         """Returns the key behind a conflict that the partition reported, or None if unknown."""
-        if len(self._found) == 1:
+        if len(self._found) == 1 and not self._ranges:
             return self._named(*self._found)
         try:
             return await self.changed()
@@ -334,7 +441,7 @@ class AsyncTransaction(TransactionWrites[V]):
         if answer.branch is Branch.ELSE:
             raise _has_changed(await self._surely_changed())
         if answer.branch is Branch.FAILED:
-            key = self._named(part.keys[answer.position])
+            key = self._named(part.key_at(answer.position))
             raise refusal(f"key {key!r}", decode_answer(answer.body))
 
 

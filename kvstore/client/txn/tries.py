@@ -53,6 +53,8 @@ class Tries(Generic[V]):
         if not self._count:
             self._until_s = loop.time() + self._timeout_s
         else:
+            if self._last._ranges:
+                await self._last._released()  # its ranges would block the next attempt's writes
             now_s = loop.time()
             await self._turn.take(self._keys, now_s + (self._until_s - now_s) / 2)
         self._began_s = loop.time()

@@ -225,7 +225,7 @@ class TwoPhase:
                 return answer
             if answer.status is StepStatus.FAILED:
                 change = decode_answer(answer.rest)
-                key = part.keys[answer.number][self._cut :]
+                key = part.key_at(answer.number)[self._cut :]
                 if change.status is ChangeStatus.HELD:
                     raise TransactionConflict(f"key {key!r} is in use; nothing was applied", key)
                 raise refusal(f"key {key!r}", change)
@@ -290,6 +290,9 @@ def _conflict(part: Part, answer: StepAnswer, cut: int) -> TransactionConflict:
     if answer.status is StepStatus.HELD:
         key = answer.rest[cut:]
         words = f"another transaction holds key {key!r}"
+    elif answer.status is StepStatus.CHANGED and answer.number >= len(part.comparisons):
+        start = part.ranges[answer.number - len(part.comparisons)].start[cut:]
+        words = f"the range that starts at {start!r} has changed since it was read"
     elif answer.status is StepStatus.CHANGED:
         key = part.comparisons[answer.number].key[cut:]
         words = f"key {key!r} has changed since it was read"

@@ -32,6 +32,7 @@ class Feature(StrEnum):
     FENCED_TRANSACTION = "fenced-transaction"
     READ_ONLY_TRANSACTION = "read-only-transaction"
     EXPLICIT_COMMIT = "explicit-commit"
+    RANGE_TRANSACTION = "range-transaction"
     GET = "get"
     SESSION_READ = "session-read"
     STALE_READ = "stale-read"
@@ -98,6 +99,7 @@ class Access:
     result: int | None = None
     """The sum of an increment or the length after an append. For a delete or touch, 1 if the key
     existed and 0 if not."""
+    keep_ttl: bool | None = None
 
 
 @dataclass(slots=True)
@@ -218,6 +220,7 @@ _ACCESS_READERS: Final[_Readers] = {
     "key": _data,
     "value": _data,
     "ttl_s": fields.number,
+    "keep_ttl": fields.boolean,
     "if_revision": fields.integer,
     "if_value": _data,
     "revision": fields.integer,

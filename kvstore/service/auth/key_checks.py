@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from kvstore.codec.byteslist import encode_places
 from kvstore.codec.change import Action, decode_change
 from kvstore.codec.command import SIMPLE_KINDS, Command, OperationKind
+from kvstore.codec.routing import ANCHOR_PREFIX
 from kvstore.codec.scan import Scan, ViewAction
 from kvstore.codec.steps import decode_commit, decode_prepare
 from kvstore.codec.transaction import Transaction, decode_transaction
@@ -142,10 +143,18 @@ def _check_end(key: bytes, _argument: bytes, rights: Rights) -> Forbidden | None
     return Forbidden("read or write key", key)
 
 
+def _check_cleanup(key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
+    """Also allows an anchor key, by which a transaction names a partition where it read ranges."""
+    return None if key.startswith(ANCHOR_PREFIX) else _check_end(key, argument, rights)
+
+
 def _forbidden_in(transaction: Transaction, rights: Rights) -> Forbidden | None:
     for comparison in transaction.comparisons:
         if forbidden := _check_read(comparison.key, b"", rights):
             return forbidden
+    for check in transaction.ranges:
+        if not rights.reads.have_all(check.start, check.optional_end):
+            return Forbidden("read the whole range that starts at", check.start)
     for branch in (transaction.then, transaction.otherwise):
         for kind, key, argument in zip(branch.kinds, branch.keys, branch.arguments, strict=True):
             if forbidden := _check(kind, key, argument, rights):
@@ -161,9 +170,9 @@ _CHECKS: Final[Mapping[int, Callable[[bytes, bytes, Rights], Forbidden | None]]]
     OperationKind.GET: _check_read,
     OperationKind.PREPARE: _check_prepare,
     OperationKind.COMMIT: _check_commit,
-    OperationKind.RESOLVE: _check_end,
+    OperationKind.RESOLVE: _check_cleanup,
     OperationKind.ABORT: _check_end,
-    OperationKind.FORGET: _check_end,
+    OperationKind.FORGET: _check_cleanup,
 }
 """The permission check of each kind of operation. ADD NEW OPERATIONS HERE: a missing kind is denied
 to every caller who may not read and write all keys."""

@@ -128,7 +128,7 @@ def _check_operations(
         elif kind == _TRANSACTION:
             transaction = decode_transaction(argument)
             named = dict.fromkeys(transaction.keys())
-            if key not in named:
+            if key not in named and not transaction.ranges:
                 raise InvalidArgument(f"key {key!r} is not among those of its transaction")
             _check_keys(named, partition, partitions, limits)
             timed |= _check_transaction(transaction, limits)
@@ -172,7 +172,9 @@ def _check_transaction(transaction: Transaction, limits: Limits) -> bool:
     for comparison in transaction.comparisons:
         if comparison.subject is Subject.VALUE:
             limits.check_value(comparison.operand)
-    timed = False
+    timed = bool(transaction.ranges)
+    if transaction.ranges:
+        check_versioned_rules(limits.level, "a range in a transaction")
     for branch in (transaction.then, transaction.otherwise):
         for kind, argument in zip(branch.kinds, branch.arguments, strict=True):
             if kind == _CHANGE:

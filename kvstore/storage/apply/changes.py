@@ -53,6 +53,7 @@ from kvstore.codec.watch.history import decode_order
 from kvstore.codec.weight import postponed_answer
 from kvstore.storage.apply.journal import Journal
 from kvstore.storage.apply.overlay import Overlay
+from kvstore.storage.apply.range_checks import RangeChecker
 from kvstore.storage.apply.two_phase import Pass, Steps
 from kvstore.storage.engine.engine import WriteBatch
 from kvstore.storage.state.expiry import expiry_key
@@ -85,6 +86,7 @@ class PartitionChanges:
         "_intents",
         "_is_prepared",
         "_journal",
+        "_ranges",
         "_records",
         "_rules",
         "_state",
@@ -101,7 +103,10 @@ class PartitionChanges:
         self._records = Overlay[bytes](state.get_many)
         self._fences = Overlay[int](state.fence_tokens)
         self._intents = state.intents
-        self._steps = Steps(state.intents, state.txn_statuses, self._journal, self._attempt)
+        self._ranges = RangeChecker(state, self._records)
+        self._steps = Steps(
+            state.intents, state.txn_statuses, self._journal, self._attempt, self._check_ranges
+        )
         self._index = Index(0)
         self._rules = 0
         self._has_expired = False
@@ -238,7 +243,7 @@ class PartitionChanges:
         """Whether an intent on `key` blocks an operation of this `kind`."""
         if kind == OperationKind.GET:
             return self._intents.writer(key) is not None
-        return kind in _WRITES_ONE and self._intents.holder(key) is not None
+        return kind in _WRITES_ONE and key in self._intents
 
     def _put(self, key: bytes, value: bytes, expiry_ms: int) -> None:
         stored = self._records.get(key)
@@ -246,6 +251,8 @@ class PartitionChanges:
         version, created = (0, self.revision) if stored is None else record_origin(stored)
         record = encode_record(value, version + 1, created, self.revision, expiry_ms)
         self._records.set(key, record)
+        if stored is None:
+            self._ranges.created.append(key)
         self._has_set_ttl = self._has_set_ttl or expiry_ms > 0
         self._journal.note(self.revision, OperationKind.PUT, key, value, stored)
 
@@ -277,7 +284,7 @@ class PartitionChanges:
         if (
             record is not None
             and record.expiry_ms == expiry_ms <= self.clock_ms
-            and self._intents.holder(key) is None
+            and key not in self._intents
         ):
             self._delete(key, OperationKind.EXPIRE)
 
@@ -359,9 +366,15 @@ class PartitionChanges:
         keys = [each.key for each in transaction.comparisons]
         self._records.fetch(keys)
         if len(self._intents) and any(self._intents.writer(key) is not None for key in keys):
-            held = TransactionAnswer(Branch.FAILED, 0, encode_answer(_HELD))
-            return encode_transaction_answer(held)
-        is_met = all(each.holds_for(self._record(each.key)) for each in transaction.comparisons)
+            return _refused(encode_answer(_HELD))
+        if self._intents.written_in(transaction.ranges) is not None:
+            return _refused(encode_answer(_HELD))
+        changed = self._check_ranges(transaction)
+        if changed is not None and changed.status is StepStatus.FAILED:
+            return _refused(changed.rest)
+        is_met = changed is None and all(
+            each.holds_for(self._record(each.key)) for each in transaction.comparisons
+        )
         operations = transaction.then if is_met else transaction.otherwise
         first = len(self._journal)
         revisions, extras, failure = self._do_all_or_none(operations, keeps=True)
@@ -372,6 +385,22 @@ class PartitionChanges:
         else:
             answer = TransactionAnswer(Branch.FAILED, len(revisions), encode_answer(failure))
         return encode_transaction_answer(answer)
+
+    def _check_ranges(self, transaction: Transaction) -> StepAnswer | None:
+        """Implements `two_phase.CheckRanges`. The expired keys that it removes stay removed."""
+        if not transaction.ranges:
+            return None
+        before, checker = self.revision, self._ranges
+        place = checker.first_failure(transaction.ranges, self.clock_ms, self._budget, self._expire)
+        self._budget = max(0, checker.budget)
+        if place is None:
+            return None
+        # If expired keys used up the budget, the client's next attempt gets further.
+        if checker.budget < 0 and self.revision == before:
+            return StepAnswer(
+                StepStatus.FAILED, rest=encode_answer(ChangeAnswer(ChangeStatus.BUSY))
+            )
+        return StepAnswer(StepStatus.CHANGED, len(transaction.comparisons) + place)
 
     def _do_all_or_none(
         self, operations: Operations, *, keeps: bool
@@ -425,6 +454,11 @@ class PartitionChanges:
         if known is None or known[0] is not stored:
             known = self._decoded[key] = stored, decode_record(stored)
         return known[1]
+
+
+def _refused(answer: bytes) -> bytes:
+    """Returns the result of a transaction that has not begun, for the reason in `answer`."""
+    return encode_transaction_answer(TransactionAnswer(Branch.FAILED, 0, answer))
 
 
 def _expiry_of(stored: bytes | None) -> int:

@@ -29,6 +29,10 @@ class Overlay(Generic[T]):
             some = unknown[start : start + _FETCH_MAX]
             before.update(zip(some, self._read(some), strict=True))
 
+    def preload(self, keys: Sequence[bytes], values: Sequence[T]) -> None:
+        """Replaces `fetch` for keys whose underlying `values` the caller has read."""
+        self._before.update(zip(keys, values, strict=True))
+
     def get(self, key: bytes) -> T | None:
         """Returns the current value of `key`, which must have been fetched."""
         part = self._part

@@ -29,6 +29,7 @@ from kvstore.codec.transaction import Transaction
 from kvstore.errors import InvariantViolation
 from kvstore.storage.apply.journal import Journal
 from kvstore.storage.state.intents import (
+    HELD_RANGES_MAX,
     INTENTS_MAX,
     TXN_STATUSES_MAX,
     Claims,
@@ -56,18 +57,26 @@ class Pass(Enum):
 
 Attempt = Callable[[Transaction, Pass, int], StepAnswer]
 """Runs a transaction's part with the partition clock at the given milliseconds."""
+CheckRanges = Callable[[Transaction], StepAnswer | None]
+"""Returns the response for a part whose range checks fail, or None if they hold."""
 
 
 class Steps:
     """Applies prepare, commit, resolve, abort and forget steps to one partition."""
 
     def __init__(
-        self, intents: Intents, txn_statuses: TxnStatuses, journal: Journal, attempt: Attempt
+        self,
+        intents: Intents,
+        txn_statuses: TxnStatuses,
+        journal: Journal,
+        attempt: Attempt,
+        check_ranges: CheckRanges,
     ) -> None:
         self._intents = intents
         self._txn_statuses = txn_statuses
         self._journal = journal
         self._attempt = attempt
+        self._check_ranges = check_ranges
 
     def apply(
         self, kind: int, argument: bytes, index: Index, clock_ms: int, rules: int
@@ -92,10 +101,11 @@ class Steps:
         intent, reason = self._intents.get(step.id), Pass.PREPARE
         if intent is None:
             claims = claims_of(step.transaction)
-            rival = self._rival(claims)
-            if rival is not None:
-                return rival
-            if len(self._intents) >= INTENTS_MAX:
+            refusal = self._rival(claims) or self._check_ranges(step.transaction)
+            if refusal is not None:
+                return refusal
+            ranges = len(self._intents.ranges) + len(claims.ranges)
+            if len(self._intents) >= INTENTS_MAX or ranges > HELD_RANGES_MAX:
                 return StepAnswer(StepStatus.FULL)
             intent = Intent(index, clock_ms, step, claims)
         elif rules:
@@ -119,8 +129,9 @@ class Steps:
         if step.ticket < self._txn_statuses.floor:
             return StepAnswer(StepStatus.STALE, index)
         rival = self._rival(claims_of(step.transaction)) if len(self._intents) else None
-        if rival is not None:
-            return rival
+        refusal = rival or self._check_ranges(step.transaction)
+        if refusal is not None:
+            return refusal
         if not self._txn_statuses.has_room(TXN_STATUSES_MAX):
             return StepAnswer(StepStatus.FULL)
         first = len(self._journal)

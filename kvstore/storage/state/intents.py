@@ -1,8 +1,9 @@
 """One partition's records of multi-partition transactions (docs/transactions.md).
 
 An *intent* locks keys for a transaction that this partition has prepared: shared for the keys that
-it has read, exclusive for those that it will write. A *transaction status* records the outcome of a
-transaction that this partition has decided.
+it has read, exclusive for those that it will write. It also holds the ranges that the transaction
+has read, with every key that may be created in them. A *transaction status* records the outcome of
+a transaction that this partition has decided.
 
 ```
 intents  section prefix | 16 bytes id      u64 number | u64 clock ms | argument of the prepare
@@ -16,6 +17,7 @@ older than the floor may have been aborted, so it cannot commit.
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
@@ -26,6 +28,7 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import decode_change
 from kvstore.codec.command import CLIENT_KINDS, Command, OperationKind
+from kvstore.codec.range_check import KEYS_END, RangeCheck
 from kvstore.codec.steps import (
     Prepare,
     TxnStatus,
@@ -40,10 +43,13 @@ from kvstore.codec.steps import (
 from kvstore.codec.transaction import Operations, Transaction
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import Keyspace
+from kvstore.storage.state.held_ranges import HeldKeys, HeldRanges, first_in
 from kvstore.storage.state.round_table import RoundTable
 
 INTENTS_MAX = 4096
 """The limit on transactions that hold keys in one partition."""
+HELD_RANGES_MAX = 1 << 14
+"""The limit on the ranges that these transactions hold together."""
 TXN_STATUSES_MAX = 1 << 16
 """The limit on statuses that one partition stores. At the limit, old aborts are evicted; without
 any, the partition decides no more transactions.
@@ -63,16 +69,20 @@ class Claims:
     written: Sequence[bytes]
     fences: Sequence[tuple[bytes, int]]
     """The locks that fence its writes, each with its token."""
+    ranges: Sequence[RangeCheck] = ()
+    """The ranges that it reads, which other transactions may read too."""
 
     def __init__(
         self,
         read: Sequence[bytes],
         written: Sequence[bytes],
         fences: Sequence[tuple[bytes, int]],
+        ranges: Sequence[RangeCheck] = (),
     ) -> None:
         self.read = read
         self.written = written
         self.fences = fences
+        self.ranges = ranges
 
 
 @dataclass(init=False, slots=True)  # as in cluster.raft.messages
@@ -123,7 +133,9 @@ def claims_in(command: Command) -> list[Claims]:
 def claims_of(transaction: Transaction) -> Claims:
     """Returns the keys that `transaction` may read and write, without duplicates."""
     compared = [each.key for each in transaction.comparisons]
-    return _claims(compared, [transaction.then, transaction.otherwise])
+    claims = _claims(compared, [transaction.then, transaction.otherwise])
+    claims.ranges = transaction.ranges
+    return claims
 
 
 def _claims(compared: Sequence[bytes], branches: Sequence[Operations]) -> Claims:
@@ -175,18 +187,23 @@ class Intents(RoundTable[Intent]):
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         self._writers: dict[bytes, Intent] = {}
+        self._written: list[bytes] = []
+        """The keys of `_writers`, in order."""
+        self.ranges = HeldRanges()
         self._readers: dict[bytes, dict[bytes, Intent]] = {}
         self._fenced: dict[bytes, dict[bytes, list[int]]] = {}
         """The fencing tokens of pending writes, by lock and transaction id."""
         super().__init__(engine, group, generation, Keyspace.INTENTS, _IntentForm())
 
     def __contains__(self, key: object) -> bool:
-        """Whether any intent holds `key`."""
-        return key in self._writers or key in self._readers
+        """Whether any intent holds `key`, by name or as part of a range."""
+        if key in self._writers or key in self._readers:
+            return True
+        return isinstance(key, bytes) and key in self.ranges
 
-    def held_keys(self) -> frozenset[bytes]:
-        """Returns all keys that intents hold."""
-        return frozenset([*self._writers, *self._readers])
+    def held_keys(self) -> HeldKeys:
+        """Returns all keys that intents hold now."""
+        return HeldKeys(frozenset([*self._writers, *self._readers]), self.ranges.copy())
 
     def holder(self, key: bytes) -> Intent | None:
         """Returns an intent that holds `key`, for reading or writing; None if the key is free."""
@@ -194,7 +211,13 @@ class Intents(RoundTable[Intent]):
         if writer is not None:
             return writer
         readers = self._readers.get(key)
-        return None if readers is None else next(iter(readers.values()))
+        if readers is not None:
+            return next(iter(readers.values()))
+        if key in self.ranges:
+            for intent in self._rows.values():
+                if any(each.start <= key < each.end for each in intent.claims.ranges):
+                    return intent
+        return None
 
     def writer(self, key: bytes) -> Intent | None:
         """Returns the write intent on `key`, if any. Its transaction may already have committed."""
@@ -236,16 +259,21 @@ class Intents(RoundTable[Intent]):
         for lock, token in claims.fences:
             if self.is_fenced(lock, token):
                 return lock
-        return None
+        return self.written_in(claims.ranges)
+
+    def written_in(self, ranges: Sequence[RangeCheck]) -> bytes | None:
+        """Returns the first key in `ranges` that has a write intent, if any."""
+        return first_in(self._written, ranges)
 
     def written_between(self, start: bytes, end: bytes | None) -> list[Intent]:
         """Returns the write intents on keys in start ≤ key < end. None is unbounded."""
-        found = {
-            intent.step.id: intent
-            for key, intent in self._writers.items()
-            if start <= key and (end is None or key < end)
-        }
-        return list(found.values())
+        written = self._written
+        first, last = (
+            bisect_left(written, start),
+            bisect_left(written, KEYS_END if end is None else end),
+        )
+        intents = [self._writers[key] for key in written[first:last]]
+        return list({intent.step.id: intent for intent in intents}.values())
 
     def _put(self, name: bytes, value: Intent | None) -> None:
         before = self._rows.get(name)
@@ -255,6 +283,8 @@ class Intents(RoundTable[Intent]):
         if value is not None:
             for key in value.claims.written:
                 self._writers[key] = value
+                insort(self._written, key)
+            self.ranges.add(value.claims.ranges)
             for key in value.claims.read:
                 self._readers.setdefault(key, {})[name] = value
             for lock, token in value.claims.fences:
@@ -263,6 +293,8 @@ class Intents(RoundTable[Intent]):
     def _let_go(self, name: bytes, claims: Claims) -> None:
         for key in claims.written:
             del self._writers[key]
+            del self._written[bisect_left(self._written, key)]
+        self.ranges.remove(claims.ranges)
         _drop(self._readers, claims.read, name)
         _drop(self._fenced, [lock for lock, _token in claims.fences], name)
 

@@ -92,7 +92,7 @@ class PartitionView:
         revision: int,
         clock_ms: int,
         over_ms: int,
-        held: frozenset[bytes] = frozenset(),
+        held: Container[bytes] = (),
     ) -> None:
         """`view` covers the keys with `prefix`.
 

@@ -6,7 +6,9 @@ import pytest
 
 from kvstore.codec.byteslist import decode_places
 from kvstore.codec.change import Action, Fence, Mutation, encode_change, increment_operand
-from kvstore.codec.command import CLIENT_KINDS, Command, OperationKind
+from kvstore.codec.command import CLIENT_KINDS, STEP_KINDS, Command, OperationKind
+from kvstore.codec.range_check import KEYS_END, RangeCheck
+from kvstore.codec.routing import ANCHOR_PREFIX
 from kvstore.codec.scan import Scan, ViewAction
 from kvstore.codec.transaction import (
     Comparison,
@@ -59,6 +61,24 @@ def test_each_operation_is_judged_for_itself() -> None:
 def test_a_write_that_tells_of_the_value_needs_to_read(change: Mutation) -> None:
     argument = encode_change(change)
     assert [allows(CHANGE, key, argument) for key in (BOTH, READ, WRITE)] == [True, False, False]
+
+
+def test_a_transaction_may_check_only_ranges_that_its_user_may_read() -> None:
+    def allows_range(start: bytes, end: bytes) -> bool:
+        part = Transaction([], Operations(), Operations(), [RangeCheck(start, end, 0, 0)])
+        return allows(OperationKind.TRANSACTION, ANCHOR_PREFIX, encode_transaction(part))
+
+    assert allows_range(READ, b"read0")
+    assert not allows_range(READ, b"read1")
+    assert not allows_range(READ, KEYS_END)
+    assert not allows_range(WRITE, WRITE + b"z")
+
+
+def test_an_anchor_key_serves_only_to_clean_up() -> None:
+    allowed = {
+        kind for kind in (PUT, DELETE, *STEP_KINDS[2:]) if allows(kind, ANCHOR_PREFIX + b"1")
+    }
+    assert allowed == {OperationKind.RESOLVE, OperationKind.FORGET}
 
 
 def test_a_write_may_depend_on_whether_there_is_such_a_key() -> None:

@@ -20,6 +20,7 @@ from kvstore.codec.change import (
 )
 from kvstore.codec.command import OperationKind, RequestId, encode_command, with_clock, with_rules
 from kvstore.codec.limits import Limits
+from kvstore.codec.range_check import RangeCheck
 from kvstore.codec.routing import key_hash
 from kvstore.codec.transaction import (
     Comparison,
@@ -240,6 +241,35 @@ def test_keep_ttl_waits_until_all_nodes_can_read_it() -> None:
     check_command(command, HOME, PARTITIONS, LIMITS)
     with pytest.raises(Unavailable, match="finish the upgrade"):
         check_command(command, HOME, PARTITIONS, replace(LIMITS, level=1))
+
+
+def with_ranges(*ranges: RangeCheck, timed: bool = True) -> bytes:
+    part = encode_transaction(Transaction([], Operations(), Operations(), ranges))
+    return encode_command(bytes([TRANSACTION]), [KEY], [part], timed=timed)
+
+
+def test_ranges_need_the_clock_and_all_nodes_upgraded() -> None:
+    check = RangeCheck(b"", b"z", 10_000, 1)
+    check_command(with_ranges(check), HOME, PARTITIONS, LIMITS)
+    with pytest.raises(InvalidArgument, match="timed is False"):
+        check_command(with_ranges(check, timed=False), HOME, PARTITIONS, LIMITS)
+    with pytest.raises(Unavailable, match="finish the upgrade"):
+        check_command(with_ranges(check), HOME, PARTITIONS, replace(LIMITS, level=1))
+
+
+@pytest.mark.parametrize(
+    "ranges",
+    [
+        [RangeCheck(b"a", b"a", 0, 0)],
+        [RangeCheck(b"a" * 8193, b"b", 0, 0)],
+        [RangeCheck(b"a", b"b", 0, 0)] * 257,
+        [RangeCheck(b"a", b"b", 5001, 1)] * 2,
+    ],
+    ids=["empty", "long bound", "many ranges", "many keys"],
+)
+def test_ranges_beyond_their_limits_are_refused(ranges: list[RangeCheck]) -> None:
+    with pytest.raises(CodecError):
+        check_command(with_ranges(*ranges), HOME, PARTITIONS, LIMITS)
 
 
 def test_numbers_are_compared_whatever_the_limit_of_values() -> None:

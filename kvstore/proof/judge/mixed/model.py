@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import Final
 
 from kvstore.proof.judge.call import Access, Action, Refusal
+
+_NEW_REVISION: Final = -1
+"""Stands for the revision of a call's own write, which no condition can know."""
 
 
 @dataclass(slots=True)
@@ -38,6 +42,7 @@ def replay(accesses: Sequence[Access], value: bytes | None, revision: int) -> Re
             done.fits &= access.result in (None, result)
             if value is not None or after is not None:
                 done.values.append(after)
+                revision = 0 if after is None else _NEW_REVISION
             value = after
     return done
 

@@ -117,8 +117,11 @@ class Writes:
         expires_ns = before.expires_ns
         for access in accesses:
             if access.ttl_s is not None:
-                expires_ns = self._earliest_expiry(operation, access.ttl_s)
-            elif access.action in WRITES - {Action.INCREMENT, Action.APPEND}:
+                new_ns = self._earliest_expiry(operation, access.ttl_s)
+                expires_ns = min(expires_ns, new_ns) if access.keep_ttl else new_ns
+            elif (
+                access.action in WRITES - {Action.INCREMENT, Action.APPEND} and not access.keep_ttl
+            ):
                 expires_ns = inf
         return expires_ns
 

@@ -15,7 +15,7 @@ from typing import Final
 
 from kvstore.errors import KVStoreError
 from kvstore.proof.judge.call import Access, Action, Call, Feature
-from kvstore.proof.workloads.mixed import transactions, writes
+from kvstore.proof.workloads.mixed import range_transactions, transactions, writes
 from kvstore.proof.workloads.mixed.actor import Actor, together
 from kvstore.proof.workloads.mixed.workload import USES, Mixed
 from kvstore.proof.workloads.session import Session
@@ -59,7 +59,8 @@ class Crowds(Mixed):
     def _draw_use(self, random: Random, lease: bytes) -> Use:
         """Draws what the crowd does. Half of all crowds run transactions that only read the key."""
         if random.random() < 0.5:
-            return partial(_read_and_write_elsewhere, lease=lease)
+            by_name = partial(_read_and_write_elsewhere, lease=lease)
+            return random.choice((by_name, by_name, range_transactions.scan_all))
         return random.choice(list(USES.values()))
 
 

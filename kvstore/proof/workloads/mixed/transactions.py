@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -24,6 +24,8 @@ from kvstore.proof.workloads.mixed.writes import (
 )
 
 _OTHER_KEYS_MAX: Final = 3
+
+Body = Callable[[AsyncTransaction[bytes]], Awaitable[None]]
 
 
 async def transact(actor: Actor, feature: Feature) -> None:
@@ -56,9 +58,10 @@ async def perform(actor: Actor, feature: Feature, accesses: list[Access]) -> Non
     if feature is Feature.FENCED_TRANSACTION:
         actor.with_fence(call, await draw_fence(actor))
     call.features = (*features, *features_of(accesses))
-    forms = [_run, _begin]
+    with_run, with_begin = (partial(each, body=partial(_body, call)) for each in (run, begin))
+    forms: list[Callable[[Actor, Call], Awaitable[None]]] = [with_run, with_begin]
     if feature is not Feature.EXPLICIT_COMMIT:
-        forms += [_run, _compare_and_do]
+        forms += [with_run, _compare_and_do]
     with actor.calling(call):
         await actor.random.choice(forms)(actor, call)
 
@@ -103,18 +106,20 @@ async def _body(call: Call, transaction: AsyncTransaction[bytes]) -> None:
         await transaction.commit()
 
 
-async def _begin(actor: Actor, call: Call) -> None:
+async def begin(actor: Actor, call: Call, body: Body) -> None:
+    """Runs `body` once, in a `begin` block."""
     async with actor.client.begin(fence=call.fence) as transaction:
         try:
-            await _body(call, transaction)
+            await body(transaction)
         except (ConditionFailed, NotANumber) as problem:
             # Unlike `run`, the block does not confirm the reads that led to its error.
             raise TransactionConflict(str(problem)) from problem
 
 
-async def _run(actor: Actor, call: Call) -> None:
+async def run(actor: Actor, call: Call, body: Body) -> None:
+    """Runs `body` until it commits."""
     try:
-        await actor.client.run(partial(_body, call), fence=call.fence)
+        await actor.client.run(body, fence=call.fence)
     except InvalidArgument as problem:
         if Feature.EXPLICIT_COMMIT not in call.features:
             raise

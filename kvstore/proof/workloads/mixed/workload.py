@@ -18,7 +18,14 @@ from typing import Final
 from kvstore.cluster import levels
 from kvstore.errors import Unavailable
 from kvstore.proof.judge.call import Action, Feature
-from kvstore.proof.workloads.mixed import reads, snapshots, transactions, watches, writes
+from kvstore.proof.workloads.mixed import (
+    range_transactions,
+    reads,
+    snapshots,
+    transactions,
+    watches,
+    writes,
+)
 from kvstore.proof.workloads.mixed.actor import Actor, together
 from kvstore.proof.workloads.mixed.space import Space
 from kvstore.proof.workloads.session import Session
@@ -54,6 +61,7 @@ USES: Final[dict[Feature, Callable[[Actor], Awaitable[None]]]] = {
     Feature.FENCE: writes.write_fenced,
     Feature.LOCK: writes.write_under_lock,
     **{each: partial(transactions.transact, feature=each) for each in _TRANSACTIONS},
+    Feature.RANGE_TRANSACTION: range_transactions.transact,
     Feature.GET: reads.read_key,
     Feature.SESSION_READ: reads.read_in_session,
     Feature.STALE_READ: reads.read_stale,

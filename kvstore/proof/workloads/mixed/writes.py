@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from kvstore.client.lock.lock import Lock
+from kvstore.cluster import levels
 from kvstore.codec.change import Fence
 from kvstore.operations import Append, Delete, Increment, Put, Touch
 from kvstore.operations.operation import Write
@@ -47,6 +48,9 @@ def draw_write(actor: Actor, action: Action, key: bytes) -> Access:
         access.value = _OPERANDS[action] % actor.space.unique()
     if action is not Action.DELETE and actor.uses(Feature.TTL, 0.3):
         access.ttl_s = actor.random.choice(_TTLS_S)
+    is_upgraded = actor.space.feature_level >= levels.VERSIONED_RULES
+    if action in (Action.PUT, Action.INCREMENT) and is_upgraded and actor.uses(Feature.TTL, 0.15):
+        access.keep_ttl = True
     if action not in (Action.INCREMENT, Action.APPEND) and actor.uses(Feature.CONDITION, 0.15):
         add_condition(actor, access)
     return access
@@ -79,19 +83,20 @@ def features_of(accesses: Iterable[Access]) -> tuple[Feature, ...]:
 def operation_of(access: Access) -> Put | Delete | Increment | Append | Touch:
     """Returns the client's operation for a write."""
     key, value, ttl_s = access.key, access.value or b"", access.ttl_s
+    keep_ttl = bool(access.keep_ttl)
     conditions: dict[str, Any] = {"if_revision": access.if_revision, "if_value": access.if_value}
     match access.action:
         case Action.DELETE:
             return Delete(key, **conditions)
         case Action.INCREMENT:
-            return Increment(key, int(value), ttl=ttl_s)
+            return Increment(key, int(value), ttl=ttl_s, keep_ttl=keep_ttl)
         case Action.APPEND:
             return Append(key, value, ttl_s)
         case Action.TOUCH:
             return Touch(key, ttl_s, **conditions)
     if access.if_revision == 0:
-        return Put(key, value, ttl_s, if_absent=True)
-    return Put(key, value, ttl_s, **conditions)
+        return Put(key, value, ttl_s, keep_ttl=keep_ttl, if_absent=True)
+    return Put(key, value, ttl_s, keep_ttl=keep_ttl, **conditions)
 
 
 def note_result(access: Access, result: object) -> None:

@@ -1,0 +1,152 @@
+"""The ranges that a transaction reads, and the checks by which its commit validates them."""
+
+from __future__ import annotations
+
+from asyncio import gather
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.read_sections import ProvisionalScans
+from kvstore.client.scan.ranges import Range
+from kvstore.client.txn.parts import Part, anchor_of, check_limit
+from kvstore.client.txn.write_buffer import WriteBuffer
+from kvstore.client.values import record_of
+from kvstore.cluster.ids import PartitionId
+from kvstore.codec.range_check import (
+    KEYS_END,
+    RANGE_BYTES_MAX,
+    RANGE_KEYS_MAX,
+    RANGES_MAX,
+    RangeCheck,
+)
+from kvstore.codec.record import HEADER_BYTES, Record
+from kvstore.codec.scan import Page, Scan, encode_scan
+
+_PAGE_KEYS_MAX: Final = 4096
+_PAGE_BYTES_MAX: Final = 4 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class RangePage:
+    """All records that one partition had in start ≤ key < end at one moment."""
+
+    partition: PartitionId
+    start: bytes
+    end: bytes
+    records: Mapping[bytes, Record]
+
+    def within(self, start: bytes, end: bytes) -> RangePage:
+        """Returns the part of the page in start ≤ key < end."""
+        records = {key: each for key, each in self.records.items() if start <= key < end}
+        return RangePage(self.partition, max(start, self.start), min(end, self.end), records)
+
+    @property
+    def check(self) -> RangeCheck:
+        """The check that holds while the page's range is unchanged."""
+        revision = max((each.mod_revision for each in self.records.values()), default=0)
+        return RangeCheck(self.start, self.end, len(self.records), revision)
+
+    @property
+    def size(self) -> int:
+        """The bytes of the keys and stored records."""
+        return sum(len(key) + HEADER_BYTES + len(each.value) for key, each in self.records.items())
+
+
+class RangeReads:
+    """The range checks of one transaction, by partition."""
+
+    def __init__(self) -> None:
+        self._checks: dict[PartitionId, dict[RangeCheck, int]] = {}
+        """Each check with the size of the records that it covers."""
+
+    def __bool__(self) -> bool:
+        return bool(self._checks)
+
+    def add(self, pages: Sequence[RangePage]) -> None:
+        """Adds the checks of `pages`. Beyond a limit, adds none and raises InvalidArgument."""
+        added: dict[PartitionId, dict[RangeCheck, int]] = {}
+        for page in pages:
+            if page.start < page.end:
+                earlier = self._checks.get(page.partition, {})
+                added.setdefault(page.partition, earlier.copy())[page.check] = page.size
+        for checks in added.values():
+            _check_limits(len(checks), sum(each.count for each in checks), sum(checks.values()))
+        self._checks |= added
+
+    def add_to(self, parts: dict[PartitionId, Part], partitions: int) -> None:
+        """Makes the checks conditions of `parts`. The cluster has this many `partitions`."""
+        for partition, checks in self._checks.items():
+            part = parts.setdefault(partition, Part(anchor=anchor_of(partition, partitions)))
+            part.ranges = list(checks)
+
+
+def bounds_of(wanted: Range) -> tuple[bytes, bytes]:
+    """Returns the start and the end of `wanted`, with KEYS_END in place of no end."""
+    return wanted.start, KEYS_END if wanted.end is None else min(wanted.end, KEYS_END)
+
+
+def records_in(pages: Sequence[RangePage]) -> Iterator[tuple[bytes, Record]]:
+    """Yields the keys and records of all `pages`."""
+    for page in pages:
+        yield from page.records.items()
+
+
+async def read_pages(
+    dispatcher: Dispatcher, wanted: Range, writes: WriteBuffer, deadline_s: float
+) -> list[RangePage]:
+    """Reads `wanted` in all its partitions. The pages may be outdated until a commit checks them.
+
+    With a limit, each partition stops after that many keys that `writes` do not concern.
+    """
+    reads = [
+        _read_partition(dispatcher, PartitionId(number), wanted, writes, deadline_s)
+        for number in wanted.partitions(dispatcher.partitions)
+    ]
+    pages: list[RangePage] = []
+    for found in await gather(*reads, return_exceptions=True):
+        if isinstance(found, BaseException):
+            raise found
+        pages += found
+    return pages
+
+
+async def _read_partition(
+    dispatcher: Dispatcher,
+    partition: PartitionId,
+    rest: Range,
+    writes: WriteBuffer,
+    deadline_s: float,
+) -> list[RangePage]:
+    pages: list[RangePage] = []
+    keys = size = unwritten = 0
+    while True:
+        limit = _PAGE_KEYS_MAX if pages or rest.limit is None else min(rest.limit, _PAGE_KEYS_MAX)
+        scan = Scan(rest.start, rest.end, limit, _PAGE_BYTES_MAX, reverse=rest.reverse)
+        dispatcher._check_open()
+        page: Page = await dispatcher.ask(
+            ProvisionalScans, partition, encode_scan(scan), deadline_s, None
+        )
+        rows = zip(page.keys, page.records, strict=True)
+        covered = up_to(rest, page.keys[-1]) if page.more else rest
+        pages.append(
+            RangePage(partition, *bounds_of(covered), {k: record_of(k, each) for k, each in rows})
+        )
+        unwritten += sum(key not in writes for key in page.keys)
+        if not page.more or (rest.limit is not None and unwritten >= rest.limit):
+            return pages
+        keys, size = keys + len(page.keys), size + pages[-1].size
+        _check_limits(len(pages), keys, size)
+        rest = rest.beyond(page.keys[-1])
+
+
+def up_to(wanted: Range, last: bytes) -> Range:
+    """Returns the part of `wanted` that a scan has covered when it reaches the key `last`."""
+    return replace(wanted, start=last) if wanted.reverse else replace(wanted, end=last + b"\0")
+
+
+def _check_limits(ranges: int, keys: int, size: int) -> None:
+    check_limit(ranges, RANGES_MAX, "pages of ranges in one partition")
+    check_limit(keys, RANGE_KEYS_MAX, "keys in the ranges that it reads in one partition")
+    check_limit(size, RANGE_BYTES_MAX, "bytes in the ranges that it reads in one partition")

@@ -1,0 +1,95 @@
+"""The writes of a transaction until its commit, and their effect on what the transaction reads."""
+
+from __future__ import annotations
+
+from kvstore.codec.change import (
+    Action,
+    ChangeStatus,
+    Fence,
+    Mutation,
+    changed_value,
+    keeps_expiry,
+)
+from kvstore.codec.command import OperationKind
+from kvstore.codec.limits import Limits
+from kvstore.codec.record import Record
+from kvstore.codec.transaction import change_of
+from kvstore.operations.operation import encoded, refusal
+
+
+class WriteBuffer:
+    """Buffered writes, in order and by key. All keys include the client's prefix."""
+
+    def __init__(self, fence: Fence | None, cut: int) -> None:
+        """`fence` applies to the deletes of ranges. Errors omit the first `cut` bytes of keys."""
+        self._delete = Mutation(Action.DELETE, fence=fence)
+        self._cut = cut
+        self.operations: list[tuple[OperationKind, bytes, bytes]] = []
+        """The kind, key and argument of each write."""
+        self.by_key: dict[bytes, list[Mutation]] = {}
+        self.deleted_ranges: dict[tuple[bytes, bytes], None] = {}
+        """The start and end of each deleted range. Only the keys of `by_key` have their deletes in
+        `operations`; the commit must look up the other keys and pass them to `delete`."""
+
+    def __bool__(self) -> bool:
+        return bool(self.operations or self.deleted_ranges)
+
+    def __contains__(self, key: bytes) -> bool:
+        """Whether the writes concern `key`."""
+        return key in self.by_key or self._is_in_deleted_range(key)
+
+    def add(self, kind: OperationKind, key: bytes, argument: bytes, limits: Limits) -> None:
+        """Adds an encoded write."""
+        if key not in self.by_key and self._is_in_deleted_range(key):
+            self.delete(key, limits)
+        self._append(kind, key, argument)
+
+    def delete(self, key: bytes, limits: Limits) -> None:
+        """Adds the delete of a key in a deleted range."""
+        kind, argument = encoded(key, self._delete, limits)
+        self._append(kind, key, argument)
+
+    def delete_range(self, start: bytes, end: bytes, limits: Limits) -> None:
+        """Deletes the keys with start ≤ key < end."""
+        self.deleted_ranges[start, end] = None
+        for key in self.keys_between(start, end):
+            self.delete(key, limits)
+
+    def keys_between(self, start: bytes, end: bytes) -> list[bytes]:
+        """Returns the keys of `by_key` with start ≤ key < end."""
+        return [key for key in self.by_key if start <= key < end]
+
+    def value_of(self, key: bytes, record: Record | None) -> bytes | None:
+        """Returns the value of `key` after the writes, given its stored `record`.
+
+        Raises the error of a write that would fail.
+        """
+        if key not in self.by_key and self._is_in_deleted_range(key):
+            return None
+        value = None if record is None else record.value
+        for change in self.by_key.get(key, ()):
+            answer, value = changed_value(change, value)
+            if answer.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
+                raise refusal(f"key {key[self._cut :]!r}", answer)
+        return value
+
+    def ttl_setter(self, key: bytes, record: Record | None) -> Mutation | None:
+        """Returns the write that decides the TTL of `key`; None if `record` keeps its expiry."""
+        value, setter = None if record is None else record.value, None
+        for change in self.by_key.get(key, ()):
+            if value is None or not keeps_expiry(change):
+                setter = change
+            value = changed_value(change, value)[1]
+        return setter
+
+    @property
+    def keeps_ttl(self) -> bool:
+        """Whether any write has the option `keep_ttl`."""
+        return any(change.keeps_ttl for changes in self.by_key.values() for change in changes)
+
+    def _append(self, kind: OperationKind, key: bytes, argument: bytes) -> None:
+        self.operations.append((kind, key, argument))
+        self.by_key.setdefault(key, []).append(change_of(kind, argument))
+
+    def _is_in_deleted_range(self, key: bytes) -> bool:
+        return any(start <= key < end for start, end in self.deleted_ranges)

@@ -1,0 +1,145 @@
+"""Transactions that scan, count and delete ranges.
+
+A scan counts as a get of every key in the range that it covers, and a range delete as a delete of
+every key. So the judge finds phantoms by its rules for single keys.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+
+from kvstore.client.txn.transaction import AsyncTransaction
+from kvstore.cluster import levels
+from kvstore.proof.judge.call import Access, Action, Call, Feature
+from kvstore.proof.judge.finding import Violation
+from kvstore.proof.workloads.mixed import reads
+from kvstore.proof.workloads.mixed.actor import Actor
+from kvstore.proof.workloads.mixed.transactions import begin, run
+from kvstore.proof.workloads.mixed.writes import (
+    draw_action,
+    draw_fence,
+    draw_write,
+    features_of,
+    operation_of,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class _Scan:
+    """A scan of `keys`, which are all keys with `prefix`."""
+
+    prefix: bytes
+    keys: list[bytes]
+    limit: int | None = None
+    reverse: bool = False
+    counts: bool = False
+    """Whether the transaction also counts the range."""
+
+
+@dataclass(frozen=True, slots=True)
+class _DeleteRange:
+    """The delete of a range that consists of `keys`."""
+
+    keys: list[bytes]
+
+
+_Step = _Scan | _DeleteRange | Access
+
+
+async def transact(actor: Actor) -> None:
+    """Scans a range around the actor's key. Most transactions write too, and some scan again."""
+    if actor.space.feature_level < levels.VERSIONED_RULES:
+        await reads.scan(actor)
+        return
+    random = actor.random
+    steps: list[_Step] = [_draw_scan(actor)]
+    if random.random() < 0.7:
+        steps += _draw_writes(actor)
+    if random.random() < 0.3:
+        steps.append(_draw_scan(actor))
+    await _perform(actor, steps, is_fenced=actor.uses(Feature.FENCED_TRANSACTION, 0.3))
+
+
+async def scan_all(actor: Actor) -> None:
+    """Scans all keys in a transaction that writes nothing, and so holds them for a moment."""
+    await _perform(actor, [_Scan(actor.space.prefix, actor.space.keys)], is_fenced=False)
+
+
+def _draw_scan(actor: Actor) -> _Scan:
+    random, prefix = actor.random, reads.draw_prefix(actor)
+    limit = random.choice((None, None, 1, 3))
+    counts = limit is None and random.random() < 0.2
+    return _Scan(prefix, actor.space.under(prefix), limit, random.random() < 0.3, counts)
+
+
+def _draw_writes(actor: Actor) -> list[_Step]:
+    """Draws writes that end with one whose change identifies the call."""
+    random, keys = actor.random, actor.some_keys(1)
+    *others, last = random.sample(keys, len(keys))
+    steps: list[_Step] = [draw_write(actor, draw_action(actor), key) for key in others]
+    if random.random() < 0.3:
+        first = actor.space.keys.index(actor.key)
+        steps.append(_DeleteRange(actor.space.keys[first : first + random.randint(1, 3)]))
+    return [*steps, draw_write(actor, draw_action(actor, is_named=True), last)]
+
+
+async def _perform(actor: Actor, steps: list[_Step], *, is_fenced: bool) -> None:
+    space, call = actor.space, Call(accesses=_writes_in(steps))
+    scans = [each for each in steps if isinstance(each, _Scan)]
+    keys = [*(each.key for each in call.accesses), *(each.keys[0] for each in scans)]
+    is_wide = any(each.prefix == space.prefix for each in scans) or any(
+        isinstance(each, _DeleteRange) for each in steps
+    )
+    call.is_spread = space.is_spread(keys) or (is_wide and space.partitions > 1)
+    call.features = (Feature.RANGE_TRANSACTION, *features_of(call.accesses))
+    if is_fenced and call.accesses:
+        actor.with_fence(call, await draw_fence(actor))
+    miscounts: list[str] = []
+    with actor.calling(call):
+        await actor.random.choice((begin, run))(actor, call, partial(_body, steps, call, miscounts))
+        if miscounts:
+            raise Violation("scans", f"a transaction has committed after {miscounts[0]}")
+
+
+def _writes_in(steps: list[_Step]) -> list[Access]:
+    writes: list[Access] = []
+    for step in steps:
+        if isinstance(step, _DeleteRange):
+            writes += [Access(Action.DELETE, key) for key in step.keys]
+        elif isinstance(step, Access):
+            writes.append(step)
+    return writes
+
+
+async def _body(
+    steps: list[_Step], call: Call, miscounts: list[str], transaction: AsyncTransaction[bytes]
+) -> None:
+    """Leaves in `call` what the last complete try did, or only the writes."""
+    call.accesses, accesses = _writes_in(steps), []
+    miscounts.clear()
+    for step in steps:
+        if isinstance(step, _Scan):
+            accesses += await _scan(transaction, step, miscounts)
+            continue
+        if isinstance(step, _DeleteRange):
+            transaction.delete_range(start=step.keys[0], end=step.keys[-1] + b"\0")
+        else:
+            transaction.do(operation_of(step))
+        accesses += _writes_in([step])
+    call.accesses = accesses
+
+
+async def _scan(
+    transaction: AsyncTransaction[bytes], scan: _Scan, miscounts: list[str]
+) -> list[Access]:
+    """Returns a get of each key that the scan has covered."""
+    rows = await transaction.scan(prefix=scan.prefix, limit=scan.limit, reverse=scan.reverse)
+    keys, values = sorted(scan.keys, reverse=scan.reverse), dict(rows)
+    if [key for key, _value in rows] != [key for key in keys if key in values][: scan.limit]:
+        raise Violation("scans", f"a scan in a transaction gave the wrong keys: {list(values)}")
+    if len(rows) == scan.limit:
+        del keys[keys.index(rows[-1][0]) + 1 :]
+    if scan.counts and (count := await transaction.count(prefix=scan.prefix)) != len(rows):
+        miscounts.append(f"a scan gave {len(rows)} keys, and a count of its range {count}")
+    return [Access(Action.GET, key, values.get(key)) for key in keys]

@@ -1,0 +1,115 @@
+"""Verifies the range checks of transactions (codec/range_check.py) during apply.
+
+A check sees the records as the earlier commands of the round left them. Its cost counts only keys
+that exist at that point of the log, so all replicas agree on it however they cut their rounds.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from kvstore.codec.range_check import RangeCheck
+from kvstore.codec.record import HEADER
+from kvstore.storage.apply.overlay import Overlay
+from kvstore.storage.engine.empty_ranges import EmptyRanges
+from kvstore.storage.state.partition_state import PartitionState
+
+KEY_COST_BYTES: Final = 1 << 10
+"""What a key costs of a command's work budget, in addition to its size."""
+RANGE_COST_BYTES: Final = 8 << 10
+"""The cost of a check without keys, and of the removal of an expired key."""
+
+_PAGE_KEYS_MIN: Final = 16
+_PAGE_KEYS_MAX: Final = 256
+_PAGE_BYTES_MAX: Final = 64 << 10
+
+Expire = Callable[[bytes, int], None]
+"""Removes a key that has the given expiry time."""
+
+
+class RangeChecker:
+    """Checks ranges of one partition for one round. Reads each stored record at most once."""
+
+    def __init__(self, state: PartitionState, records: Overlay[bytes]) -> None:
+        self._state = state
+        self._records = records
+        self._loaded = EmptyRanges()
+        """The ranges in which the engine has no keys that `_keys` does not know."""
+        self._keys: list[bytes] = []
+        """The keys that were loaded or created, in order. Some may have been deleted since."""
+        self.created: list[bytes] = []
+        """The caller adds each key that it creates."""
+        self.budget = 0
+        """What the last call left of its budget. Negative if the budget did not suffice."""
+
+    def first_failure(
+        self, checks: Sequence[RangeCheck], clock_ms: int, budget: int, expire: Expire
+    ) -> int | None:
+        """Returns the position of the first check that fails or exceeds `budget`, or None.
+
+        Removes the expired keys on its way. Scans hide those, and an intent on their range would
+        make them visible again.
+        """
+        self._remember(self.created)
+        self.created.clear()
+        self.budget = budget
+        for place, check in enumerate(checks):
+            if not self._holds(check, clock_ms, expire):
+                return place
+        return None
+
+    def _holds(self, check: RangeCheck, clock_ms: int, expire: Expire) -> bool:
+        self.budget -= RANGE_COST_BYTES + KEY_COST_BYTES * check.count
+        start, count, highest = check.start, 0, 0
+        while self.budget >= 0:
+            key = self._first_key(start, check.end, check.count - count + 1)
+            if key is None:
+                return count == check.count and highest == check.revision
+            stored = self._records.get(key) or b""
+            self.budget -= len(key) + len(stored)
+            _format, _version, _created, revision, expiry_ms = HEADER.unpack_from(stored)
+            if 0 < expiry_ms <= clock_ms and key not in self._state.intents:
+                self.budget -= RANGE_COST_BYTES
+                expire(key, expiry_ms)
+            else:
+                count, highest = count + 1, max(highest, revision)
+            if count > check.count or highest > check.revision:
+                self.budget = max(self.budget, 0)  # the range has changed, whatever else it has
+                break
+            start = key + b"\0"
+        return False
+
+    def _first_key(self, start: bytes, end: bytes, expected: int) -> bytes | None:
+        """Returns the first key in start ≤ key < end. `expected` sizes the engine's pages."""
+        keys = self._keys
+        while True:
+            at = bisect_left(keys, start)
+            known = min(keys[at], end) if at < len(keys) else end
+            low, high = self._loaded.first_part(start, end)
+            if low < known:
+                self._load(low, high, min(max(expected, _PAGE_KEYS_MIN), _PAGE_KEYS_MAX))
+            elif known == end:
+                return None
+            elif self._records.get(known) is None:
+                del keys[at]
+            else:
+                return known
+
+    def _load(self, start: bytes, end: bytes, limit: int) -> None:
+        prefix = self._state.data_prefix
+        page = self._state.engine.scan(
+            prefix + start, prefix + end, limit=limit, bytes_max=_PAGE_BYTES_MAX
+        )
+        keys = [key[len(prefix) :] for key in page.keys]
+        self._records.preload(keys, page.values)
+        self._remember(keys)
+        self._loaded.add(start, keys[-1] + b"\0" if page.more else end)
+
+    def _remember(self, more: Sequence[bytes]) -> None:
+        keys = self._keys
+        for key in more:
+            at = bisect_left(keys, key)
+            if at == len(keys) or keys[at] != key:
+                keys.insert(at, key)

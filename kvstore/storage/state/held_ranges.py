@@ -1,0 +1,60 @@
+"""An index of the key ranges that intents hold, which may overlap."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Sequence
+
+from kvstore.codec.range_check import RangeCheck
+
+
+class HeldRanges:
+    """A key is held if more ranges start at or before it than end at or before it."""
+
+    def __init__(self) -> None:
+        self._starts: list[bytes] = []
+        self._ends: list[bytes] = []
+
+    def __len__(self) -> int:
+        return len(self._starts)
+
+    def __contains__(self, key: bytes) -> bool:
+        return bisect_right(self._starts, key) > bisect_right(self._ends, key)
+
+    def add(self, ranges: Sequence[RangeCheck]) -> None:
+        """Adds `ranges`, even if equal ones are there."""
+        for each in ranges:
+            insort(self._starts, each.start)
+            insort(self._ends, each.end)
+
+    def remove(self, ranges: Sequence[RangeCheck]) -> None:
+        """Removes `ranges`, which must have been added."""
+        for each in ranges:
+            del self._starts[bisect_left(self._starts, each.start)]
+            del self._ends[bisect_left(self._ends, each.end)]
+
+    def copy(self) -> HeldRanges:
+        """Returns an index that later changes do not affect."""
+        other = HeldRanges()
+        other._starts, other._ends = self._starts.copy(), self._ends.copy()
+        return other
+
+
+class HeldKeys:
+    """The keys that intents held at one moment, by name or as part of a range."""
+
+    def __init__(self, keys: frozenset[bytes], ranges: HeldRanges) -> None:
+        self._keys = keys
+        self._ranges = ranges
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._keys or (isinstance(key, bytes) and key in self._ranges)
+
+
+def first_in(keys: list[bytes], ranges: Sequence[RangeCheck]) -> bytes | None:
+    """Returns the first of the sorted `keys` that lies in one of `ranges`, or None."""
+    for each in ranges:
+        at = bisect_left(keys, each.start)
+        if at < len(keys) and keys[at] < each.end:
+            return keys[at]
+    return None

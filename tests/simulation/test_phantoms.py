@@ -1,0 +1,15 @@
+"""The judge of the mixed workload finds phantoms if nodes do not check ranges."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvstore.proof.judge.call import Feature
+from kvstore.storage.apply.range_checks import RangeChecker
+from tests.simulation.test_mixed import first_failure
+
+
+def test_ranges_that_are_not_checked_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(RangeChecker, "first_failure", lambda *_: None)
+    found = first_failure(monkeypatch, Feature.RANGE_TRANSACTION, Feature.PUT, Feature.DELETE)
+    assert "range-transaction" in found or "after a scan gave" in found
