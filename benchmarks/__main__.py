@@ -15,6 +15,7 @@ BENCHMARKS: Final = {
     "etcd": ("etcd.run", "kvstore and etcd on the same machine"),
     "fairness": ("fairness", "the effect of greedy clients on others"),
     "large": ("large", "a restart, scans and a lost node with a million keys"),
+    "mirror": ("mirror", "the lag of a mirror under 2,000 puts a second"),
     "moving": ("moving", "the effect on clients while a node joins and is drained"),
     "near-cache": ("client.near_cache", "reads from a client's near cache"),
     "overload": ("overload", "ten times more load than the cluster can handle"),
