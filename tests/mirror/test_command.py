@@ -39,6 +39,7 @@ def change_keys(kv: Client, random: Random) -> None:
             kv.delete(key)
 
 
+@pytest.mark.chaos
 def test_both_clusters_end_up_equal_after_kills_on_both_sides_and_of_the_mirror(
     command: Command,
 ) -> None:
@@ -55,8 +56,7 @@ def test_both_clusters_end_up_equal_after_kills_on_both_sides_and_of_the_mirror(
                 change_keys(kv, random)
                 cluster.kill("n1")
                 change_keys(kv, random)
-        kv.put("while-away", "v")
-        differing = command("mirror", "--verify", *patient, "--prefix", "while", "--wait", "0")
+        change_keys(kv, random)
         with mirroring(*patient):
             for cluster in (source, target):
                 cluster.start("n1")
@@ -64,8 +64,6 @@ def test_both_clusters_end_up_equal_after_kills_on_both_sides_and_of_the_mirror(
                 cluster.kill("n2")
                 change_keys(kv, random)
             verified = command("mirror", "--verify", "--wait", "120", *patient)
-        assert differing.code == 1
-        assert differing.out.startswith(b"while-away: only in the source\n")
         assert verified.out == b"both clusters are equal: %d keys\n" % kv.count()
 
 
@@ -92,7 +90,10 @@ def test_each_side_has_its_own_credentials(command: Command, tmp_path: Path) -> 
         assert one_sentence(without_token).startswith("target: ")
         assert "show a token" in without_token.err
         assert one_sentence(command("mirror", *both, *logins)).startswith("source: ")
-        with mirroring(*both, *logins, "--prefix", "app/") as process:
+        mirror = (*both, *logins, "--prefix", "app/")
+        differing = command("mirror", "--verify", "--wait", "0", *mirror)
+        assert (differing.code, differing.out.splitlines()[0]) == (1, b"app/a: only in the source")
+        with mirroring(*mirror) as process:
             assert copy.get("app/a") == b"1"
             process.send_signal(signal.SIGINT)
             assert process.wait() == 130

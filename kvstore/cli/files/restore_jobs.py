@@ -80,6 +80,8 @@ def _restore(options: Options, file: Path, typed: Namespace) -> int:
         settings = options.run(lambda client: _prepare(client, reader.header, typed))
     reader, contents = check(file, settings)
     put, found = options.run(lambda client: _load(client, file, reader.footer, typed))
+    # Users come last, so that their programs cannot see a part of the keys.
+    added = options.run(lambda client: try_restore_users(client, reader.users))
     records, contents_hash = contents.records, hex_hash(contents.hash)
     if found is not None and not found.is_left_of(contents):
         say(
@@ -88,8 +90,6 @@ def _restore(options: Options, file: Path, typed: Namespace) -> int:
             " this is a bug"
         )
         return ExitCode.NO
-    # Users come last, so that their programs cannot see a part of the keys.
-    added = options.run(lambda client: try_restore_users(client, reader.users))
     took, seconds = speed(put, time.monotonic() - started_s)
     there = f", {records - put} were there already" if records > put else ""
     same = f"; read back, contents {contents_hash} as in {typed.file}" if typed.verify else ""
@@ -139,7 +139,7 @@ async def _load(
         except BaseException:
             say(
                 f"{importer.done} records had been put when the restore ended: to go on, kvstore"
-                f" restore --resume {typed.file}"
+                f" restore --resume {typed.file}{' --accept-old-fences' * typed.accept_old_fences}"
             )
             raise
     return importer.done, await read_back(client) if typed.verify else None
