@@ -90,7 +90,8 @@ test-tools: $(READY_DEV) ## Run more simulations, and see that the tools find pl
 chaos: $(READY_DEV) ## Break real clusters in all ways, and let them grow and shrink meanwhile (40 minutes)
 	$(BIN)/python -m pytest tests/chaos/test_kill_rounds.py tests/chaos/test_exactly_once_rounds.py \
 		tests/chaos/test_outages.py tests/chaos/test_elastic_rounds.py tests/chaos/test_chaos_runs.py \
-		tests/chaos/test_near_cache_rounds.py tests/mirror/test_command.py -m chaos -s
+		tests/chaos/test_near_cache_rounds.py tests/chaos/test_backup_rounds.py \
+		tests/mirror/test_command.py -m chaos -s
 
 chaos-docker: $(READY) ## Break a cluster of containers for two minutes, and judge it; needs Docker
 	$(BIN)/kvstore chaos --compose docker-compose.yml --duration 120

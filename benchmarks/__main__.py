@@ -24,6 +24,7 @@ BENCHMARKS: Final = {
     "scaling": ("scaling", "the cost of many partitions, many keys and large values"),
     "scraping": ("monitoring.scraping", "the duration of a scrape of metrics"),
     "security": ("security", "the cost of encryption and permissions; the gain of lease reads"),
+    "snapshots": ("snapshots", "the cost of snapshots of the whole cluster for writers"),
     "soak": ("soak", "growth of memory, files or latency over half an hour"),
     "threads": ("client.threads", "threads on a Client compared with tasks on an AsyncClient"),
     "top": ("monitoring.top", "the cost of `kvstore top` for a cluster under load"),

@@ -6,6 +6,8 @@ from typing import Final
 
 REST_S_MAX: Final = 6.0
 """More than any pause earns, unless the process was suspended or its clock jumped meanwhile."""
+OVERHEAD_S: Final = 0.01
+"""Added to each pause for the work around it, which takes processor time from writers too."""
 
 
 class PauseBudget:
@@ -35,6 +37,8 @@ class PauseBudget:
     def begin(self, now_s: float) -> None:
         """Records the start of a pause."""
         self._rest_s, self._as_of_s = self.rest_s(now_s), now_s
+        if not self._pauses:
+            self._rest_s += OVERHEAD_S * self._rest_factor
         self._pauses += 1
 
     def end(self, now_s: float) -> None:

@@ -14,7 +14,7 @@ from kvstore.client.dispatch.core import TIMEOUT_S_DEFAULT
 from kvstore.client.snapshot.views import Views
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed
-from kvstore.replica.reads.pause_budget import REST_S_MAX, PauseBudget
+from kvstore.replica.reads.pause_budget import OVERHEAD_S, REST_S_MAX, PauseBudget
 from tests.simulation.snapshots.steps import (
     OPEN,
     PAUSE,
@@ -73,7 +73,7 @@ def test_a_snapshot_delays_writes_for_under_50_ms(stage: Stage) -> None:
     writer, reader, taken = Writer(stage, 0, 3, think_s=0.0), stage.program(), []
     reader.start(without_end(reader, taken))
     assert max(writer.during(0.5)) < 0.05
-    assert len(taken) > 3
+    assert len(taken) > 2
     assert all(each[key_in(0)] == each[key_in(3)] for each in taken)
 
 
@@ -162,7 +162,9 @@ def test_overlapping_pauses_earn_their_rest_once() -> None:
     budget.begin(10.25)
     budget.end(10.25)
     budget.end(10.5)
-    assert [budget.rest_s(now_s) for now_s in (10.5, 12.0, 13.0)] == [2.0, 0.5, 0.0]
+    earned_s = 4 * (0.5 + OVERHEAD_S)
+    rests_s = [budget.rest_s(now_s) for now_s in (10.5, 12.0, 13.0)]
+    assert rests_s == pytest.approx([earned_s, earned_s - 1.5, 0.0])
 
 
 def test_a_process_that_was_suspended_in_a_pause_allows_snapshots_soon_after() -> None:
