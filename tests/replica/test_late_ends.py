@@ -195,7 +195,7 @@ def test_a_scan_of_many_ended_keys_takes_turns_and_shows_one_moment(
 
 def test_a_backup_has_nothing_that_is_over(world: World) -> None:
     view = state_of(world, leader(world)).view()
-    assert view.next_page(1 << 16).keys == [b"for ever"]
+    assert view.scan(Scan(b"", None, 0, 1 << 16)).keys == [b"for ever"]
 
 
 def test_followers_hide_what_is_over_as_well(world: World) -> None:

@@ -7,7 +7,7 @@ from typing import Final
 
 from kvstore.cluster.ids import Index, Term
 from kvstore.codec.scan import Page, Scan
-from kvstore.storage.engine.engine import Engine, EngineView, ViewPages
+from kvstore.storage.engine.engine import Engine, EngineView
 from kvstore.storage.state.expiry import living_part
 
 PAGE_KEYS_MAX: Final = 10_000
@@ -18,8 +18,6 @@ READ_AT_ONCE: Final = 4096
 """Keys per engine read once a scan has found only expired keys."""
 PASSED_MAX: Final = 4 * READ_AT_ONCE
 """A scan yields after this many consecutive expired keys, which take about 20 ms."""
-
-_NEXT_PAGE_KEYS_MAX: Final = 4096
 
 
 class OnlyEnded(Exception):
@@ -102,7 +100,7 @@ class PartitionView:
         self._view = view
         self._over_ms = over_ms
         self._held = held
-        self._pages = ViewPages(view, prefix, _NEXT_PAGE_KEYS_MAX)
+        self._prefix = prefix
         self.applied_index = applied_index
         """The last log entry whose effects are in the view."""
         self.term = term
@@ -110,19 +108,9 @@ class PartitionView:
         self.clock_ms = clock_ms
         """The partition clock, as of the last entry that carried a time."""
 
-    def next_page(self, bytes_max: int) -> Page:
-        """Returns the next page in byte order. The last page has `more` set to false."""
-        pages = self._pages
-        page, cut = pages.next(bytes_max), len(pages.prefix)
-        if self._over_ms:
-            page = living_part(page, self._over_ms, cut, self._held)
-            while page.more and not page.keys:
-                page = living_part(pages.next(bytes_max), self._over_ms, cut, self._held)
-        return Page([key[cut:] for key in page.keys], page.values, page.more)
-
     def scan(self, scan: Scan, passed_max: int | None = None) -> Page:
         """Returns a page of unexpired records for `scan`, with the view's revision."""
-        prefix = self._pages.prefix
+        prefix = self._prefix
         return read_page(
             self._view,
             prefix,
@@ -136,4 +124,4 @@ class PartitionView:
 
     def close(self) -> None:
         """Closes the view. Idempotent; must be called before the engine is closed."""
-        self._pages.close()
+        self._view.close()

@@ -77,7 +77,7 @@ def test_a_view_shows_what_there_was_whatever_comes_later(engine: Engine, bytes_
     found: dict[bytes, bytes] = {}
     more = True
     while more:
-        page = view.next_page(bytes_max)
+        page = view.scan(Scan(max(found) + b"\0" if found else b"", None, 0, bytes_max))
         assert not found or max(found) < page.keys[0]
         found |= zip(page.keys, page.records, strict=True)
         more = page.more
