@@ -5,12 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 from kvstore.redis.collections.groups import COLLECTION_GROUPS
-from kvstore.redis.commands import database, expiry, keyless, keys, strings
+from kvstore.redis.commands import bits, database, expiry, keyless, keys, lcs, strings
 from kvstore.redis.commands.missing import MISSING
 from kvstore.redis.core.command import Table
 
 GROUPS: Final = (
     strings.group,
+    lcs.group,
+    bits.group,
     keys.group,
     expiry.group,
     database.group,
