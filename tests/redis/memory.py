@@ -21,6 +21,7 @@ class MemoryClient:
         """The transactions that have written."""
         self.failures: list[Exception] = []
         """What the next writes raise, one each."""
+        self.latency_s = 0.0
         self.watches: list[MemoryWatch] = []
 
     def advance(self, seconds: float) -> None:
@@ -45,7 +46,7 @@ class MemoryClient:
                 watch.changes.put_nowait(Change(kind, key, value, self.revision, 0))
 
     async def round_trip(self, *, writes: bool = False) -> None:
-        await asyncio.sleep(0)
+        await asyncio.sleep(self.latency_s)
         if writes and self.failures:
             raise self.failures.pop(0)
 
@@ -55,7 +56,7 @@ class MemoryClient:
     async def cluster_map(self) -> Any:
         return SimpleNamespace(settings=SimpleNamespace(value_bytes_max=VALUE_BYTES_MAX))
 
-    async def get(self, key: bytes) -> bytes | None:
+    async def get(self, key: bytes, **_options: Any) -> bytes | None:
         return (await self.get_many([key])).get(key)
 
     async def get_many(self, keys: Iterable[bytes]) -> dict[bytes, bytes]:

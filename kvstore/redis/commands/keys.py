@@ -28,6 +28,11 @@ async def _exists(txn: Transaction, keys: list[bytes]) -> Reply:
     return sum([await txn.lookup(key) is not None for key in keys])
 
 
+@group.command("OBJECT REFCOUNT", 3, Flag.READONLY, difference="Keys never share a value.")
+async def _refcount(txn: Transaction, arguments: list[bytes]) -> Reply:
+    return None if await txn.lookup(arguments[0]) is None else 1
+
+
 @group.command("TYPE", 2, Flag.READONLY)
 async def _type(txn: Transaction, arguments: list[bytes]) -> Reply:
     value = await txn.lookup(arguments[0])

@@ -9,9 +9,9 @@ from typing import Final, cast
 
 from kvstore import KVStoreError
 from kvstore.redis.core.command import Call, Flag
-from kvstore.redis.core.replies import RedisError, Reply
+from kvstore.redis.core.replies import Push, RedisError, Reply
 from kvstore.redis.server import limits
-from kvstore.redis.server.execution import can_share, run_one, run_together
+from kvstore.redis.server.execution import can_share, run_together
 from kvstore.redis.server.parser import Parser, ProtocolError
 from kvstore.redis.server.session import Session, Shared
 
@@ -132,6 +132,8 @@ class Connection(asyncio.Protocol):
         finally:
             session.is_ending = True
             session.become(None)
+            if session.transport.get_write_buffer_size():  # closing waits for the client to read
+                asyncio.get_running_loop().call_later(limits.STALL_S_MAX, session.transport.abort)
             session.transport.close()
             self._count_input(0)
             del self._shared.sessions[session.id]
@@ -185,10 +187,7 @@ class Connection(asyncio.Protocol):
             statistics.calls[call.command.name] += 1
         session.last_command = calls[-1].command.name
         session.active_s = time.monotonic()
-        if len(calls) == 1:
-            replies = [await run_one(session, request)]
-        else:
-            replies = await run_together(session, calls)
+        replies = await run_together(session, calls)
         if not is_blocking:
             statistics.observe(time.monotonic() - session.active_s, len(calls))
         return replies
@@ -209,7 +208,9 @@ class Connection(asyncio.Protocol):
     async def _send(self, replies: list[Reply]) -> None:
         session, output = self._session, b""
         for number, reply in enumerate(replies, 1):
-            output += session.encode(reply)
+            if not session.replies_to_skip or isinstance(reply, Push):
+                output += session.encode(reply)
+            session.replies_to_skip = max(0, session.replies_to_skip - 1)
             if number == len(replies) or len(output) > _WRITE_BYTES:
                 session.write(output)
                 output = b""

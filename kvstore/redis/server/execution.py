@@ -14,12 +14,14 @@ from kvstore.redis.server.failures import error_reply, is_unknown
 from kvstore.redis.server.job import Done, Result, Work
 from kvstore.redis.server.limits import QUEUED_MAX, REQUEST_BYTES_MAX
 from kvstore.redis.server.session import Queued, Session
+from kvstore.redis.server.users import login_required
 
 _BEFORE_LOGIN: Final = frozenset({"AUTH", "HELLO", "QUIT", "RESET"})
 _NEVER_QUEUED: Final = frozenset({"EXEC", "DISCARD", "MULTI", "WATCH", "QUIT", "RESET"})
 _SUBSCRIBING: Final = frozenset({"SUBSCRIBE", "PSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE"})
 _WHILE_SUBSCRIBED: Final = _SUBSCRIBING | {"PING", "QUIT", "RESET"}
 _ON_ITS_OWN: Final = Flag.CONNECTION | Flag.BLOCKING | Flag.ALONE
+_PIPELINE_ATTEMPTS_MAX: Final = 2
 
 
 def can_share(session: Session, call: Call) -> bool:
@@ -33,14 +35,20 @@ def can_share(session: Session, call: Call) -> bool:
 
 
 async def run_together(session: Session, calls: list[Call]) -> list[Reply]:
-    """Runs several commands of a pipeline in one transaction, which saves round trips."""
-    result = await session.user.scheduler.submit(Work(calls, session.database, session.protocol))
+    """Runs commands of a pipeline in one transaction, which saves round trips.
+
+    The client did not ask for a transaction. If it conflicts or is refused, each half runs alone.
+    """
+    if len(calls) == 1:
+        return [await run_one(session, calls[0])]
+    work = Work(calls, session.database, session.protocol, attempts_max=_PIPELINE_ATTEMPTS_MAX)
+    result = await session.user.scheduler.submit(work)
     if isinstance(result, Done):
-        session.database = result.database
         return result.replies
     if isinstance(result, Unavailable) or is_unknown(result):
         return [error_reply(result)] * len(calls)
-    return [await run_one(session, call) for call in calls]
+    half = len(calls) // 2
+    return await run_together(session, calls[:half]) + await run_together(session, calls[half:])
 
 
 async def run_one(session: Session, call: Call) -> Reply:
@@ -48,7 +56,9 @@ async def run_one(session: Session, call: Call) -> Reply:
     name = call.command.name
     try:
         if session.login is None and name not in _BEFORE_LOGIN:
-            await log_in_anonymously(session)
+            session.become(await session.shared.users.anonymous())
+            if session.login is None:
+                raise login_required()
         if session.queued is not None and name not in _NEVER_QUEUED:
             return _queue(session.queued, call)
         if session.protocol == 2 and session.subscriptions:
@@ -69,12 +79,6 @@ async def run_one(session: Session, call: Call) -> Reply:
         return await _run_in_transaction(session, call)
     except Exception as problem:
         return error_reply(problem)
-
-
-async def log_in_anonymously(session: Session) -> None:
-    """Raises RedisError if the connection needs a token."""
-    session.become(await session.shared.users.anonymous())
-    _ = session.user
 
 
 def _queue(queued: Queued, call: Call) -> Reply:

@@ -18,7 +18,7 @@ from kvstore import (
     Unavailable,
 )
 from kvstore.redis.core.replies import RedisError
-from kvstore.redis.tree.errors import CollectionError, StalePage
+from kvstore.redis.tree.errors import AttemptFailed, CollectionError
 
 _log: Final = structlog.get_logger("kvstore.redis")
 
@@ -39,7 +39,7 @@ def error_reply(problem: Exception) -> RedisError:
     """Returns the reply to a command that failed with `problem`."""
     if isinstance(problem, RedisError):
         return problem
-    if isinstance(problem, CollectionError | StalePage):
+    if isinstance(problem, AttemptFailed | CollectionError):
         return RedisError(f"ERR {problem}")
     if not isinstance(problem, KVStoreError):
         _log.error("a command failed unexpectedly", exc_info=problem)

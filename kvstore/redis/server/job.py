@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple
@@ -24,6 +25,8 @@ class Work(NamedTuple):
     may_block: bool = False
     watched: Mapping[bytes, int] = MappingProxyType({})
     """The stored keys of WATCH with their revisions, or 0 for an absent key."""
+    attempts_max: float = math.inf
+    """After this many conflicts the job fails, even if it has time left."""
 
 
 class Done(NamedTuple):
@@ -63,6 +66,8 @@ class Job:
         self.has_effects = False
         """Whether its last attempt wrote or published anything."""
         for call in work.calls:
+            if call.command.name == "SELECT":
+                break  # later keys are in a database that is not known yet
             self._expect(call, layout)
 
     def _expect(self, call: Call, layout: Layout) -> None:

@@ -171,7 +171,7 @@ class Scheduler:
         now_s = asyncio.get_running_loop().time()
         again = []
         for job in batch.jobs:
-            if now_s - job.submitted_s < self._timeout_s:
+            if now_s - job.submitted_s < self._timeout_s and job.attempts < job.work.attempts_max:
                 job.keys.update(job.written)  # scripts use keys that they have not declared
                 again.append(job)
             else:

@@ -14,7 +14,7 @@ from kvstore.redis.core.replies import Push, RedisError, Reply, encode
 from kvstore.redis.server.blocking import Waiter
 from kvstore.redis.server.limits import SUBSCRIBER_BYTES_MAX
 from kvstore.redis.server.statistics import Statistics
-from kvstore.redis.server.users import User, Users
+from kvstore.redis.server.users import User, Users, login_required
 
 _log: Final = structlog.get_logger("kvstore.redis")
 _ERROR_CODES_MAX: Final = 128
@@ -75,6 +75,8 @@ class Session:
         self.patterns: dict[bytes, None] = {}
         self.waiter: Waiter | None = None
         """The command that is blocked."""
+        self.replies_to_skip = 0.0
+        """CLIENT REPLY sets it."""
         self.is_ending = False
         """The connection closes after the current reply."""
         self.has_left = False
@@ -84,7 +86,7 @@ class Session:
     def user(self) -> User:
         """The user whose rights the commands have. Raises RedisError before the login."""
         if self.login is None:
-            raise RedisError("NOAUTH Authentication required.")
+            raise login_required()
         return self.login
 
     @property

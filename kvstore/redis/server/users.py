@@ -25,6 +25,13 @@ IDLE_S: Final = 60.0
 """How long a token's client stays open after its last connection."""
 _RECHECK_S: Final = 5.0
 """How long the gateway remembers that the cluster refuses anonymous callers."""
+_REFUSAL_S: Final = 5.0
+"""Nodes delay the refusal of a wrong token by up to this long."""
+
+
+def login_required() -> RedisError:
+    """Returns the error for a command of a connection that has yet to log in."""
+    return RedisError("NOAUTH Authentication required.")
 
 
 def wrong_password() -> RedisError:
@@ -86,7 +93,7 @@ class Users:
     async def is_cluster_open(self) -> bool:
         """Asks whether the cluster serves callers without a token. Raises if it does not answer."""
         try:
-            await self._anonymous_client.get(self._layout.prefix or b"/")
+            await self._anonymous_client.get(self._layout.prefix)
         except (Unauthenticated, PermissionDenied):
             self._refuses_anonymous_until_s = asyncio.get_running_loop().time() + _RECHECK_S
             return False
@@ -172,7 +179,7 @@ class Users:
 
     async def _check_token(self, client: AsyncClient) -> None:
         with suppress(PermissionDenied):  # the nodes say so only to a user whom they know
-            await client.get(self._layout.prefix or b"/")
+            await client.get(self._layout.prefix, timeout_s=self._timeout_s + _REFUSAL_S)
 
     async def _new_user(self, client: AsyncClient) -> User:
         value_bytes_max = (await client.cluster_map()).settings.value_bytes_max

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import time
 from collections.abc import Callable
@@ -98,6 +99,7 @@ async def _reset(session: Session, _arguments: list[bytes]) -> Reply:
     session.become(None)
     session.queued, session.watched = None, {}
     session.database, session.protocol, session.name = 0, 2, b""
+    session.replies_to_skip = 0
     session.become(await session.shared.users.anonymous())
     return "RESET"
 
@@ -122,6 +124,20 @@ async def _getname(session: Session, _arguments: list[bytes]) -> Reply:
 @group.command("CLIENT ID", 2, keys=NO_KEYS)
 async def _id(session: Session, _arguments: list[bytes]) -> Reply:
     return session.id
+
+
+@group.command("CLIENT REPLY", 3, keys=NO_KEYS)
+async def _reply(session: Session, arguments: list[bytes]) -> Reply:
+    match arguments[0].upper():
+        case b"ON":
+            session.replies_to_skip = 0
+        case b"OFF":
+            session.replies_to_skip = math.inf
+        case b"SKIP":
+            session.replies_to_skip = max(session.replies_to_skip, 2)  # this one and the next
+        case _:
+            raise syntax_error()
+    return OK
 
 
 @group.command("CLIENT NO-EVICT", 3, keys=NO_KEYS, difference="Has no effect.")

@@ -1,0 +1,152 @@
+"""The handshake, pipelines, limits, and the end of a connection."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from kvstore.redis.core import replies
+from kvstore.redis.server import limits
+from kvstore.redis.server.gateway import SERVED, Gateway, GatewaySettings
+from tests.redis.server.conftest import Peer, encoded
+
+
+async def test_hello_switches_the_protocol_and_names_the_client(peer: Peer) -> None:
+    hello = await peer("HELLO 3 SETNAME worker")
+    assert (hello[b"proto"], hello[b"mode"]) == (3, b"standalone")
+    assert await peer("CONFIG GET maxmemory-p*") == {b"maxmemory-policy": b"noeviction"}
+    assert b" addr=127.0.0.1:5000 laddr=127.0.0.1:5001 name=worker " in await peer("CLIENT INFO")
+    assert await peer("HELLO 4") == "-NOPROTO unsupported protocol version"
+    assert await peer("RESET") == "RESET"
+    assert await peer("CONFIG GET databases") == [b"databases", b"16"]
+
+
+async def test_a_command_that_is_missing_says_so(peer: Peer) -> None:
+    assert await peer.pipeline("PFADD key a", "XINFO CONSUMERS key g", "FOO a", "CLIENT FOO") == [
+        "-ERR unknown command 'PFADD': kvstore does not support HyperLogLog",
+        "-ERR unknown command 'XINFO CONSUMERS': kvstore does not support consumer groups",
+        "-ERR unknown command 'FOO', with args beginning with: 'a' ",
+        "-ERR unknown subcommand 'FOO'. Try CLIENT HELP.",
+    ]
+
+
+async def test_config_accepts_only_settings_without_effect(peer: Peer) -> None:
+    assert await peer("CONFIG SET hash-max-ziplist-entries 5") == "OK"
+    assert (await peer("CONFIG GET hash-max-listpack-entries"))[1] == b"5"
+    assert (await peer("CONFIG SET maxmemory 1")).endswith("not support changing this setting")
+
+
+async def test_command_describes_the_table(peer: Peer) -> None:
+    mset, blpop, unknown = await peer("COMMAND INFO mset blpop foo")
+    assert mset[:6] == [b"mset", -3, ["write"], 1, -1, 2]
+    assert (blpop[3:6], unknown) == ([1, -2, 1], None)
+    assert await peer("COMMAND GETKEYS MSET a 1 b 2") == [b"a", b"b"]
+
+
+async def test_no_command_fails_unexpectedly_on_odd_arguments(gateway: Gateway) -> None:
+    for command in SERVED:
+        for word in ("", "1", "-1", "x"):
+            words = max(0, abs(command.arity) - len(command.name.split()))
+            peer = Peer(gateway)
+            peer.send(command.name, *[word] * words)
+            assert "internal error" not in str(await peer.received()), (command.name, word)
+            peer.close()
+
+
+async def test_a_pipeline_runs_in_order_in_one_transaction(peer: Peer, kv: Any) -> None:
+    sent = ["SET a 1", "INCR a", "LPUSH a x", "GET", "APPEND a 0", "GET a"]
+    answers = await peer.pipeline(*sent[:3])
+    assert (answers[:2], answers[2][:10], kv.commits) == (["OK", 2], "-WRONGTYPE", 1)
+    assert await peer.pipeline(*sent[3:]) == [
+        "-ERR wrong number of arguments for 'get' command",
+        2,
+        b"20",
+    ]
+
+
+async def test_databases_are_separate(peer: Peer) -> None:
+    answers = await peer.pipeline("SET a 0", "SELECT 1", "GET a", "SET a 1", "SELECT 16", "GET a")
+    assert answers == ["OK", "OK", None, "OK", "-ERR DB index is out of range", b"1"]
+
+
+async def test_replies_can_be_skipped(peer: Peer) -> None:
+    for each in ("CLIENT REPLY SKIP", "ECHO 1", "ECHO 2", "CLIENT REPLY OFF", "ECHO 3"):
+        peer.send(each)
+    peer.send("CLIENT REPLY ON")
+    assert await peer.received() == [b"2", "OK"]
+
+
+async def test_requests_before_a_protocol_error_are_answered(peer: Peer) -> None:
+    peer.protocol.data_received(b"SET a 1\r\nGET a\r\n*1\r\n:5\r\nGET a\r\n")
+    assert await peer.received() == ["OK", b"1", "-ERR Protocol error: expected '$', got ':'"]
+    assert peer.is_closed
+
+
+async def test_commands_in_an_http_request_do_not_run(peer: Peer, kv: Any) -> None:
+    peer.protocol.data_received(b"POST / HTTP/1.1\r\nHost: here\r\n\r\nSET a 1\r\n")
+    assert await peer.received() == ["-ERR Protocol error: this is not an HTTP server"]
+    assert not kv.records
+
+
+async def test_requests_that_arrived_before_the_end_of_input_are_answered(peer: Peer) -> None:
+    peer.send("INCR a")
+    assert peer.protocol.eof_received()
+    assert await peer.received() == [1]
+    assert peer.is_closed
+
+
+async def test_connections_beyond_the_limit_are_refused(kv: Any) -> None:
+    async with Gateway(lambda _token: kv, GatewaySettings(connections_max=1)) as gateway:
+        first = Peer(gateway)
+        assert await Peer(gateway).reply() == "-ERR max number of clients reached"
+        assert await first("QUIT") == "OK"
+        assert await Peer(gateway)("PING") == "PONG"
+
+
+async def test_a_reply_is_not_built_beyond_its_limit(
+    peer: Peer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(replies, "REPLY_BYTES_MAX", 1 << 20)
+    await peer("SET a", bytes(1 << 20))
+    assert await peer("MGET" + " a" * 1000) == (
+        "-ERR the command has run, but its reply exceeds 1 MiB"
+    )
+
+
+async def test_a_client_that_reads_nothing_is_slowed_and_then_dropped(
+    peer: Peer, gateway: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "PIPELINE_BYTES_MAX", 100_000)
+    peer.protocol.pause_writing()
+    await peer("PING")
+    peer.protocol.data_received(encoded("INCR a") * 10_000)
+    assert await peer.received() == []
+    assert (peer.is_paused, peer.is_closed) == (True, False)
+    await asyncio.sleep(limits.STALL_S_MAX)
+    assert peer.is_closed
+    assert gateway.shared.input_bytes == 0
+
+
+async def test_connections_together_buffer_a_limited_amount(
+    gateway: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "INPUT_BYTES_MAX", 150_000)
+    first, second = Peer(gateway), Peer(gateway)
+    for each in (first, second):
+        await each("PING")
+        each.protocol.data_received(encoded("ECHO", bytes(100_000))[:-1])
+    assert (first.is_closed, second.is_closed) == (False, True)
+
+
+async def test_a_stop_answers_the_commands_that_are_running(kv: Any) -> None:
+    async with Gateway(lambda _token: kv, GatewaySettings()) as gateway:
+        writer, blocked, idle = Peer(gateway), Peer(gateway), Peer(gateway)
+        blocked.send("BLPOP jobs 0")
+        assert await blocked.received() == []
+        writer.send("INCR a")
+        await asyncio.sleep(kv.latency_s / 2)
+    assert (await writer.received(), await blocked.received()) == ([1], [None])
+    assert all(each.is_closed for each in (writer, blocked, idle))
+    assert not kv.watches

@@ -1,0 +1,136 @@
+"""MULTI and WATCH, shared transactions, and what failures mean."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from kvstore import InvalidArgument, OutcomeUnknown, TransactionConflict, Unavailable
+from kvstore.redis.server.gateway import Gateway
+from tests.redis.server.conftest import Peer
+
+
+async def test_multi_commits_once_and_an_error_spoils_no_other_command(peer: Peer, kv: Any) -> None:
+    answers = await peer.pipeline("MULTI", "SET a x", "INCR a", "CLIENT ID", "INCR b", "EXEC")
+    assert answers[-1] == ["OK", "-ERR value is not an integer or out of range", 1, 1]
+    assert kv.commits == 1
+
+
+async def test_a_refused_command_aborts_multi(peer: Peer) -> None:
+    *_, aborted, value = await peer.pipeline("MULTI", "SET a 1", "GET", "EXEC", "GET a")
+    assert (aborted[:10], value) == ("-EXECABORT", None)
+
+
+async def test_select_in_multi_lasts(peer: Peer, kv: Any) -> None:
+    await peer.pipeline("MULTI", "SELECT 2", "SET a 1", "EXEC", "SET b 1")
+    assert sorted(kv.records) == [b"redis/2/a", b"redis/2/b"]
+
+
+@pytest.mark.parametrize("change", ["SET a 1", "DEL a", "EXPIRE a 10", "SET absent 1"])
+async def test_exec_fails_after_a_watched_key_has_changed(
+    peer: Peer, other_gateway: Gateway, change: str
+) -> None:
+    await peer.pipeline("SET a 1", "WATCH a absent")
+    await Peer(other_gateway)(change)
+    assert (await peer.pipeline("MULTI", "INCR b", "EXEC"))[-1] is None
+    assert (await peer.pipeline("MULTI", "INCR b", "EXEC"))[-1] == [1]
+
+
+async def test_of_watchers_that_share_a_transaction_only_the_first_wins(gateway: Gateway) -> None:
+    peers = [Peer(gateway) for _ in range(4)]
+    for each in peers:
+        await each.pipeline("WATCH a", "MULTI", "INCR a")
+    Peer(gateway).send("STRLEN a")
+    await asyncio.sleep(0.0001)
+    assert await asyncio.gather(*(each("EXEC") for each in peers)) == [[1], None, None, None]
+
+
+async def test_commands_that_wait_for_a_key_share_a_transaction(gateway: Gateway, kv: Any) -> None:
+    answers = await asyncio.gather(*(Peer(gateway)("INCR a") for _ in range(50)))
+    assert sorted(answers) == list(range(1, 51))
+    assert (kv.commits, gateway.shared.statistics.conflicts) == (2, 0)
+
+
+async def test_a_command_that_the_cluster_refuses_fails_alone(gateway: Gateway, kv: Any) -> None:
+    def begin() -> Any:
+        txn = type(kv).begin(kv)
+        put = txn.put
+        txn.put = lambda key, *rest, **options: (
+            _raise(InvalidArgument("refused")) if b"bad" in key else put(key, *rest, **options)
+        )
+        return txn
+
+    kv.begin = begin
+    requests = ["INCR a", "INCR a", "MSET a 0 bad 1", "INCR a"]
+    answers = await asyncio.gather(*(Peer(gateway)(each) for each in requests))
+    assert answers == [1, 2, "-ERR refused", 3]
+    assert await Peer(gateway).pipeline("INCR a", "INCR bad", "INCR a") == [4, "-ERR refused", 5]
+
+
+def _raise(problem: Exception) -> None:
+    raise problem
+
+
+async def test_gateways_take_turns_on_a_busy_key(gateway: Gateway, other_gateway: Gateway) -> None:
+    clock = asyncio.get_running_loop().time
+
+    async def longest_wait_s(peer: Peer) -> float:
+        longest_s = 0.0
+        for _ in range(100):
+            began_s = clock()
+            await peer("INCR a")
+            longest_s = max(longest_s, clock() - began_s)
+        return longest_s
+
+    peers = [Peer(each) for each in (gateway, other_gateway) for _ in range(3)]
+    assert max(await asyncio.gather(*map(longest_wait_s, peers))) < 0.15
+    assert await peers[0]("GET a") == b"600"
+
+
+@pytest.mark.parametrize("request_", ["SET a 1", "INCR a"])
+@pytest.mark.parametrize(
+    ("failure", "reply"),
+    [
+        (Unavailable("no leader"), "-TRYAGAIN no leader"),
+        (OutcomeUnknown("late"), "-UNKNOWN the command may or may not have taken effect: late"),
+    ],
+)
+async def test_a_failure_says_whether_the_write_may_have_happened(
+    peer: Peer, kv: Any, request_: str, failure: Exception, reply: str
+) -> None:
+    kv.failures = [failure]
+    assert await peer(request_) == reply
+    assert await peer("GET a") is None
+
+
+async def test_writes_with_an_unknown_outcome_are_never_repeated(
+    gateway: Gateway, peer: Peer, kv: Any
+) -> None:
+    kv.failures = [OutcomeUnknown("late")]
+    assert [each[:8] for each in await peer.pipeline("INCR a", "INCR b")] == ["-UNKNOWN"] * 2
+    kv.failures = [OutcomeUnknown("late")]
+    requests = ["STRLEN a", "INCR a", "STRLEN a", "INCR a"]
+    _, *shared = await asyncio.gather(*(Peer(gateway)(each) for each in requests))
+    assert [each.split()[0] for each in shared] == ["-UNKNOWN", "-TRYAGAIN", "-UNKNOWN"]
+    assert not kv.records
+
+
+async def test_endless_conflicts_end_with_tryagain(peer: Peer, kv: Any) -> None:
+    kv.failures = [TransactionConflict("held")] * 10_000
+    assert (await peer("INCR a")).startswith("-TRYAGAIN")
+
+
+async def test_reads_of_several_keys_are_of_one_moment(peer: Peer, kv: Any) -> None:
+    await peer("MSET a 1 b 1")
+    read = kv.get_many_records
+
+    async def read_torn(keys: Any) -> Any:
+        kv.get_many_records = read
+        torn = await read([b"redis/0/a"])
+        await kv.put_many({b"redis/0/a": b"2", b"redis/0/b": b"2"})
+        return torn | await read([b"redis/0/b"])
+
+    kv.get_many_records = read_torn
+    assert await peer("MGET a b") == [b"2", b"2"]
