@@ -33,7 +33,7 @@ async def test_bit_fields_wrap_saturate_or_fail(redis: Commands) -> None:
 
 async def test_lcs_reports_its_runs_from_the_end(redis: Commands) -> None:
     await redis("MSET a partition b rations")
-    assert await redis("LCS a b") == b"ation"
+    assert await redis("LCS a b") == b"rtion"
     assert await redis("LCS a b IDX MINMATCHLEN 2 WITHMATCHLEN") == {
         b"matches": [[[5, 8], [2, 5], 4]],
         b"len": 5,

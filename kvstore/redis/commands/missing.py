@@ -19,8 +19,7 @@ TOPICS: Final = {
     "client-side caching": "CLIENT CACHING, CLIENT GETREDIR, CLIENT TRACKING, CLIENT TRACKINGINFO",
     "Redis ACLs": "ACL",
     "swapping databases": "SWAPDB",
-    "controlling the server": "CLIENT PAUSE, CLIENT UNPAUSE, "
-    "CONFIG RESETSTAT, CONFIG REWRITE, SHUTDOWN",
+    "controlling the server": "CLIENT PAUSE, CLIENT UNPAUSE, CONFIG REWRITE, SHUTDOWN",
     "inspecting Redis internals": "DEBUG, LATENCY, LOLWUT, MEMORY, MONITOR, OBJECT, SLOWLOG",
 }
 

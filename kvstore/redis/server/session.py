@@ -42,7 +42,7 @@ class Shared:
     sessions: dict[int, Session] = field(default_factory=dict)
     input_bytes: int = 0
     """The bytes that have arrived on all connections, and were not yet run."""
-    encoding_limits: dict[bytes, bytes] = field(default_factory=dict)
+    ignored_settings: dict[bytes, bytes] = field(default_factory=dict)
     """What CONFIG SET has stored."""
 
     @property

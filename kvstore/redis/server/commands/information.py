@@ -31,18 +31,20 @@ _FIXED: Final = {
     b"save": b"",
     b"timeout": b"0",
 }
-_ENCODING_LIMITS: Final = {
+_IGNORED: Final = {
+    b"busy-reply-threshold": b"5000",
     b"hash-max-listpack-entries": b"128",
     b"hash-max-listpack-value": b"64",
     b"list-compress-depth": b"0",
     b"list-max-listpack-size": b"-2",
+    b"lua-time-limit": b"5000",
     b"set-max-intset-entries": b"512",
     b"stream-node-max-bytes": b"4096",
     b"stream-node-max-entries": b"100",
     b"zset-max-listpack-entries": b"128",
     b"zset-max-listpack-value": b"64",
 }
-"""They tune how Redis stores small collections, and change no result."""
+"""Settings that change no result here. Most tune how Redis stores small collections."""
 _SHOWN_FLAGS: Final = (Flag.WRITE, Flag.READONLY, Flag.NOSCRIPT, Flag.BLOCKING)
 
 
@@ -121,11 +123,11 @@ async def _role(_session: Session, _arguments: list[bytes]) -> Reply:
 
 @group.command("CONFIG GET", -3, keys=NO_KEYS, difference="Has only what clients commonly ask for.")
 async def _config_get(session: Session, patterns: list[bytes]) -> Reply:
-    limits = _ENCODING_LIMITS | session.shared.encoding_limits
+    ignored = _IGNORED | session.shared.ignored_settings
     settings = {
         **_FIXED,
-        **limits,
-        **{name.replace(b"listpack", b"ziplist"): value for name, value in limits.items()},
+        **ignored,
+        **{name.replace(b"listpack", b"ziplist"): value for name, value in ignored.items()},
         b"maxclients": b"%d" % session.shared.connections_max,
         b"proto-max-bulk-len": b"%d" % session.user.store.value_bytes_max,
     }
@@ -137,8 +139,8 @@ async def _config_get(session: Session, patterns: list[bytes]) -> Reply:
     "CONFIG SET",
     -4,
     keys=NO_KEYS,
-    difference="Accepts only the limits of encodings, such as `hash-max-listpack-entries`, which "
-    "have no effect, and values that a setting already has.",
+    difference="Has no effect. Accepts the limits of encodings, such as "
+    "`hash-max-listpack-entries`, `busy-reply-threshold`, and values that a setting already has.",
 )
 async def _config_set(session: Session, arguments: list[bytes]) -> Reply:
     if len(arguments) % 2:
@@ -146,14 +148,20 @@ async def _config_set(session: Session, arguments: list[bytes]) -> Reply:
     changed = {}
     for given, value in zip(arguments[::2], arguments[1::2], strict=True):
         name = given.lower().replace(b"ziplist", b"listpack")
-        if name in _ENCODING_LIMITS:
+        if name in _IGNORED:
             changed[name] = b"%d" % parse_int(value)
         elif _FIXED.get(name) != value:
             raise RedisError(
                 f"ERR CONFIG SET failed (possibly related to argument '{text(given[:128])}') - "
                 "kvstore does not support changing this setting"
             )
-    session.shared.encoding_limits.update(changed)
+    session.shared.ignored_settings.update(changed)
+    return OK
+
+
+@group.command("CONFIG RESETSTAT", 2, keys=NO_KEYS, difference="Resets the counts of errors.")
+async def _config_resetstat(session: Session, _arguments: list[bytes]) -> Reply:
+    session.shared.statistics.errors.clear()
     return OK
 
 

@@ -1,0 +1,135 @@
+"""`kvstore redis` as a process, on real nodes."""
+
+from __future__ import annotations
+
+import json
+import signal
+import socket
+import ssl
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+
+from kvstore import LocalCluster
+from kvstore.local.plan import HOST, free_ports
+from tests.conftest import Command, one_sentence
+from tests.support.certs import Certs
+
+pytestmark = pytest.mark.process
+
+
+class Line:
+    """A connection that sends inline commands, and reads the first line of each reply."""
+
+    def __init__(self, file: Any) -> None:
+        self.file = file
+
+    def __call__(self, request: str) -> str:
+        self.file.write(f"{request}\r\n".encode())
+        self.file.flush()
+        return self.next()
+
+    def next(self) -> str:
+        return self.file.readline().decode().strip()
+
+
+@contextmanager
+def connected(port: int, ca: Path | None = None) -> Iterator[Line]:
+    connection = socket.create_connection((HOST, port), timeout=120)
+    if ca is not None:
+        context = ssl.create_default_context(cafile=ca)
+        context.check_hostname = False
+        connection = context.wrap_socket(connection)
+    with connection, connection.makefile("rwb") as file:
+        yield Line(file)
+
+
+@contextmanager
+def gateway(*flags: str) -> Iterator[tuple[subprocess.Popen[str], int]]:
+    command = [sys.executable, "-m", "kvstore", "redis", "--log-json", "--timeout=60", *flags]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            events = map(json.loads, process.stderr)
+            yield process, next(e["port"] for e in events if e["event"] == "the gateway serves")
+        finally:
+            process.kill()
+
+
+def test_a_gateway_with_tls_and_users_serves_and_reports(command: Command, tmp_path: Path) -> None:
+    (tmp_path / "own").mkdir()
+    own, (metrics_port,) = Certs(tmp_path / "own").files("n1"), free_ports(HOST, 1)
+    with LocalCluster(nodes=1, partitions=2, secure=True) as cluster:
+        reach = (f"--endpoints={cluster.endpoints}", f"--tls-ca={cluster.tls.ca}")
+        admin = (f"--tls-cert={cluster.tls.cert}", f"--tls-key={cluster.tls.key}", "--timeout=60")
+        for words in (
+            "role set cache --read redis/3/ --write redis/3/",
+            "user add app",
+            "user grant app cache",
+            "user token app",
+        ):
+            finished = command(*words.split(), *reach, *admin)
+            assert finished.code == 0, finished.err
+        with (
+            gateway(
+                *reach,
+                f"--listen={HOST}:0",
+                f"--listen-tls-cert={own.cert}",
+                f"--listen-tls-key={own.key}",
+                f"--metrics-listen={HOST}:{metrics_port}",
+            ) as (_, port),
+            connected(port, own.ca) as redis,
+        ):
+            assert redis("GET a") == "-NOAUTH Authentication required."
+            assert redis(f"AUTH kvstore_{'0' * 16}_{'a' * 43}").startswith("-WRONGPASS")
+            assert redis(f"AUTH {finished.out.decode().strip()}") == "+OK"
+            for refused in ("SET a 1", "INCR a", "KEYS *", "SUBSCRIBE news", "PUBLISH news 1"):
+                assert redis(refused).startswith("-NOPERM"), refused
+            assert [redis(each) for each in ("SELECT 3", "INCR a")] == ["+OK", ":1"]
+
+            pages = build_opener(ProxyHandler({}))
+            with pages.open(f"http://{HOST}:{metrics_port}/readyz", timeout=120) as page:
+                assert page.read() == b"ready\n"
+            with pages.open(f"http://{HOST}:{metrics_port}/metrics", timeout=120) as page:
+                assert b'kvstore_redis_errors_total{code="NOPERM"} 5\n' in page.read()
+
+
+def test_a_stop_ends_blocked_commands_and_exits_with_0(cluster: LocalCluster) -> None:
+    flags = (f"--endpoints={cluster.endpoints}", f"--listen={HOST}:0", "--prefix=redis-stop/")
+    with gateway(*flags) as (process, port), connected(port) as waiter, connected(port) as other:
+        assert waiter("PING\r\nBLPOP jobs 0") == "+PONG"
+        while b"blocked_clients:1" not in other.file.read(int(other("INFO clients")[1:]) + 2):
+            pass
+        process.send_signal(signal.SIGTERM)
+        assert (waiter.next(), process.wait(120)) == ("*-1", 0)
+
+
+def test_a_public_address_needs_users(at_cluster: Command) -> None:
+    flags = ["redis", "--listen=0.0.0.0:0", "--timeout=60"]
+    ended = subprocess.run(
+        [sys.executable, "-m", "kvstore", *flags], capture_output=True, timeout=120, check=False
+    )
+    assert ended.returncode == 2
+    assert b"--allow-anonymous" in ended.stderr
+    assert "--prefix must have" in one_sentence(at_cluster("redis", "--prefix="))
+
+
+def test_a_local_cluster_starts_and_stops_its_gateway(command: Command, tmp_path: Path) -> None:
+    folder = f"--data-dir={tmp_path / 'local'}"
+    up = ("local", "up", "--nodes=1", "--partitions=2", "--base-port=0", "--redis-port=0", folder)
+    try:
+        url = json.loads(command(*up, "--output=json").out)["redis"]
+        assert url in command("local", "up", "--redis-port=0", folder).err
+        port = int(url.rpartition(":")[2])
+        with connected(port) as redis:
+            assert redis("PING") == "+PONG"
+    finally:
+        assert command("local", "down", "--delete-data", folder).code == 0
+    assert not (tmp_path / "local").exists()
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection((HOST, port))
