@@ -9,6 +9,7 @@ TOPICS: Final = {
     "Redis Cluster": "ASKING, CLUSTER, READONLY, READWRITE, MIGRATE",
     "sharded pub/sub": "SPUBLISH, SSUBSCRIBE, SUNSUBSCRIBE, PUBSUB SHARDCHANNELS, "
     "PUBSUB SHARDNUMSUB",
+    "the Lua debugger": "SCRIPT DEBUG",
     "modules": "MODULE",
     "functions": "FCALL, FCALL_RO, FUNCTION",
     "geospatial indexes": "GEOADD, GEODIST, GEOHASH, GEOPOS, GEORADIUS, GEORADIUS_RO, "

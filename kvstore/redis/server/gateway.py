@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 from kvstore.redis.commands.missing import MISSING
-from kvstore.redis.core.command import Table
 from kvstore.redis.core.layout import PREFIX_DEFAULT, Layout
+from kvstore.redis.scripting.commands import Scripting
 from kvstore.redis.server.commands import clients, information, multi, pubsub
 from kvstore.redis.server.connection import Connection
 from kvstore.redis.server.limits import CONNECTIONS_MAX_DEFAULT
@@ -19,9 +19,8 @@ from kvstore.redis.server.statistics import Statistics
 from kvstore.redis.server.users import IDLE_S, Connect, Users
 from kvstore.redis.table import GROUPS
 
-SERVED: Final = Table(
-    (*GROUPS, multi.group, pubsub.group, clients.group, information.group), MISSING
-)
+_GROUPS: Final = (*GROUPS, multi.group, pubsub.group, clients.group, information.group)
+SERVED: Final = Scripting(_GROUPS, MISSING).table
 """All commands that a connection may send."""
 
 _BACKLOG: Final = 1024
@@ -52,7 +51,8 @@ class Gateway:
             statistics,
             allows_anonymous=settings.allows_anonymous,
         )
-        self.shared = Shared(SERVED, users, statistics, settings.connections_max)
+        self._scripting = Scripting(_GROUPS, MISSING)
+        self.shared = Shared(self._scripting.table, users, statistics, settings.connections_max)
         self._timeout_s = settings.timeout_s
         self._connections: set[Connection] = set()
         self._servers: list[asyncio.Server] = []
@@ -77,6 +77,7 @@ class Gateway:
             connection.abort()
         await asyncio.gather(*tasks, return_exceptions=True)
         await self.shared.users.aclose()
+        await self._scripting.pool.close_idle()
 
     async def listen(self, bound: socket.socket, tls: ssl.SSLContext | None = None) -> None:
         """Accepts connections on the socket `bound`, and closes it in the end."""
@@ -102,3 +103,4 @@ class Gateway:
         while True:
             await asyncio.sleep(IDLE_S / 2)
             await self.shared.users.close_idle()
+            await self._scripting.pool.close_idle(IDLE_S)

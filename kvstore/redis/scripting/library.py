@@ -1,0 +1,83 @@
+"""Keeps script texts in the cluster, so that EVALSHA finds them on every gateway.
+
+Texts are read and written outside the script's transaction. A SHA-1 names one text for ever, so a
+cached text is never wrong, and writing it twice does no harm. For a user whose role does not cover
+the texts, the gateway's cache is the only copy.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from kvstore import ConditionFailed, PermissionDenied
+from kvstore.redis.core.store import Store
+from kvstore.redis.scripting.limits import CACHED_BYTES_MAX
+from kvstore.redis.scripting.script import Script, sha1_of
+
+RECHECK_S: Final = 1.0
+"""How long a gateway may overlook another gateway's SCRIPT FLUSH."""
+EVAL_TTL_S: Final = 86_400
+"""Programs that generate a text for each EVAL must not fill the cluster."""
+_SHA1_DIGITS: Final = 40
+_ENTRY_BYTES: Final = 400
+
+
+class Library:
+    """The scripts that compile, by SHA-1."""
+
+    def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
+        self._now_s = now_s
+        self._cache: dict[bytes, tuple[Script, float]] = {}
+        """Scripts with the time when the cluster had them, oldest first."""
+        self._cached_bytes = 0
+
+    async def find(self, store: Store, sha1: bytes) -> Script | None:
+        """Returns the script, or None if it was never loaded or has been flushed."""
+        sha1 = sha1.lower()
+        script, checked_s = self._cache.get(sha1, (None, 0.0))
+        if len(sha1) != _SHA1_DIGITS or (script and self._now_s() < checked_s + RECHECK_S):
+            return script
+        try:
+            source = await store.client.get(store.layout.script(sha1))
+        except PermissionDenied:
+            source = script.source if script else None
+        if source is None or sha1_of(source) != sha1:
+            self._forget(sha1)
+            return None
+        script = Script.parse(source)
+        self._remember(script)
+        return script
+
+    async def load(self, store: Store, script: Script) -> None:
+        """Keeps `script` until SCRIPT FLUSH."""
+        with suppress(PermissionDenied):
+            await store.client.put(store.layout.script(script.sha1), script.source)
+        self._remember(script)
+
+    async def add_evaluated(self, store: Store, script: Script) -> None:
+        """Keeps the script of an EVAL for `EVAL_TTL_S`, unless it is known already."""
+        if await self.find(store, script.sha1) is None:
+            key = store.layout.script(script.sha1)
+            with suppress(PermissionDenied, ConditionFailed):
+                await store.client.put(key, script.source, ttl=EVAL_TTL_S, if_absent=True)
+            self._remember(script)
+
+    async def flush(self, store: Store) -> None:
+        """Removes all scripts."""
+        await store.client.delete_range(prefix=store.layout.script(b""))
+        self._cache.clear()
+        self._cached_bytes = 0
+
+    def _remember(self, script: Script) -> None:
+        self._forget(script.sha1)
+        self._cache[script.sha1] = script, self._now_s()
+        self._cached_bytes += _ENTRY_BYTES + len(script.source)
+        while self._cached_bytes > CACHED_BYTES_MAX:
+            self._forget(next(iter(self._cache)))
+
+    def _forget(self, sha1: bytes) -> None:
+        if entry := self._cache.pop(sha1, None):
+            self._cached_bytes -= _ENTRY_BYTES + len(entry[0].source)

@@ -1,0 +1,169 @@
+"""Starts worker processes, lends each to one script at a time, and kills those that overrun."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from importlib.util import find_spec
+from typing import Any, Final, Self
+from weakref import WeakKeyDictionary
+
+from kvstore.redis.core.replies import RedisError
+from kvstore.redis.core.store import Store
+from kvstore.redis.scripting import limits, messages
+
+_REQUIRED: Final = ("lupa", "msgpack")
+_INHERITED: Final = ("LD_LIBRARY_PATH", "PYTHONHOME", "SYSTEMROOT")
+"""What Python may need to start. The rest of the environment may contain tokens."""
+_KILLABLE_AFTER_S: Final = 0.1
+
+
+def stopped(reason: str) -> RedisError:
+    """Returns the error for a script that was not allowed to finish."""
+    return RedisError(f"ERR the script was stopped, and has no effect: {reason}")
+
+
+class Worker:
+    """The gateway's end of a worker process."""
+
+    def __init__(self, process: asyncio.subprocess.Process) -> None:
+        assert process.stdin and process.stdout  # noqa: S101, PT018
+        self.process = process
+        self.since_s = 0.0
+        """When it was last lent or returned."""
+        self.is_in_script = False
+        self._input, self._output = process.stdin, process.stdout
+        self._verdict: RedisError | None = None
+
+    @classmethod
+    async def start(cls, cpu_s_max: float) -> Self:
+        """Starts a process. Raises RedisError if that is not possible."""
+        if not all(map(find_spec, _REQUIRED)):
+            raise RedisError(
+                "ERR scripts need kvstore's extra `redis` on the gateway: pip install lupa msgpack"
+            )
+        environment = {name: os.environ[name] for name in _INHERITED if name in os.environ}
+        try:
+            process = await asyncio.create_subprocess_exec(
+                *(sys.executable, "-P", "-m", "kvstore.redis.scripting.worker", str(cpu_s_max)),
+                stdin=asyncio.subprocess.PIPE,
+                stdout=asyncio.subprocess.PIPE,
+                env=environment | {"PYTHONPATH": os.pathsep.join(sys.path)},
+                start_new_session=True,  # Ctrl-C is for the gateway, which lets scripts finish
+            )
+        except OSError as problem:
+            raise RedisError(f"TRYAGAIN cannot start a process for scripts: {problem}") from None
+        return cls(process)
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the process can run another script."""
+        return self._verdict is None and self.process.returncode is None
+
+    def send(self, *fields: Any) -> None:
+        """Sends a message. If the process has ended, `receive` says so."""
+        self.is_in_script = True
+        if not self._input.is_closing():
+            self._input.write(messages.frame(*fields))
+
+    async def receive(self) -> tuple[Any, ...]:
+        """Returns the next message. Raises RedisError if the process has ended."""
+        try:
+            size = int.from_bytes(await self._output.readexactly(messages.HEADER_BYTES))
+            message = messages.parse(await self._output.readexactly(size))
+        except asyncio.IncompleteReadError:
+            status = await self.process.wait()
+            raise self._verdict or stopped(_explain(status)) from None
+        self.is_in_script = message[0] in (messages.Kind.CALL, messages.Kind.LOG)
+        return message
+
+    def kill(self, verdict: RedisError) -> None:
+        """Ends the process. Its script gets `verdict` as the reply."""
+        if self.is_usable:
+            self._verdict = verdict
+            with suppress(ProcessLookupError):
+                self.process.kill()
+
+    async def aclose(self) -> None:
+        """Ends the process, and closes its pipes."""
+        self.kill(stopped("the gateway is stopping"))
+        self._input.close()
+        await self._output.read()
+        await self.process.wait()
+
+
+def _explain(status: int) -> str:
+    if status == messages.OUT_OF_MEMORY_STATUS:
+        return f"it needs more than {limits.LUA_BYTES_MAX >> 20} MiB of memory"
+    if sys.platform != "win32" and status == -signal.SIGPROF:
+        return f"it has used its {limits.CPU_S_MAX:g} s of CPU time"
+    return f"its process exited with status {status}"
+
+
+class Pool:
+    """The workers of a gateway. They start on demand."""
+
+    def __init__(self) -> None:
+        self._idle: list[Worker] = []
+        self._lent: dict[Worker, Store] = {}
+        self._slots = asyncio.Semaphore(limits.WORKERS_MAX)
+        self._slots_of: WeakKeyDictionary[Store, asyncio.Semaphore] = WeakKeyDictionary()
+
+    @asynccontextmanager
+    async def worker(self, user: Store) -> AsyncIterator[Worker]:
+        """Lends a worker for one run. If the block leaves it inside a script, it is ended."""
+        loop = asyncio.get_running_loop()
+        async with self._slot(user):
+            worker = await self._take()
+            self._lent[worker], worker.since_s = user, loop.time()
+            overrun = stopped(f"it has run for {limits.ELAPSED_S_MAX:g} s")
+            timer = loop.call_later(limits.ELAPSED_S_MAX, worker.kill, overrun)
+            try:
+                yield worker
+            finally:
+                timer.cancel()
+                del self._lent[worker]
+                if worker.is_in_script:
+                    await worker.aclose()
+                else:
+                    worker.since_s = loop.time()
+                    self._idle.append(worker)
+
+    def kill_slow(self, user: Store) -> bool:
+        """Stops the user's scripts that have run for a while. Returns whether there were any."""
+        before_s = asyncio.get_running_loop().time() - _KILLABLE_AFTER_S
+        slow = [w for w, owner in self._lent.items() if owner is user and w.since_s <= before_s]
+        for worker in slow:
+            worker.kill(RedisError("ERR Script killed by user with SCRIPT KILL..."))
+        return bool(slow)
+
+    async def close_idle(self, idle_s: float = 0) -> None:
+        """Ends the workers that have had no script for `idle_s`."""
+        before_s = asyncio.get_running_loop().time() - idle_s
+        while self._idle and self._idle[0].since_s <= before_s:
+            await self._idle.pop(0).aclose()
+
+    @asynccontextmanager
+    async def _slot(self, user: Store) -> AsyncIterator[None]:
+        """Waits for the user's turn. One user cannot occupy all workers."""
+        own = self._slots_of.setdefault(user, asyncio.Semaphore(limits.WORKERS_PER_USER_MAX))
+        try:
+            async with asyncio.timeout(limits.WAIT_S_MAX) as waiting, own, self._slots:
+                waiting.reschedule(None)
+                yield
+        except TimeoutError:
+            if not waiting.expired():
+                raise
+            raise RedisError("TRYAGAIN all of this gateway's script workers are busy") from None
+
+    async def _take(self) -> Worker:
+        while self._idle:
+            worker = self._idle.pop()
+            if worker.is_usable:
+                return worker
+            await worker.aclose()
+        return await Worker.start(limits.CPU_S_MAX)

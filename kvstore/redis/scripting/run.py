@@ -1,0 +1,109 @@
+"""One run of a script: serves the worker's requests in the script's transaction."""
+
+from __future__ import annotations
+
+from itertools import takewhile
+from typing import Final
+
+import structlog
+
+from kvstore.redis.core.command import Call, Flag, Table
+from kvstore.redis.core.replies import RedisError, Reply, text
+from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.scripting import limits
+from kvstore.redis.scripting.conversions import from_script, to_script
+from kvstore.redis.scripting.messages import Kind
+from kvstore.redis.scripting.pool import Worker, stopped
+from kvstore.redis.scripting.script import Script
+
+_log: Final = structlog.get_logger("kvstore.redis")
+_NOT_ALLOWED: Final = "ERR This Redis command is not allowed from script"
+_ALLOWED_BLOCKING: Final = frozenset({"BLMPOP", "BZMPOP", "XREAD"})
+"""Redis 7.0 lets scripts call these commands, which then return at once."""
+
+
+async def check_syntax(worker: Worker, script: Script) -> None:
+    """Raises RedisError if `script` does not compile."""
+    worker.send(script.body, None, None)
+    kind, result = await worker.receive()
+    if kind == Kind.INVALID:
+        raise _compile_error(result)
+
+
+def _compile_error(message: bytes) -> RedisError:
+    return RedisError(f"ERR Error compiling script (new function): {text(message)}")
+
+
+class Run:
+    """Runs a script's commands. Its SELECT and `redis.setresp` do not affect the caller."""
+
+    def __init__(self, txn: Transaction, table: Table, script: Script, *, may_write: bool) -> None:
+        self._txn = txn.in_database(txn.database)
+        self._table = table
+        self._script = script
+        self._may_write = may_write
+        self._written_bytes = 0
+
+    async def on(self, worker: Worker, keys: list[bytes], arguments: list[bytes]) -> Reply:
+        """Returns the script's reply. An error of the script is a reply, and keeps its writes.
+
+        Raises RedisError if the script does not compile or is stopped.
+        """
+        sha1 = text(self._script.sha1)
+        worker.send(self._script.body, keys, arguments)
+        while True:
+            match await worker.receive():
+                case Kind.CALL, words, protocol:
+                    self._txn.protocol = protocol
+                    worker.send(to_script(await self._call(words), protocol))
+                case Kind.LOG, level, line:
+                    write = _log.warning if level == 3 else _log.info if level == 2 else _log.debug
+                    write("a script says", script=sha1, line=line.decode(errors="replace"))
+                case Kind.FAILED, message, line:
+                    where = f"script: {sha1}, on @user_script:{line}."
+                    return RedisError(f"{text(message)} {where}")
+                case Kind.INVALID, message:
+                    raise _compile_error(message)
+                case _, result:
+                    return from_script(result)
+
+    async def _call(self, words: list[bytes]) -> Reply:
+        try:
+            call = self._table.parse(words)
+        except RedisError as error:
+            return _as_script_error(str(error))
+        if refusal := self._refusal(call):
+            return RedisError(refusal)
+        buffer = self._txn.buffer
+        savepoint = buffer.savepoint()
+        reply = await call.run(self._txn)
+        if buffer.savepoint() != savepoint:
+            values = (buffer.writes[key].value for key in buffer.written_since(savepoint))
+            self._written_bytes += sum(map(len, [*words, *filter(None, values)]))
+            if self._written_bytes > limits.WRITTEN_BYTES_MAX:
+                raise stopped(f"it has written {limits.WRITTEN_BYTES_MAX >> 20} MiB")
+        return reply
+
+    def _refusal(self, call: Call) -> str | None:
+        name, flags = call.command.name, call.command.flags
+        if flags & (Flag.NOSCRIPT | Flag.CONNECTION):
+            return _NOT_ALLOWED
+        if Flag.BLOCKING in flags and name not in _ALLOWED_BLOCKING:
+            return _NOT_ALLOWED
+        if not self._may_write and (Flag.WRITE in flags or name == "PUBLISH"):
+            return "ERR Write commands are not allowed from read-only scripts."
+        if name == "XREAD" and b"BLOCK" in takewhile(
+            b"STREAMS".__ne__, map(bytes.upper, call.arguments)
+        ):
+            return "ERR xread command is not allowed with BLOCK option from scripts"
+        return None
+
+
+def _as_script_error(message: str) -> RedisError:
+    """Rewords why the table has refused a request."""
+    if message.startswith("ERR wrong number of arguments"):
+        return RedisError("ERR Wrong number of args calling Redis command from script")
+    _, is_missing, topic = message.partition("': kvstore does not support ")
+    if is_missing:
+        return RedisError(f"{_NOT_ALLOWED}: kvstore does not support {topic}")
+    return RedisError("ERR Unknown Redis command called from script")

@@ -1,0 +1,55 @@
+"""A script's text, and what its first line declares."""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Final, NamedTuple, Self
+
+from kvstore.redis.core.replies import RedisError, text
+
+_FLAGS: Final = frozenset(
+    {b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"}
+)
+
+
+class Script(NamedTuple):
+    """A script whose shebang, if it has one, is valid."""
+
+    source: bytes
+    sha1: bytes
+    """In lower-case hexadecimal digits."""
+    flags: frozenset[bytes] | None
+    """None without a shebang."""
+
+    @classmethod
+    def parse(cls, source: bytes) -> Self:
+        """Raises RedisError for an invalid shebang. Does not compile the script."""
+        return cls(source, sha1_of(source), _flags(source) if source.startswith(b"#!") else None)
+
+    @property
+    def body(self) -> bytes:
+        """The Lua code. The shebang's line is left empty, so that line numbers stay the same."""
+        return self.source if self.flags is None else self.source[self.source.index(b"\n") :]
+
+
+def sha1_of(source: bytes) -> bytes:
+    """Returns the name under which EVALSHA finds a script."""
+    return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
+
+
+def _flags(source: bytes) -> frozenset[bytes]:
+    line, newline, _ = source.partition(b"\n")
+    if not newline:
+        raise RedisError("ERR Invalid script shebang")
+    engine, *options = line.split()
+    if engine != b"#!lua":
+        raise RedisError(f"ERR Unexpected engine in script shebang: {text(engine)}")
+    flags: list[bytes] = []
+    for option in options:
+        if not option.startswith(b"flags="):
+            raise RedisError(f"ERR Unknown lua shebang option: {text(option)}")
+        flags += filter(None, option.removeprefix(b"flags=").split(b","))
+    for flag in flags:
+        if flag not in _FLAGS:
+            raise RedisError(f"ERR Unexpected flag in script shebang: {text(flag)}")
+    return frozenset(flags)

@@ -1,0 +1,1 @@
+"""The process that runs scripts. It imports no client, and knows only its two pipes."""

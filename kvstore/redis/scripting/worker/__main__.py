@@ -1,0 +1,48 @@
+"""Runs the scripts that arrive on standard input, until the gateway closes it."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from contextlib import suppress
+
+from kvstore.redis.scripting.limits import PROCESS_BYTES_MAX
+from kvstore.redis.scripting.messages import OUT_OF_MEMORY_STATUS
+from kvstore.redis.scripting.worker.interpreter import Interpreter
+from kvstore.redis.scripting.worker.pipes import receive, send
+
+
+def confine() -> None:
+    """Gives up memory, files, sockets and child processes: a second fence behind sandbox.lua."""
+    if sys.platform != "win32":
+        import resource  # noqa: PLC0415
+
+        with suppress(ValueError):  # macOS has no such limit
+            resource.setrlimit(resource.RLIMIT_AS, (PROCESS_BYTES_MAX, PROCESS_BYTES_MAX))
+        for name in ("CORE", "FSIZE", "NOFILE", "NPROC"):
+            resource.setrlimit(getattr(resource, f"RLIMIT_{name}"), (0, 0))
+
+
+def limit_cpu_time(seconds: float) -> None:
+    """Lets the kernel end the process after `seconds`, even in C code or without a gateway."""
+    if sys.platform != "win32":
+        signal.setitimer(signal.ITIMER_PROF, seconds)
+
+
+def main(cpu_s_max: float) -> None:
+    """Gives each script a new interpreter, which is prepared while the worker would be idle."""
+    interpreter = Interpreter()
+    confine()
+    while True:
+        request = receive()
+        limit_cpu_time(cpu_s_max)
+        send(*interpreter.run(*request))
+        interpreter.reset()
+
+
+if __name__ == "__main__":
+    try:
+        main(float(sys.argv[1]))
+    except MemoryError:
+        os._exit(OUT_OF_MEMORY_STATUS)
