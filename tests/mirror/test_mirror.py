@@ -92,7 +92,11 @@ class Running:
         """Waits until the reported lag says that the target has all writes up to now."""
         now_s = asyncio.get_running_loop().time
         since_s = now_s()
-        while (lag_s := self.mirror.status.lag_s) is None or lag_s > now_s() - since_s - 0.001:
+        while True:
+            waited_s = now_s() - since_s  # first, so that a pause makes the lag seem longer
+            lag_s = self.mirror.status.lag_s
+            if lag_s is not None and lag_s < waited_s:
+                return
             if self.task.done():
                 self.task.result()
             await asyncio.sleep(0.01)

@@ -122,7 +122,7 @@ def test_an_admin_restores_users_and_the_cluster_keeps_its_own(secure: Secure) -
     secure.done("put", "app/a", "1")
     app, old_web = secure.user("app", "--read", "app/"), secure.user("web", "--read", "app/")
     assert b"with users and roles" in secure.done("backup", path).out
-    assert app.rpartition("_")[2].encode() not in path.read_bytes()
+    assert app[-43:].encode() not in path.read_bytes()
 
     with LocalCluster(nodes=1, partitions=2, secure=True) as cluster:
         new = Secure(cluster, secure.command, secure.folder)
@@ -134,7 +134,7 @@ def test_an_admin_restores_users_and_the_cluster_keeps_its_own(secure: Secure) -
         assert "kept the cluster's own roles, which differ from the backup's: web" in restored.err
         assert new.done("get", "app/a", token=app).out == b"1"
         assert "may not read" in new.run("get", "app/a", token=own_web).err
-        assert "token is nobody's" in new.run("get", "app/a", token=old_web).err
+        assert "token is unknown" in new.run("get", "app/a", token=old_web).err
 
 
 def test_keys_need_no_admin_and_what_is_left_out_is_said(secure: Secure) -> None:
