@@ -16,6 +16,7 @@ from kvstore.redis.collections import (
     sorted_sets,
     stream_reads,
     stream_writes,
+    usage,
 )
 
 COLLECTION_GROUPS: Final = (
@@ -30,4 +31,5 @@ COLLECTION_GROUPS: Final = (
     sorted_algebra.group,
     stream_reads.group,
     stream_writes.group,
+    usage.group,
 )

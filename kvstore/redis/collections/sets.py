@@ -27,7 +27,7 @@ def _names(items: Iterable[Item]) -> list[bytes]:
     return [member for member, _ in items]
 
 
-def in_listing_order(members: Collection[bytes]) -> list[bytes]:
+def _listed(members: Collection[bytes]) -> list[bytes]:
     """Sorts a small set of integers, because Redis does and programs come to rely on it."""
     try:
         is_small = len(members) <= _SORTED_INTEGERS_MAX
@@ -78,7 +78,7 @@ async def _spop(txn: Transaction, arguments: list[bytes]) -> Reply:
     if popped := await sampling.sample(members, size, _names):
         await members.map.remove_all(popped)
         await save(txn, members)
-    return Members(in_listing_order(popped)) if count else next(iter(popped), None)
+    return Members(_listed(popped)) if count else next(iter(popped), None)
 
 
 @group.command("SRANDMEMBER", -2, Flag.READONLY, difference=sampling.SAMPLE_DIFFERENCE)
@@ -112,7 +112,7 @@ async def _smismember(txn: Transaction, arguments: list[bytes]) -> Reply:
 async def _sscan(txn: Transaction, arguments: list[bytes]) -> Reply:
     start = parse_cursor(arguments[1])
     cursor, items = await sampling.scan(await load(txn, arguments[0], Set), start, arguments[2:])
-    return [cursor, in_listing_order(_names(items))]
+    return [cursor, _listed(_names(items))]
 
 
 async def _union(sets: list[Set]) -> set[bytes]:
@@ -139,7 +139,7 @@ async def _combined(txn: Transaction, keys: list[bytes], operation: Operation) -
 
 
 async def _reply(operation: Operation, txn: Transaction, keys: list[bytes]) -> Reply:
-    return Members(in_listing_order(await _combined(txn, keys, operation)))
+    return Members(_listed(await _combined(txn, keys, operation)))
 
 
 async def _store(operation: Operation, txn: Transaction, keys: list[bytes]) -> Reply:

@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final
 
 from kvstore.redis.collections.access import create, load, save
-from kvstore.redis.collections.sets import in_listing_order
 from kvstore.redis.core.command import Flag, Group
 from kvstore.redis.core.layout import Kind
 from kvstore.redis.core.numbers import parse_float, parse_int
@@ -64,10 +63,8 @@ async def _members(txn: Transaction, key: bytes, options: _Options) -> list[byte
     value = await txn.lookup(key)
     if value is not None and value.kind is Kind.SET:
         members = await (await load(txn, key, Set)).members()
-        if not options.sorts and options.destination is not None:
-            return sorted(members, reverse=options.is_descending)
-        return in_listing_order(members)
-    if value is not None and value.kind is Kind.ZSET:
+        members.sort()  # as Redis does in scripts, so that they are deterministic
+    elif value is not None and value.kind is Kind.ZSET:
         scored = await load(txn, key, SortedSet)
         members = [member for member, _ in await scored.slice(0, len(scored))]
     else:

@@ -96,6 +96,8 @@ TRANSCRIPTS: dict[str, list[tuple[str, Any]]] = {
         ("SORT l BY w* LIMIT 0 2 GET # GET h*->name", [b"2", b"two", b"3", None]),
         ("SORT l DESC STORE l", 3),
         ("LINDEX l 0", b"3"),
+        ("SADD s c a d b", 4),
+        ("SORT s BY constant", [b"a", b"b", b"c", b"d"]),
     ],
     "edits keep a TTL, and replacements drop it": [
         ("RPUSH l a", 1),

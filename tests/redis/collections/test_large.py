@@ -123,6 +123,13 @@ async def test_repeating_a_key_does_not_buy_unlimited_work(
         await redis("SUNION", *["s"] * 1000)
 
 
+async def test_memory_usage_is_close_to_what_is_stored(redis: Commands) -> None:
+    assert await redis("MEMORY USAGE l") is None
+    await redis("RPUSH l", *ELEMENTS)
+    size = sum(len(record.value) for record in redis.client.records.values())
+    assert await redis("MEMORY USAGE l") == pytest.approx(size, rel=0.05)
+
+
 # --- members and cursors
 
 

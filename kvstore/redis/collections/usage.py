@@ -1,0 +1,54 @@
+"""MEMORY USAGE, which estimates the space that a key takes in the cluster."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvstore.redis.collections.access import load
+from kvstore.redis.core.command import Flag, Group
+from kvstore.redis.core.layout import Kind
+from kvstore.redis.core.numbers import parse_int
+from kvstore.redis.core.replies import Reply, syntax_error
+from kvstore.redis.core.transaction import Transaction
+from kvstore.redis.structures.maps import Hash, Set
+from kvstore.redis.structures.sorted_set import SortedSet
+from kvstore.redis.structures.stream import Stream
+from kvstore.redis.structures.structure import List, Structure
+from kvstore.redis.tree.node import Node
+from kvstore.redis.tree.tree import Tree
+
+group: Final = Group[Transaction]("server")
+
+_SAMPLES_DEFAULT: Final = 5
+_STRUCTURES: Final[dict[Kind, type[Structure]]] = {
+    each.KIND: each for each in (Hash, List, Set, SortedSet, Stream)
+}
+_DIFFERENCE: Final = "Estimates the bytes that one replica stores, before compression."
+
+
+@group.command("MEMORY USAGE", -3, Flag.READONLY, difference=_DIFFERENCE)
+async def _memory_usage(txn: Transaction, arguments: list[bytes]) -> Reply:
+    key, samples = arguments[0], _SAMPLES_DEFAULT
+    for index in range(1, len(arguments), 2):
+        if arguments[index].upper() != b"SAMPLES" or index + 1 == len(arguments):
+            raise syntax_error()
+        if (samples := parse_int(arguments[index + 1])) < 0:
+            raise syntax_error()
+    value = await txn.lookup(key)
+    if value is None:
+        return None
+    size = len(txn.stored_key(key)) + len(value.payload)
+    if value.kind is not Kind.STRING:
+        trees = (await load(txn, key, _STRUCTURES[value.kind])).collection.trees
+        size += sum([await _estimate(tree, samples) for tree in trees if tree.has_pages])
+    return size
+
+
+async def _estimate(tree: Tree, samples: int) -> int:
+    """Extrapolates from evenly spaced entries. 0 samples means all entries."""
+    length = len(tree)
+    if 0 < samples < length:
+        entries = await tree.pick([index * length // samples for index in range(samples)])
+    else:
+        entries = await tree.all()
+    return Node(0, entries).weight * length // len(entries)
