@@ -20,6 +20,7 @@ BENCHMARKS: Final = {
     "near-cache": ("client.near_cache", "reads from a client's near cache"),
     "overload": ("overload", "ten times more load than the cluster can handle"),
     "path": ("path", "the path of one put and one get, step by step"),
+    "redis-collections": ("redis_collections", "Redis collections with a million members"),
     "restart": ("restart", "a restart after a crash, with many small entries in the log"),
     "scaling": ("scaling", "the cost of many partitions, many keys and large values"),
     "scraping": ("monitoring.scraping", "the duration of a scrape of metrics"),
@@ -36,7 +37,7 @@ BENCHMARKS: Final = {
 
 def main(arguments: Sequence[str] | None = None) -> int | None:
     """Runs the benchmark that the first argument names, and returns its exit code."""
-    listed = "\n".join(f"  {name:14}{summary}" for name, (_, summary) in BENCHMARKS.items())
+    listed = "\n".join(f"  {name:19}{summary}" for name, (_, summary) in BENCHMARKS.items())
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks",
         description=f"{__doc__}\n\nbenchmarks:\n{listed}",
