@@ -80,8 +80,9 @@ class OperationKind(IntEnum):
     """argument: u64 index; the key is empty. Drops the large results of the sessions that have not
     written after that entry (storage/state/sessions.py). Leaders only, from rules 1 on."""
     POSTPONE = 15
-    """argument: the kind of a transaction, prepare or commit; the key is empty. Replaces such an
-    operation in a command that is too heavy, and does nothing. Leaders only, from rules 1 on."""
+    """argument: the kind of a change, transaction, prepare or commit; the key is empty. Replaces
+    that operation in a command that is too heavy, and does nothing. Leaders only, from rules 1 on.
+    """
     RAISE_FLOORS = 20
     """argument: a revision and a fencing token (codec/floors.py); the key is empty. Skips to that
     revision, and refuses lower tokens from now on. Leaders only, from rules 1 on."""
@@ -219,10 +220,15 @@ def is_timed(command: bytes) -> bool:
     )
 
 
+def kinds_of(command: bytes) -> bytes:
+    """Returns the operation kinds of the valid `command`, without decoding the rest."""
+    (count,) = _COUNT.unpack_from(command, _COUNT_AT)
+    return command[_HEADER.size : _HEADER.size + count]
+
+
 def looks_at_keys(command: bytes) -> bool:
     """Returns whether the effect or result of the valid `command` depends on its keys' contents."""
-    (count,) = _COUNT.unpack_from(command, _COUNT_AT)
-    return bool(command[_HEADER.size : _HEADER.size + count].translate(None, BLIND_KINDS))
+    return bool(kinds_of(command).translate(None, BLIND_KINDS))
 
 
 def with_clock(command: bytes, clock_ms: int) -> bytes:

@@ -1,8 +1,8 @@
 """The weight of a command: its operations, plus the comparisons and operations in its transactions.
 
 Replicas apply a command without a pause, and the time grows with its weight rather than its size.
-So clients fill commands up to SECTION_OPERATIONS_MAX. Clients before release 0.3.0 count only the
-operations. Nodes postpone their transactions beyond the limit, and the client sends these again.
+So clients fill commands up to `weight_max`. Clients before release 0.3.0 count only the operations.
+Nodes postpone their changes and transactions beyond the limit, and the client sends these again.
 """
 
 from __future__ import annotations
@@ -27,11 +27,22 @@ from kvstore.codec.transaction import (
     encode_transaction_answer,
 )
 
+COMPLEX_WEIGHT_MAX: Final = 4096
+"""The limit for a command with changes or transactions, which take far longer than plain puts.
+The largest transaction fits."""
+
 _WITH_TRANSACTION: Final = bytes(
     (OperationKind.TRANSACTION, OperationKind.PREPARE, OperationKind.COMMIT)
 )
+_COMPLEX: Final = _WITH_TRANSACTION + bytes((OperationKind.CHANGE,))
 _PART_BYTES_MIN: Final = 8
 """Every comparison and operation of a transaction is encoded in at least this many bytes."""
+
+
+def weight_max(kinds: bytes) -> int:
+    """Returns the limit on the weight of a command with operations of these `kinds`."""
+    is_complex = len(kinds.translate(None, _COMPLEX)) < len(kinds)
+    return COMPLEX_WEIGHT_MAX if is_complex else SECTION_OPERATIONS_MAX
 
 
 def weight_of(kind: int, argument: bytes) -> int:
@@ -59,22 +70,23 @@ def weight_bound(kinds: bytes, arguments: Sequence[bytes]) -> int:
 
 def count_that_fits(kinds: bytes, arguments: Sequence[bytes]) -> int:
     """Returns how many of the first operations fit into one command."""
-    if weight_bound(kinds, arguments) > SECTION_OPERATIONS_MAX:
+    limit = weight_max(kinds)
+    if weight_bound(kinds, arguments) > limit:
         weight = 0
         for count, kind in enumerate(kinds):
             weight += weight_of(kind, arguments[count])
-            if weight > SECTION_OPERATIONS_MAX:
+            if weight > limit:
                 return count
     return len(kinds)
 
 
-def postpone_transactions(command: Command, first: int) -> list[int]:
-    """Replaces each operation that contains a transaction with a POSTPONE, from index `first` of
-    `command` on. Returns the indexes of the operations that were not replaced."""
+def postpone_complex(command: Command, first: int) -> list[int]:
+    """Replaces each change, and each operation with a transaction, by a POSTPONE, from index
+    `first` of `command` on. Returns the indexes of the operations that were not replaced."""
     kinds = bytearray(command.kinds)
     staying = list(range(first))
     for place in range(first, len(kinds)):
-        if kinds[place] in _WITH_TRANSACTION:
+        if kinds[place] in _COMPLEX:
             command.keys[place], command.arguments[place] = b"", bytes((kinds[place],))
             kinds[place] = OperationKind.POSTPONE
         else:
@@ -84,8 +96,10 @@ def postpone_transactions(command: Command, first: int) -> list[int]:
 
 
 def postponed_answer(argument: bytes) -> bytes:
-    """Returns the response to a POSTPONE: BUSY for a transaction, and FULL for a step."""
+    """Returns the response to a POSTPONE: BUSY for a change or transaction, and FULL for a step."""
     busy = encode_answer(ChangeAnswer(ChangeStatus.BUSY))
+    if argument[0] == OperationKind.CHANGE:
+        return busy
     if argument[0] == OperationKind.TRANSACTION:
         return encode_transaction_answer(TransactionAnswer(Branch.FAILED, 0, busy))
     return encode_step_answer(StepAnswer(StepStatus.FULL))

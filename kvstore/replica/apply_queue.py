@@ -224,14 +224,15 @@ class ApplyQueue:
             )
         except ResourceExhausted as problem:
             raise EngineRefused from problem
-        # Fewer results than partitions: the first partitions cost more than their commands' size.
-        self._budget.spend(size if len(results) == len(work) else TURN_BYTES_MAX)
+        # Fewer results than entries: the first entries cost more than their commands' size.
+        is_whole = len(results) == len(work) and len(results[-1]) == len(work[-1][1])
+        self._budget.spend(size if is_whole else TURN_BYTES_MAX)
         for place, (replica, entries) in enumerate(work[: len(results)]):
-            self.entries_applied += len(entries)
             of_replica = results[place]
-            for position, entry in enumerate(entries):
-                replica.settle_applied(entry, of_replica[position])
-            self._have_applied(replica, entries[-1])
+            self.entries_applied += len(of_replica)
+            for position, result in enumerate(of_replica):
+                replica.settle_applied(entries[position], result)
+            self._have_applied(replica, len(of_replica))
 
     def _apply_meta(self) -> None:
         entries = self._waiting[META_GROUP][0].entries
@@ -239,13 +240,19 @@ class ApplyQueue:
             changed = self._meta.apply(entries)
         except ResourceExhausted as problem:
             raise EngineRefused from problem
-        self._have_applied(self._replicas[META_GROUP], entries[-1])
+        self._have_applied(self._replicas[META_GROUP], len(entries))
         if changed:
             self._on_map()
 
-    def _have_applied(self, replica: Replica, last: Entry) -> None:
+    def _have_applied(self, replica: Replica, count: int) -> None:
+        """Removes the first `count` entries of the replica's oldest bundle."""
         bundles = self._waiting[replica.group]
-        self._bytes -= bundles.popleft().size
+        bundle = bundles.popleft()
+        last, rest = bundle.entries[count - 1], bundle.entries[count:]
+        self._bytes -= bundle.size
+        if rest:
+            bundles.appendleft(_Bundle(rest, sum([len(entry.data) for entry in rest]), bundle.tick))
+            self._bytes += bundles[0].size
         if not bundles:
             del self._waiting[replica.group]
         self._applied(replica, last)

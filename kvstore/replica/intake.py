@@ -13,6 +13,7 @@ from kvstore.codec.command import with_rules
 from kvstore.replica.admission import STOPPED
 from kvstore.replica.context import Shared
 from kvstore.replica.expiry import KeyExpirer
+from kvstore.replica.heavy_resolves import resolves_ahead
 from kvstore.replica.reads.leadership_checks import LeadershipChecks
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, Status, WriteRequest
@@ -109,6 +110,8 @@ class Intake:
 
     def _prepared(self, replica: Replica, command: bytes) -> bytes:
         """Returns `command` in the form that enters the log. Raises ProposalRefused."""
+        for resolves in () if replica.state is None else resolves_ahead(replica.state, command):
+            replica.core.propose(with_rules(resolves) if self.marks_rules else resolves)
         command = self._expirer.prepared(replica, command)
         if replica.state is None or not self.marks_rules:
             return command

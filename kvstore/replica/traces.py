@@ -218,7 +218,9 @@ class Traces:
             began_s = self._monotonic_s()
             results = apply_round(work)
             if self._proposed:
-                self._on_applied(work[: len(results)], began_s)
+                pairs = zip(work, results, strict=False)
+                applied = [(state, entries[: len(done)]) for (state, entries), done in pairs]
+                self._on_applied(applied, began_s)
             return results
 
         return apply

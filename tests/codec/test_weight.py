@@ -16,7 +16,7 @@ from kvstore.codec.transaction import (
     Transaction,
     encode_transaction,
 )
-from kvstore.codec.weight import count_that_fits, weight_bound, weight_of
+from kvstore.codec.weight import COMPLEX_WEIGHT_MAX, count_that_fits, weight_bound, weight_of
 
 SMALLEST = Transaction(
     [Comparison(b"", Subject.VALUE, Relation.EQUAL, b"")] * 1000,
@@ -29,15 +29,17 @@ SMALLEST = Transaction(
     ("kind", "argument", "weight"),
     [
         (OperationKind.PUT, b"v" * 9999, 1),
+        (OperationKind.CHANGE, b"\1\1", 1),
         (OperationKind.TRANSACTION, encode_transaction(SMALLEST), 1024),
         (OperationKind.PREPARE, encode_prepare(Prepare(bytes(16), 1, b"h", SMALLEST)), 1024),
         (OperationKind.COMMIT, encode_commit(Commit(bytes(16), 1, 0, [], [], SMALLEST)), 1024),
     ],
-    ids=["put", "transaction", "prepare", "commit"],
+    ids=["put", "change", "transaction", "prepare", "commit"],
 )
 def test_a_command_is_filled_up_to_the_limit(kind: int, argument: bytes, weight: int) -> None:
     assert weight_of(kind, argument) == weight <= weight_bound(bytes([kind]), [argument])
-    fitting = SECTION_OPERATIONS_MAX // weight
+    limit = SECTION_OPERATIONS_MAX if kind == OperationKind.PUT else COMPLEX_WEIGHT_MAX
+    fitting = limit // weight
     for count in (1, fitting, fitting + 1):
         assert count_that_fits(bytes([kind]) * count, [argument] * count) == min(count, fitting)
 

@@ -43,6 +43,7 @@ from kvstore.codec.transaction import (
     encode_transaction,
     why_repeat,
 )
+from kvstore.codec.weight import COMPLEX_WEIGHT_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.operations import Put
 from kvstore.replica.reads.read_server import VIEWS_MAX
@@ -339,7 +340,7 @@ def sections(more: int) -> dict[str, tuple[int, bytes]]:
         "puts": command(OperationKind.PUT, b"v", count),
         "changes": command(OperationKind.CHANGE, CHANGE, count),
         "small transactions": transactions(SECTION_OPERATIONS_MAX // 2 + more, 1),
-        "large transactions": transactions(SECTION_OPERATIONS_MAX // 1024 + more, 1023),
+        "large transactions": transactions(COMPLEX_WEIGHT_MAX // 1024 + more, 1023),
         "read": (pb.SECTION_KIND_READ, encode_list([KEY] * count)),
         "session read": (pb.SECTION_KIND_READ_SESSION, encode_level_read(0, [KEY] * count)),
         "holders": (pb.SECTION_KIND_HOLDERS, encode_list([KEY] * count)),

@@ -296,7 +296,7 @@ class Partition:
 
     def _prepare(self, name, part):
         if name in self.intents and self.rules:
-            return StepStatus.DONE
+            return StepStatus.DONE if part == self.intents[name].part else StepStatus.ABORTED
         intent = self.intents.pop(name, None)
         if intent is None and self._has_rival(part):
             return StepStatus.HELD

@@ -16,7 +16,7 @@ from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.command import SIMPLE_KINDS, Command, with_operations
 from kvstore.codec.limits import SECTION_OPERATIONS_MAX
-from kvstore.codec.weight import postpone_transactions, weight_bound, weight_of
+from kvstore.codec.weight import postpone_complex, weight_bound, weight_max, weight_of
 from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.requests import (
@@ -168,7 +168,7 @@ class Waves:
         places: Sequence[int] = range(len(command.kinds))
         # Older nodes could not read a POSTPONE, and would take the whole command themselves.
         if fitting < len(places) and self._view.cluster_level >= VERSIONED_RULES:
-            places = postpone_transactions(command, fitting)
+            places = postpone_complex(command, fitting)
             body = with_operations(body, command)
         await self._check(command, places, partition)
         if self._weight + weight > _WAVE_WEIGHT_MAX or partition in self._in_wave:
@@ -182,13 +182,13 @@ class Waves:
     async def _weigh(self, command: Command) -> tuple[int, int]:
         """Returns the weight of the first operations of `command` that fit the limit, and their
         number. Raises CodecError."""
-        weight = 0
+        weight, limit = 0, weight_max(command.kinds)
         for first, part in _slices(command):
             more = weight_bound(part.kinds, part.arguments)
             if more != len(part.kinds):
                 await self._pause(more)
                 more = sum(map(weight_of, part.kinds, part.arguments))
-            if weight + more > SECTION_OPERATIONS_MAX:
+            if weight + more > limit:
                 return weight, first
             weight += more
         return weight, len(command.kinds)

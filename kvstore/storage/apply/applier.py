@@ -37,8 +37,8 @@ RoundWork = Sequence[tuple[PartitionState, Sequence[Entry]]]
 READ_AT_ONCE: Final = 256
 """Records per engine read. The read also returns their values, which may be large."""
 ROUND_WORK_BYTES = 8 << 20
-"""Once its commands have rewritten or returned this many stored bytes, a round applies no further
-partition. Even a small command can do that with large values.
+"""Once its commands have done this much work, a round applies no further entry. Even a small
+command can do that: it may rewrite large values, check ranges, or resolve intents.
 """
 
 
@@ -47,6 +47,7 @@ class _Way(Protocol):
 
     revision: int
     clock_ms: int
+    work_bytes: int
 
     def apply(self, command: Command, index: Index) -> bytes:
         """Applies `command`, the entry at `index`, and returns its encoded result."""
@@ -91,7 +92,7 @@ def apply_round(
 ) -> list[list[bytes]]:
     """Applies `work` with one engine write, and returns the result of each entry, by partition.
 
-    Once ROUND_WORK_BYTES is reached, the remaining partitions are not applied and have no results.
+    Once ROUND_WORK_BYTES is reached, the remaining entries are not applied and have no results.
 
     Results are encoded as in codec/results.py. An empty command, a membership change or a scrub
     mark changes no data and has an empty result. `heads` saves reads: pass the engine's one cache
@@ -133,7 +134,9 @@ def _apply(engine: Engine, parts: list[_Part], heads: HeadCache) -> list[list[by
         else:
             history = HistoryChanges(state.history, batch)
             way = PartitionChanges(state, history)
-        results.append(_apply_entries(part, way, history))
+        results.append(_apply_entries(part, way, history, ROUND_WORK_BYTES - work_bytes))
+        if len(results[-1]) < len(part.entries):
+            part.entries = part.entries[: len(results[-1])]
         changed += [state.data_prefix + key for key in way.write(batch)]
         state.write_tables(batch)
         batch.put(state.state_key, _position_after(part, way))
@@ -141,8 +144,7 @@ def _apply(engine: Engine, parts: list[_Part], heads: HeadCache) -> list[list[by
         if configuration is not None:
             batch.put(state.configuration_key, configuration)
         done.append((part, way, history))
-        if isinstance(way, PartitionChanges):
-            work_bytes += way.work_bytes
+        work_bytes += way.work_bytes
     engine.write(batch)
     heads.forget(changed)
     heads.trim()
@@ -225,10 +227,12 @@ def _load_heads(engine: Engine, parts: list[_Part], heads: HeadCache) -> None:
             heads.young[key] = head_of(version, create_revision, expiry_ms)
 
 
-def _apply_entries(part: _Part, way: _Way, history: HistoryChanges | None) -> list[bytes]:
+def _apply_entries(
+    part: _Part, way: _Way, history: HistoryChanges | None, work_bytes_max: int
+) -> list[bytes]:
     """Applies the commands of `part`, skipping duplicates, and returns one result per entry.
 
-    Their events go to `history`, unless it is None.
+    Stops once they have done `work_bytes_max`. Their events go to `history`, unless it is None.
     """
     state, entries = part.state, part.entries
     results: list[bytes] = []
@@ -251,6 +255,8 @@ def _apply_entries(part: _Part, way: _Way, history: HistoryChanges | None) -> li
         if request_id is not None:
             state.sessions.keep(request_id, entry.index, result)
         results.append(result)
+        if way.work_bytes >= work_bytes_max:
+            break
     return results
 
 

@@ -53,7 +53,7 @@ from kvstore.codec.watch.history import decode_order
 from kvstore.codec.weight import postponed_answer
 from kvstore.storage.apply.journal import Journal
 from kvstore.storage.apply.overlay import Overlay
-from kvstore.storage.apply.range_checks import RangeChecker
+from kvstore.storage.apply.range_checks import KEY_COST_BYTES, RangeChecker
 from kvstore.storage.apply.two_phase import Pass, Steps
 from kvstore.storage.engine.engine import WriteBatch
 from kvstore.storage.state.expiry import expiry_key
@@ -119,7 +119,8 @@ class PartitionChanges:
         self._decoded: dict[bytes, tuple[bytes, Record]] = {}
         """The last record that was decoded for each key: decoding copies the value."""
         self.work_bytes = 0
-        """The stored bytes that the commands so far have rewritten or returned."""
+        """The work of the commands so far that their size does not show: the stored bytes that
+        they have rewritten or returned, their range checks, and the writes of their resolves."""
         self.revision = state.revision
         self.clock_ms = state.clock_ms
 
@@ -439,6 +440,10 @@ class PartitionChanges:
         now_ms, self.clock_ms, self._is_prepared = self.clock_ms, clock_ms, is_prepared
         revisions, extras, failure = self._do_all_or_none(transaction.then, keeps=keeps)
         self.clock_ms, self._is_prepared = now_ms, False
+        if reason is Pass.RESOLVE:
+            self.work_bytes += sum(
+                [KEY_COST_BYTES + len(each) for each in transaction.then.arguments]
+            )
         if reason is Pass.RESOLVE and self._rules:
             self._budget = max(0, self._budget - granted)
         if failure is not None:

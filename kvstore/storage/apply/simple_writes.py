@@ -23,7 +23,7 @@ _U64: Final = Struct("<Q")
 class SimpleWrites:
     """Applies HEAD_KINDS directly to the batch, using only the headers of the replaced records."""
 
-    __slots__ = ("_batch", "_engine_keys", "_known", "_state", "clock_ms", "revision")
+    __slots__ = ("_batch", "_engine_keys", "_known", "_state", "clock_ms", "revision", "work_bytes")
 
     def __init__(
         self,
@@ -42,6 +42,7 @@ class SimpleWrites:
         self._state = state
         self.revision = state.revision
         self.clock_ms = state.clock_ms
+        self.work_bytes = 0
 
     def apply(self, command: Command, index: Index) -> bytes:
         """Applies `command`, which must contain only HEAD_KINDS, and returns its result."""

@@ -108,6 +108,9 @@ class Steps:
             if len(self._intents) >= INTENTS_MAX or ranges > HELD_RANGES_MAX:
                 return StepAnswer(StepStatus.FULL)
             intent = Intent(index, clock_ms, step, claims)
+        elif rules and step.transaction != intent.step.transaction:
+            # No client sends this. A few bytes would run a large part again.
+            return StepAnswer(StepStatus.ABORTED)
         elif rules:
             reason = Pass.REPEAT
         else:

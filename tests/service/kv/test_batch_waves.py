@@ -17,6 +17,7 @@ from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.results import decode_results
 from kvstore.codec.scan import Scan, encode_scan
 from kvstore.codec.transaction import Operations, Transaction, encode_transaction, why_repeat
+from kvstore.codec.weight import COMPLEX_WEIGHT_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica import rounds
 from kvstore.replica.requests import Request, SectionResult, Status
@@ -100,7 +101,7 @@ async def test_a_denial_names_its_places_in_the_whole_command(world: World) -> N
     assert len(turns) > 5, "other tasks ran between the slices"
 
 
-@pytest.mark.parametrize(("level", "done"), [(VERSIONED_RULES, 15), (ELASTIC, 20)])
+@pytest.mark.parametrize(("level", "done"), [(VERSIONED_RULES, 3), (ELASTIC, 20)])
 async def test_transactions_beyond_the_weight_of_a_command_are_to_be_sent_again(
     world: World, level: int, done: int
 ) -> None:
@@ -119,6 +120,20 @@ async def test_transactions_beyond_the_weight_of_a_command_are_to_be_sent_again(
     reasons = [why_repeat(OperationKind.TRANSACTION, each) for each in results.extras[:20]]
     assert reasons == [None] * done + [ChangeStatus.BUSY] * (20 - done)
     assert results.revisions[20] == 1
+
+
+async def test_changes_beyond_the_weight_of_a_command_are_to_be_sent_again(world: World) -> None:
+    host = world.members[ME].host
+    for each in range(VERSIONED_RULES):
+        host.propose_meta(RaiseLevel(each + 1))
+    world.until(lambda: host.meta.map.level == VERSIONED_RULES)
+    keys = keys_of(world, 0, 1) * (COMPLEX_WEIGHT_MAX + 2)
+    body = command(OperationKind.CHANGE, keys, encode_change(Mutation(Action.PUT, b"v")))
+    (answer,), _turns = await answered(world, WRITE, [body])
+    results = decode_results(answer.result)
+    reasons = [why_repeat(OperationKind.CHANGE, each) for each in results.extras]
+    assert reasons == [None] * COMPLEX_WEIGHT_MAX + [ChangeStatus.BUSY] * 2
+    assert max(results.revisions) == COMPLEX_WEIGHT_MAX
 
 
 async def test_large_reads_of_one_partition_take_several_rounds(world: World) -> None:

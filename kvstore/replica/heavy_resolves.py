@@ -1,0 +1,50 @@
+"""Keeps one command from making replicas apply many large prepared parts without a pause.
+
+A resolve has a few bytes, and applies a whole part. Its client cannot be told to send it again. But
+anybody may resolve an intent, and a second resolve does nothing. So the leader proposes the excess
+resolves ahead of their command, in entries of their own.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvstore.codec.command import OperationKind, decode_command, encode_command, kinds_of
+from kvstore.codec.steps import decode_resolve
+from kvstore.codec.transaction import OPERATIONS_MAX
+from kvstore.codec.weight import COMPLEX_WEIGHT_MAX
+from kvstore.storage.state.partition_state import PartitionState
+
+_RESOLVE: Final = int(OperationKind.RESOLVE)
+_BYTES_PER_WEIGHT: Final = 4 << 10
+
+
+def resolves_ahead(state: PartitionState, data: bytes) -> list[bytes]:
+    """Returns the commands to propose before the valid command `data`. Usually there are none."""
+    if kinds_of(data).count(_RESOLVE) < 2:
+        return []
+    command = decode_command(data)
+    ahead: list[bytes] = []
+    steps: list[bytes] = []
+    total = 0
+    for kind, step in zip(command.kinds, command.arguments, strict=True):
+        weight = _weight_of(state, step) if kind == _RESOLVE else 0
+        if steps and total + weight > COMPLEX_WEIGHT_MAX:
+            kinds = bytes((_RESOLVE,)) * len(steps)
+            ahead.append(encode_command(kinds, [b""] * len(steps), steps, knows_intents=True))
+            steps, total = [], 0
+        if weight:
+            steps.append(step)
+            total += weight
+    return ahead
+
+
+def _weight_of(state: PartitionState, step: bytes) -> int:
+    """Returns the weight of the writes that a resolve applies."""
+    resolve = decode_resolve(step)
+    intent = state.intents.get(resolve.id)
+    if intent is None:
+        # A new leader may not have applied the prepare yet.
+        return OPERATIONS_MAX if resolve.intent > state.applied_index else 0
+    arguments = intent.step.transaction.then.arguments
+    return len(arguments) + sum(map(len, arguments)) // _BYTES_PER_WEIGHT

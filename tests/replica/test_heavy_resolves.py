@@ -1,0 +1,44 @@
+"""Many resolves of large parts are applied over several turns, whichever command names them."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvstore.cluster.levels import ELASTIC, LEVEL
+from kvstore.codec.results import decode_results
+from kvstore.replica import heavy_resolves
+from kvstore.replica.requests import Status
+from kvstore.storage.apply import applier
+from kvstore.storage.apply.range_checks import KEY_COST_BYTES
+from tests.replica.participant import GROUP, Participant, command_of, prepare, resolve
+from tests.replica.test_turn_budget import are_apart, step
+from tests.storage.apply.test_changes import put
+
+NAMES = [b"%d" % number for number in range(6)]
+
+
+def prepared(world):
+    """Prepares two writes for each name, and returns the resolves that commit them."""
+    parts = [prepare(name, put(name + b"a", b""), put(name + b"b", b"")) for name in NAMES]
+    return [resolve(name, world.step(part).number) for name, part in zip(NAMES, parts, strict=True)]
+
+
+@pytest.mark.parametrize("level", [ELASTIC, LEVEL])
+def test_no_turn_applies_more_than_the_limit(monkeypatch, level):
+    monkeypatch.setattr(heavy_resolves, "COMPLEX_WEIGHT_MAX", 4)
+    monkeypatch.setattr(applier, "ROUND_WORK_BYTES", 4 * KEY_COST_BYTES)
+    world = Participant(level)
+    state, rounds = world.replica.state, {}
+    answers = world.write(GROUP, command_of(*prepared(world)), world.leader)
+    while step(world):
+        rounds.setdefault(state.revision, world.host.rounds)
+    assert (answers.status, list(rounds)) == (Status.OK, [0, 4, 8, 12])
+    assert are_apart(list(rounds.values())[1:])
+    world.tick(20)
+    assert {member.host.replicas[GROUP].state.revision for member in world.nodes} == {12}
+
+
+def test_light_resolves_stay_in_their_command():
+    world = Participant()
+    answers = world.send(*prepared(world))
+    assert list(decode_results(answers.answer.result).revisions) == [2, 4, 6, 8, 10, 12]
