@@ -9,7 +9,7 @@ from kvstore.client.consistency import STALENESS_S_MAX
 from kvstore.client.dispatch.traced import TRACED_MAX
 from kvstore.client.txn.parts import TRANSACTION_BYTES_MAX
 from kvstore.cluster.partition.map import NAME_LENGTH_MAX, NODES_MAX, WEIGHT_MAX
-from kvstore.codec import change, limits, steps, tokens, transaction
+from kvstore.codec import change, limits, range_check, steps, tokens, transaction, weight
 from kvstore.net.http2 import headers, serving
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.operations.arguments import TIMEOUT_S_MAX
@@ -24,7 +24,7 @@ from kvstore.service.kv import gateway_watch as plain_watch
 from kvstore.service.rpc import handlers
 from kvstore.service.server import REQUESTS_BYTES_MAX
 from kvstore.storage.apply.changes import WORK_BYTES_MAX
-from kvstore.storage.state import partition_view
+from kvstore.storage.state import intents, partition_view
 
 PAGE = Path(__file__).parents[2] / "docs" / "limits.md"
 UNITS = {"KiB": 1 << 10, "MiB": 1 << 20, "days": 86_400_000}
@@ -59,6 +59,10 @@ LIMITS = {
     "comparisons": transaction.OPERATIONS_MAX,
     "transaction of the client": TRANSACTION_BYTES_MAX,
     "stored values": WORK_BYTES_MAX,
+    "keys in the ranges": range_check.RANGE_KEYS_MAX,
+    "size of these keys": range_check.RANGE_BYTES_MAX,
+    "pages of these ranges": range_check.RANGES_MAX,
+    "ranges that prepared": intents.HELD_RANGES_MAX,
     "time for which a prepared": steps.INTENT_MS_MAX,
     "`key` or `prefix` of a watch": limits.KEY_BYTES_MAX,
     "`start` or `end` of a watch": events._BOUND_BYTES_MAX,
@@ -70,6 +74,7 @@ LIMITS = {
     "sections of a call": batch.SECTIONS_MAX,
     "section that writes": DEFAULTS.batch_bytes_max,
     "keys or operations of a section": limits.SECTION_OPERATIONS_MAX,
+    "operations and parts": weight.COMPLEX_WEIGHT_MAX,
     "records in the answer to a section": read_server.ANSWER_BYTES_MAX,
     "page in the answer": partition_view.PAGE_BYTES_MAX,
     "answers to all sections": batch.ANSWERS_BYTES_MAX,
