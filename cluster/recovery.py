@@ -16,12 +16,12 @@ from typing import Final
 from kvstore.cluster.ids import (
     META_GROUP,
     GroupId,
+    MemberId,
     PartitionId,
     ReplicaId,
     Term,
     group_of,
     member_of,
-    replica_of,
 )
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo, PartitionInfo
@@ -55,6 +55,7 @@ class TransactionPart:
 class Copy:
     """One survivor's replica of a group."""
 
+    member: MemberId
     last_term: int
     last_index: int
     configuration: Configuration
@@ -125,46 +126,28 @@ def plan_recovery(
     `is_rolled_back`, even a majority may lack acknowledged writes.
     """
     maps = {each.node.replica: each.map for each in survivors if each.map is not None}
-    source = next(iter(_newest([each for each in survivors if each.map], META_GROUP)), None)
-    meta_source = min(maps) if source is None else source
+    with_map = [each for each in survivors if each.node.replica in maps]
+    meta_source = min(_newest(with_map, META_GROUP) or maps)
     old = maps[meta_source]
     newest = {
         info.partition: _newest(survivors, group_of(info.partition)) for info in old.partitions
     }
-    chosen = {partition: next(iter(each.values())) for partition, each in newest.items() if each}
-    alive = {each.node.replica for each in survivors}
+    chosen = {partition: each[min(each)] for partition, each in newest.items() if each}
     # An interrupted recovery has erased the evidence of what the partitions lost.
     is_unknown = is_rolled_back or len({each.recovery_index for each in maps.values()}) > 1
-    at_risk = [each for each, copy in chosen.items() if is_unknown or not _can_elect(copy, alive)]
-    meta = _newest(survivors, META_GROUP).values()
-    copies = [copy for each in survivors for copy in each.copies.values()]
-    highest = max([max(copy.last_index, copy.revision) for copy in copies], default=0)
+    complete = {each for each in chosen if not is_unknown and _can_elect(survivors, group_of(each))}
     committed = {part.name for copy in chosen.values() for part in copy.commits}
     held = {part.name for copy in chosen.values() for part in copy.intents}
-    new = replace(
-        old,
-        epoch=max(
-            max([each.epoch for each in maps.values()]) + _EPOCHS_SKIPPED,
-            now_us // 1_000_000 - _EPOCH_ZERO_S,
-        ),
-        nodes=_nodes(old, survivors),
-        partitions=_partitions(newest, sorted(alive), old.settings.replication_factor),
-        next_replica=ReplicaId(
-            max([*alive, *[each.next_replica for each in maps.values()]]) + _REPLICAS_SKIPPED
-        ),
-        level=max(old.level, VERSIONED_RULES),  # every survivor runs a release that knows it
-        meta_voters=tuple(sorted(alive)[:_META_VOTERS_MAX]),
-        recovery_index=revision_floor(highest, now_us),
-    )
+    terms = [copy.last_term for each in survivors for copy in each.copies.values()]
     return RecoveryPlan(
-        map=new,
-        term=Term(max([copy.last_term for copy in copies], default=0) + 1),
+        map=_recovered_map(old, survivors, newest, now_us),
+        term=Term(max(terms, default=0) + 1),
         meta_source=meta_source,
-        is_meta_at_risk=is_rolled_back or not any(_can_elect(copy, alive) for copy in meta),
-        at_risk=tuple(at_risk),
-        empty=tuple([partition for partition in newest if partition not in chosen]),
+        is_meta_at_risk=is_rolled_back or not _can_elect(survivors, META_GROUP),
+        at_risk=tuple([each for each in chosen if each not in complete]),
+        empty=tuple([each for each in newest if each not in chosen]),
         committed=frozenset(committed & held),
-        broken=tuple(_broken(chosen, set(chosen) - set(at_risk), committed)),
+        broken=tuple(_broken(chosen, complete, committed)),
     )
 
 
@@ -183,11 +166,40 @@ def _newest(survivors: Sequence[Survivor], group: GroupId) -> dict[ReplicaId, Co
     return {each: copies[each] for each in sorted(copies) if copies[each].end == end > (0, 0)}
 
 
-def _can_elect(newest: Copy, alive: set[ReplicaId]) -> bool:
-    """Whether the survivors could elect the newest copy, which then has all committed entries."""
-    configuration = newest.configuration
-    return bool(configuration.voters) and is_majority(
-        configuration, lambda voter: replica_of(voter) in alive
+def _can_elect(survivors: Sequence[Survivor], group: GroupId) -> bool:
+    """Whether the survivors could elect the newest copy, which then has all committed entries.
+
+    A surviving node counts only if it still holds the voter: it may have left the group since.
+    """
+    present = {each.copies[group].member for each in survivors if group in each.copies}
+    return any(
+        copy.configuration.voters and is_majority(copy.configuration, lambda each: each in present)
+        for copy in _newest(survivors, group).values()
+    )
+
+
+def _recovered_map(
+    old: ClusterMap,
+    survivors: Sequence[Survivor],
+    newest: Mapping[PartitionId, Mapping[ReplicaId, Copy]],
+    now_us: int,
+) -> ClusterMap:
+    """Returns `old` with only the survivors, and with numbers above any that were lost."""
+    maps = [each.map for each in survivors if each.map is not None]
+    alive = sorted([each.node.replica for each in survivors])
+    copies = [copy for each in survivors for copy in each.copies.values()]
+    highest = max([max(copy.last_index, copy.revision) for copy in copies], default=0)
+    epoch = max([each.epoch for each in maps]) + _EPOCHS_SKIPPED
+    next_replica = max([alive[-1], *[each.next_replica for each in maps]]) + _REPLICAS_SKIPPED
+    return replace(
+        old,
+        epoch=max(epoch, now_us // 1_000_000 - _EPOCH_ZERO_S),
+        nodes=_nodes(old, survivors),
+        partitions=_partitions(newest, alive, old.settings.replication_factor),
+        next_replica=ReplicaId(next_replica),
+        level=max(old.level, VERSIONED_RULES),  # every survivor runs a release that knows it
+        meta_voters=tuple(alive[:_META_VOTERS_MAX]),
+        recovery_index=revision_floor(highest, now_us),
     )
 
 

@@ -59,13 +59,13 @@ def _recover(options: Options, typed: Namespace) -> int:
         raise ConfigurationError("name the lost nodes with --lost n2,n3, or give --rolled-back")
     report = _Report(options, typed)
 
-    async def look(client: AsyncClient) -> tuple[Survey, RecoveryPlan]:
+    async def look(client: AsyncClient) -> tuple[Survey, RecoveryPlan | None]:
         recovery = _recovery(client, typed)
         survey = await recovery.survey()
-        return survey, recovery.plan(survey)
+        return survey, recovery.plan(survey) if recovery.is_needed(survey) else None
 
     survey, plan = options.run(look)
-    if not plan.is_needed and not survey.is_interrupted:
+    if plan is None:
         if any(node.node_id in typed.lost for node in survey.map.nodes):
             raise InvalidArgument(
                 "every group still has a majority, so nothing has to be recovered: use `kvstore"
@@ -73,6 +73,8 @@ def _recover(options: Options, typed: Namespace) -> int:
             )
         report.show_nothing_to_do()
         return ExitCode.DONE
+    if survey.is_interrupted:
+        say("an earlier run was interrupted; what it reported as lost still holds")
     report.show_plan(survey, plan)
     if typed.dry_run:
         return ExitCode.DONE
@@ -103,7 +105,9 @@ async def _carry_out(recovery: Recovery, typed: Namespace, report: _Report) -> N
     with telling() as tell:
         frozen = await recovery.freeze(await recovery.survey(), tell)
     plan = recovery.plan(frozen)
-    report.show_transactions(plan)  # now, because the plan erases the evidence
+    # The final losses are shown now, because carrying out the plan erases the evidence.
+    report.show_plan(frozen, plan)
+    report.show_transactions(plan)
     with telling() as tell:
         await recovery.thaw(frozen, plan, tell, keep_tokens=typed.keep_tokens)
     report.show_result(frozen, plan)
@@ -125,6 +129,7 @@ class _Report:
     def __init__(self, options: Options, typed: Namespace) -> None:
         self._is_json = options.output is Output.JSON
         self._typed = typed
+        self._shown: set[str] = set()
 
     def show_nothing_to_do(self) -> None:
         """Says that an earlier run has done everything."""
@@ -134,12 +139,14 @@ class _Report:
             write_line("the cluster is recovered already: it has none of the lost nodes")
 
     def show_plan(self, survey: Survey, plan: RecoveryPlan) -> None:
-        """Says what a recovery would keep and lose."""
+        """Says what a recovery would keep and lose, except for what it has said before."""
         if self._is_json and self._typed.dry_run:
             write_json(self._record(survey, plan, is_done=False))
             return
         for line in self._plan_lines(survey, plan):
-            self._line(line)
+            if line not in self._shown:
+                self._shown.add(line)
+                self._line(line)
 
     def show_transactions(self, plan: RecoveryPlan) -> None:
         """Lists the transactions that are known to have lost a part."""
@@ -171,8 +178,6 @@ class _Report:
 
     def _plan_lines(self, survey: Survey, plan: RecoveryPlan) -> Iterator[str]:
         count = len(plan.map.partitions)
-        if survey.is_interrupted:
-            yield "an earlier run was interrupted; what it reported as lost still holds"
         yield f"nodes that stay: {', '.join(node.node_id for node in plan.map.nodes)}"
         if self._typed.lost:
             yield f"nodes that are removed for good: {', '.join(self._typed.lost)}"

@@ -44,6 +44,7 @@ def add_simulate(parser: Parser) -> None:
       snapshots   the same, with snapshots and backups of the whole cluster all the time
       upgrade     like mixed, while nodes of older releases are replaced
       progress    no faults; a crowd keeps a key busy, and other calls must get a turn
+      recovery    a majority is lost; kvstore recover is killed at any step and repeated
 
     examples:
       kvstore simulate --seeds 300 --jobs 2

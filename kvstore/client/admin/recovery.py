@@ -125,6 +125,10 @@ class Recovery:
         now_us = max(self._now_us(), *(report.attempt for report in survey.reports.values()))
         return plan_recovery(survivors, now_us, is_rolled_back=self._is_rolled_back)
 
+    def is_needed(self, survey: Survey) -> bool:
+        """Returns whether some group cannot go on by itself, or nodes are still frozen."""
+        return survey.is_interrupted or self.plan(survey).is_needed
+
     async def freeze(self, survey: Survey, tell: Tell) -> Survey:
         """Freezes all survivors, and returns their final reports."""
         earlier = max(

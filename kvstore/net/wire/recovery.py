@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from kvstore.cluster.ids import GroupId, NodeId, PartitionId, ReplicaId
+from kvstore.cluster.ids import GroupId, MemberId, NodeId, PartitionId, ReplicaId
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.cluster.raft.configuration_format import decode_configuration, encode_configuration
 from kvstore.cluster.recovery import Copy, Survivor, TransactionPart
@@ -16,6 +16,7 @@ def copy_to_wire(group: GroupId, copy: Copy) -> pb.ReplicaCopy:
     """Encodes a survivor's `copy` of `group`."""
     return pb.ReplicaCopy(
         group_id=group,
+        member_id=copy.member,
         last_term=copy.last_term,
         last_index=copy.last_index,
         revision=copy.revision,
@@ -30,6 +31,7 @@ def survivor_from_wire(report: pb.SurveyResponse) -> Survivor:
     replica, name = ReplicaId(report.replica_id), NodeId(report.node_id)
     copies = {
         GroupId(copy.group_id): Copy(
+            MemberId(copy.member_id),
             copy.last_term,
             copy.last_index,
             decode_configuration(copy.configuration),

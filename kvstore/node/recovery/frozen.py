@@ -29,7 +29,7 @@ from kvstore.node.storage import Storage
 from kvstore.replica.replica import Replica
 from kvstore.security.requirements import Requirements
 from kvstore.service.auth.interceptor import AuthInterceptor
-from kvstore.service.rpc.handlers import ADMIN, KV, Context, Methods, service
+from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, Methods, service
 from kvstore.storage.apply.applier import apply_round
 from kvstore.storage.apply.meta_machine import MetaMachine
 
@@ -126,7 +126,7 @@ class _FrozenNode:
         _log.warning("the cluster is recovered", nodes=nodes, index=rewrite.map.recovery_index)
 
     def _methods(self, recovery: RecoveryService) -> list[Methods]:
-        """Returns all services for clients. No leader can tell of newer users than those here."""
+        """Returns all services. No leader can tell of newer users than those here."""
         interceptor = AuthInterceptor(
             recovery.meta,
             self.seams.clock.monotonic_s,
@@ -140,7 +140,10 @@ class _FrozenNode:
                 path: replace(handler, node_id=self.settings.node_id)
                 for path, handler in interceptor.guarded(methods).items()
             }
-            for methods in (recovery.handler(), service(ADMIN, calls), service(KV, calls))
+            for methods in (
+                recovery.handler(),
+                *(service(each, calls) for each in (ADMIN, KV, PEER)),
+            )
         ]
 
 

@@ -115,7 +115,8 @@ class RecoveryService:
     def _copy(self, replica: Replica) -> Copy:
         index, term = replica.log.glance()
         state = replica.state
-        copy = Copy(term, index, replica.core.configuration, state.revision if state else 0)
+        revision = 0 if state is None else state.revision
+        copy = Copy(replica.me, term, index, replica.core.configuration, revision)
         if state is None or self.mark is None:
             return copy
         return replace(copy, intents=(*self._intents(state),), commits=(*self._commits(state),))

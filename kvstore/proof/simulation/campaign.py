@@ -9,9 +9,11 @@ from dataclasses import dataclass, field
 from multiprocessing import get_context, resource_tracker
 from multiprocessing.pool import Pool
 from pathlib import Path
+from typing import TextIO
 
 from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.proof.simulation.faults import profile_named
+from kvstore.proof.simulation.recovery.run import run_recovery
 from kvstore.proof.simulation.run import run_seed
 from kvstore.proof.simulation.runtime.trace import Report
 
@@ -74,15 +76,18 @@ class Task:
     profile: str
 
 
-def run_task(task: Task) -> Report:
+def run_task(task: Task, trace_file: TextIO | None = None) -> Report:
     """Runs one seed under all checkers."""
-    return run_seed(task.seed, profile_named(task.profile), all_checkers)
+    profile = profile_named(task.profile)
+    if profile.is_disaster:
+        return run_recovery(task.seed, profile, trace_file)
+    return run_seed(task.seed, profile, all_checkers, trace_file)
 
 
 def run_traced(task: Task, path: Path) -> Report:
     """Runs one seed under all checkers, and writes its events to `path` as JSON lines."""
     with path.open("w", encoding="utf-8") as file:
-        return run_seed(task.seed, profile_named(task.profile), all_checkers, file)
+        return run_task(task, file)
 
 
 def run_all(tasks: Sequence[Task], jobs: int) -> Iterator[Report]:

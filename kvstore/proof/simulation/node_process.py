@@ -11,6 +11,7 @@ from kvstore.errors import (
     KVStoreError,
 )
 from kvstore.node.node import Node
+from kvstore.node.recovery.service import Frozen
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.node_world import World
@@ -39,7 +40,7 @@ class NodeProcess:
             pass
 
     async def _run_once(self, loop: ProcessLoop) -> bool:
-        """Runs the node until it stops. Returns whether its data turned out to be corrupt."""
+        """Runs the node until it stops. Returns whether it restarts at once: corrupt or frozen."""
         machine = self._machine
         settings = machine.settings.model_copy(update={"rejoin": machine.rejoins})
         try:
@@ -62,9 +63,10 @@ class NodeProcess:
             loop.spawn(self._find_address(node))
         self._world.flush_later(node)
         failure = await node.failed
-        self._on_stopped_itself(failure)
+        if not isinstance(failure, Frozen):
+            self._on_stopped_itself(failure)
         await node.abandon()
-        if isinstance(failure, CorruptionError):
+        if isinstance(failure, CorruptionError | Frozen):
             machine.running = None
             return True
         machine.exit(loop)

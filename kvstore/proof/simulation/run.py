@@ -256,7 +256,7 @@ def run_seed(
     trace_file: TextIO | None = None,
 ) -> Report:
     """Runs one seed to its end or its first violation. A process can run only one at a time."""
-    with _collected():
+    with collected():
         return _run_seed(seed, profile, make_checkers, trace_file)
 
 
@@ -266,7 +266,7 @@ def _run_seed(
     trace = Trace(trace_file)
     run = Run(seed, profile, trace, make_checkers())
     violation: Exception | None = None
-    with _logs_into(run.kernel), _limits(run, profile), simulated_backups(run.cluster, run.guests):
+    with logs_into(run.kernel), _limits(run, profile), simulated_backups(run.cluster, run.guests):
         try:
             run.run()
         except Exception as problem:  # a checker or a part of the simulation may fail, too
@@ -289,7 +289,7 @@ def _limits(run: Run, profile: Profile) -> ExitStack:
 
 
 @contextmanager
-def _logs_into(kernel: Kernel) -> Iterator[None]:
+def logs_into(kernel: Kernel) -> Iterator[None]:
     """Sends the logs of nodes to the trace."""
 
     def into_trace(_logger: object, level: str, event: Any) -> Any:
@@ -306,7 +306,7 @@ def _logs_into(kernel: Kernel) -> Iterator[None]:
 
 
 @contextmanager
-def _collected() -> Iterator[None]:
+def collected() -> Iterator[None]:
     """Defers garbage collection until after the run, when nothing references it any more.
 
     This is faster, and finalizers run at a known time.

@@ -69,6 +69,8 @@ class Profile:
     """The mixed workload takes snapshots and backups all the time, also of a bank."""
     upgrades: float = 0.3
     """Share of seeds that begin with nodes of older releases."""
+    is_disaster: bool = False
+    """Whether each seed loses a majority and is recovered (recovery/run.py)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,15 +150,7 @@ def draw_shape(random: Random, busy_random: Random, profile: Profile) -> Shape:
     """Draws the shape of a seed. `busy_random` draws the busy and elastic variants."""
     is_shared = profile.guests is not Guests.SOME
     nodes = random.choice((1, 3, 3, 3, 4) if is_shared else (1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7))
-    shape = Shape(
-        nodes=nodes,
-        settings=_draw_settings(random, nodes),
-        conditions=_draw_conditions(random, profile),
-        disk_latency_s_mean=random.choice((0.0002, 0.001, 0.004)),
-        load=_draw_load(random),
-        safety_s=random.uniform(*_SAFETY_S),
-        clock_rates=_draw_clock_rates(random, nodes, profile),
-    )
+    shape = draw_shape_of(random, profile, nodes, {})
     in_background = {
         "scrub_bytes_per_s": random.choice((0, 4096, 1 << 20)),
         "scrub_interval_s": random.choice((3, 10)),
@@ -172,6 +166,22 @@ def draw_shape(random: Random, busy_random: Random, profile: Profile) -> Shape:
     if busy_random.random() < profile.busy:
         return _make_busy(busy_random, shape)
     return _make_elastic(busy_random, shape) if busy_random.random() < profile.elastic else shape
+
+
+def draw_shape_of(
+    random: Random, profile: Profile, nodes: int, changes: Mapping[str, float]
+) -> Shape:
+    """Draws a plain shape with `nodes` nodes, and then applies `changes` to their settings."""
+    shape = Shape(
+        nodes=nodes,
+        settings=_draw_settings(random, nodes),
+        conditions=_draw_conditions(random, profile),
+        disk_latency_s_mean=random.choice((0.0002, 0.001, 0.004)),
+        load=_draw_load(random),
+        safety_s=random.uniform(*_SAFETY_S),
+        clock_rates=_draw_clock_rates(random, nodes, profile),
+    )
+    return _with_settings(shape, changes)
 
 
 def with_guards(shape: Shape) -> Shape:

@@ -35,7 +35,7 @@ class SurveyResponse(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., address: _Optional[str] = ..., attempt: _Optional[int] = ..., map: _Optional[bytes] = ..., access: _Optional[bytes] = ..., caller_token_id: _Optional[str] = ..., copies: _Optional[_Iterable[_Union[ReplicaCopy, _Mapping]]] = ...) -> None: ...
 
 class ReplicaCopy(_message.Message):
-    __slots__ = ("group_id", "last_term", "last_index", "revision", "configuration", "intents", "commits")
+    __slots__ = ("group_id", "last_term", "last_index", "revision", "configuration", "intents", "commits", "member_id")
     GROUP_ID_FIELD_NUMBER: _ClassVar[int]
     LAST_TERM_FIELD_NUMBER: _ClassVar[int]
     LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -43,6 +43,7 @@ class ReplicaCopy(_message.Message):
     CONFIGURATION_FIELD_NUMBER: _ClassVar[int]
     INTENTS_FIELD_NUMBER: _ClassVar[int]
     COMMITS_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     group_id: int
     last_term: int
     last_index: int
@@ -50,7 +51,8 @@ class ReplicaCopy(_message.Message):
     configuration: bytes
     intents: _containers.RepeatedCompositeFieldContainer[TransactionPart]
     commits: _containers.RepeatedCompositeFieldContainer[TransactionPart]
-    def __init__(self, group_id: _Optional[int] = ..., last_term: _Optional[int] = ..., last_index: _Optional[int] = ..., revision: _Optional[int] = ..., configuration: _Optional[bytes] = ..., intents: _Optional[_Iterable[_Union[TransactionPart, _Mapping]]] = ..., commits: _Optional[_Iterable[_Union[TransactionPart, _Mapping]]] = ...) -> None: ...
+    member_id: int
+    def __init__(self, group_id: _Optional[int] = ..., last_term: _Optional[int] = ..., last_index: _Optional[int] = ..., revision: _Optional[int] = ..., configuration: _Optional[bytes] = ..., intents: _Optional[_Iterable[_Union[TransactionPart, _Mapping]]] = ..., commits: _Optional[_Iterable[_Union[TransactionPart, _Mapping]]] = ..., member_id: _Optional[int] = ...) -> None: ...
 
 class TransactionPart(_message.Message):
     __slots__ = ("name", "partition_id", "index", "key")

@@ -72,6 +72,7 @@ PROFILES: Final = {
             upgrades=0.0,
         ),
         Profile("upgrade", _ALL, noisy_network=True, guests=Guests.MIXED, upgrades=1.0),
+        Profile("recovery", (), noisy_network=True, is_disaster=True),
         Profile("progress", (), guests=Guests.CROWDS, upgrades=0.0),
         Profile(
             "everything",

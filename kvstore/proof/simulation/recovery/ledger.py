@@ -1,0 +1,109 @@
+"""Writes keys that are never overwritten, and judges which of them a recovery has kept."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+from random import Random
+from typing import Final
+
+from kvstore.client import AsyncClient
+from kvstore.client.consistency import Receipt
+from kvstore.cluster.ids import Index, PartitionId, group_of
+from kvstore.cluster.partition.ranges import partition_of_hash
+from kvstore.codec.routing import key_hash
+from kvstore.errors import KVStoreError
+from kvstore.operations import Put
+from kvstore.proof.judge.finding import Violation
+from kvstore.proof.simulation.node import SimulatedNode
+
+PREFIX: Final = b"ledger/"
+_THINK_S_MEAN: Final = 0.15
+
+
+@dataclass(slots=True)
+class Write:
+    """One put, or one transaction over several keys."""
+
+    keys: list[bytes]
+    era: int
+    """How many disasters had struck when the write began."""
+    is_acknowledged: bool = False
+    receipts: list[Receipt] = field(default_factory=list)
+    """Where an acknowledged put is in its log."""
+    must_stay: bool = False
+    """Whether a survivor had the write."""
+
+
+class Ledger:
+    """The writes of a run, and the promises that a recovery makes about them."""
+
+    def __init__(self, partitions: int, random: Random) -> None:
+        self._partitions = partitions
+        self._random = random
+        self.writes: Final[list[Write]] = []
+        self.era = 0
+        self.is_paused = False
+        self.highest_revision = 0
+        """The highest revision that a put has returned."""
+
+    async def keep_writing(self, client: AsyncClient[bytes]) -> None:
+        """Writes puts and transactions, except while `is_paused`."""
+        while True:
+            await asyncio.sleep(self._random.expovariate(1 / _THINK_S_MEAN))
+            if not self.is_paused:
+                await self._write(client, self._random.choice((1, 1, 2, 3)))
+
+    async def _write(self, client: AsyncClient[bytes], count: int) -> None:
+        keys = [b"%s%d/%d" % (PREFIX, len(self.writes), part) for part in range(count)]
+        write = Write(keys, self.era)
+        self.writes.append(write)
+        try:
+            if count == 1:
+                revision = await client.put(keys[0], b"", receipts=write.receipts)
+                self.highest_revision = max(self.highest_revision, revision)
+            else:
+                await client.transaction(then=[Put(key, b"") for key in keys])
+        except KVStoreError:
+            return
+        write.is_acknowledged = True
+
+    def note_survivors(self, survivors: Iterable[SimulatedNode]) -> None:
+        """Notes the acknowledged puts that are in the log or the state of a running survivor."""
+        for node in survivors:
+            for write in self.writes:
+                if write.is_acknowledged and write.receipts:
+                    write.must_stay = write.must_stay or _has(node, write.receipts[0])
+
+    def judge(self, found: Collection[bytes], at_risk: Collection[PartitionId]) -> None:
+        """Checks the keys `found` after a recovery that named the partitions `at_risk`."""
+        for write in self.writes:
+            missing = [key for key in write.keys if key not in found]
+            may_be_lost = write.era < self.era and any(
+                self._partition(key) in at_risk for key in write.keys
+            )
+            if missing and write.must_stay:
+                raise Violation("a survivor's writes are kept", f"{missing[0]!r} is gone")
+            if missing and write.is_acknowledged and not may_be_lost:
+                raise Violation("losses are announced", f"{missing[0]!r} is gone, of {write}")
+            if 0 < len(missing) < len(write.keys) and not may_be_lost:
+                raise Violation("transactions are whole", f"{missing} is missing, of {write}")
+
+    def outcomes(self) -> dict[str, int]:
+        """Counts the writes by outcome."""
+        return Counter("ok" if each.is_acknowledged else "failed" for each in self.writes)
+
+    def _partition(self, key: bytes) -> int:
+        return partition_of_hash(key_hash(key), self._partitions)
+
+
+def _has(node: SimulatedNode, receipt: Receipt) -> bool:
+    replica = node.host.replicas.get(group_of(PartitionId(receipt.partition)))
+    if replica is None or replica.is_installing:
+        return False
+    index, log = Index(receipt.index), replica.log
+    return index <= replica.core.applied or (
+        index <= log.last_index() and log.term(index) == receipt.term
+    )

@@ -1,0 +1,187 @@
+"""A simulated cluster that a script drives step by step, with an application and an operator."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from functools import partial
+from itertools import product
+from typing import Final, TypeVar
+
+from kvstore.client import AsyncClient
+from kvstore.client.admin.recovery import Recovery
+from kvstore.cluster.ids import META_GROUP, group_of, replica_of
+from kvstore.cluster.levels import LEVEL
+from kvstore.cluster.recovery import RecoveryPlan
+from kvstore.errors import KVStoreError
+from kvstore.proof.judge.finding import Violation
+from kvstore.proof.simulation.cluster import Cluster
+from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
+from kvstore.proof.simulation.runtime.machine import Machine
+from kvstore.proof.simulation.shape import Shape
+
+T = TypeVar("T")
+
+PATIENCE_S: Final = 60.0
+"""The virtual time in which every step, including a whole recovery, must end."""
+_POLL_S: Final = 0.1
+
+
+class Stage:
+    """Runs the nodes of `shape`. Each method lets virtual time pass until its step is done."""
+
+    def __init__(self, kernel: Kernel, shape: Shape) -> None:
+        self.kernel: Final = kernel
+        self.cluster: Final = Cluster(kernel, shape, ())
+        self.operator: Final = Machine(kernel, "recover")
+        self.plans: Final[list[RecoveryPlan]] = []
+        """The plans that the operator was shown, by all runs of the command."""
+        self._app = Machine(kernel, "app")
+        self._app_loop = self._app.new_process()
+        self._random = kernel.random("stage")
+
+    def start(self) -> None:
+        """Starts all nodes, and waits until the cluster serves at the newest feature level."""
+        for node in self.cluster.machines.values():
+            node.start()
+        self.wait_until_whole()
+
+    # Time
+
+    def pass_time(self, seconds: float) -> None:
+        """Lets the cluster and the application run."""
+        self.kernel.run_until(self.kernel.now_ns + int(seconds * NS_PER_S))
+
+    def wait(self, what: str, holds: Callable[[], bool]) -> None:
+        """Waits for a condition. Raises Violation after PATIENCE_S."""
+        deadline_s = self.cluster.now_s + PATIENCE_S
+        while not holds():
+            if self.cluster.now_s > deadline_s:
+                raise Violation("liveness", f"not within {PATIENCE_S:g} s: {what}")
+            self.pass_time(_POLL_S)
+
+    def wait_until_whole(self) -> None:
+        """Waits until every group has a leader and all the voters that the cluster can give it."""
+        self.wait("all groups have their replicas and a leader", self._is_whole)
+
+    def _is_whole(self) -> bool:
+        cluster_map = self.cluster.newest_map()
+        if cluster_map is None or cluster_map.level < LEVEL:
+            return False
+        voters = {
+            group: {replica_of(voter) for voter in replica.voters}
+            for node in self.cluster.up
+            if cluster_map.replica(node.replica_id)
+            for group, replica in node.host.replicas.items()
+            if replica.is_leader
+        }
+        wanted = min(cluster_map.settings.replication_factor, len(cluster_map.nodes))
+        return META_GROUP in voters and all(
+            voters.get(group_of(info.partition)) == set(info.replicas)
+            and len(info.replicas) >= wanted
+            and not info.is_moving
+            for info in cluster_map.partitions
+        )
+
+    # The application
+
+    def client(self, *, near_cache_bytes: int = 0) -> AsyncClient[bytes]:
+        """Returns a new client of the application, which knows all nodes."""
+        return self._app.open_client(
+            self.cluster, self._random, knows_all=True, near_cache_bytes=near_cache_bytes
+        )
+
+    def spawn(self, work: Callable[[], Awaitable[object]]) -> None:
+        """Runs `work` in the background of the application. An exception ends the run."""
+
+        async def run() -> None:
+            await work()
+
+        self._app_loop.spawn(run())
+
+    def do(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Runs `work` in the application, and returns its result or raises its exception."""
+
+        async def run() -> T:
+            return await work()
+
+        task = self._app_loop.create_task(run())
+        if not self.kernel.run_until(self.kernel.now_ns + int(PATIENCE_S * NS_PER_S), task.done):
+            raise Violation("liveness", f"a call did not end within {PATIENCE_S:g} s")
+        return task.result()
+
+    # Disasters
+
+    def nodes(self, names: Iterable[str]) -> list[SimulatedNode]:
+        """Returns the machines called `names`."""
+        return [self.cluster.machines[name] for name in names]
+
+    def split(self, some: Iterable[str], others: Iterable[str]) -> Callable[[], None]:
+        """Cuts the network between two sets of machines, and returns a function that heals it."""
+        links = [way for pair in product(some, others) for way in (pair, pair[::-1])]
+        for link in links:
+            self.cluster.network.cut(*link)
+
+        def heal() -> None:
+            for link in links:
+                self.cluster.network.heal(*link)
+
+        return heal
+
+    def lose(self, names: Iterable[str]) -> None:
+        """Cuts the power of nodes that will be given up. Their disks stay, so they can return."""
+        for node in self.nodes(names):
+            node.is_to_go = True
+            node.crash()
+
+    def copy_volumes(self) -> Callable[[], None]:
+        """Copies all volumes, and returns a function that restarts all nodes on the copies."""
+        copies = [(each, each.files.copy(), each.engine.after_crash()) for each in self.cluster.up]
+
+        def roll_back() -> None:
+            for node, _files, _engine in copies:
+                node.crash()
+            self.pass_time(5.0)  # until no message of the lost time is under way
+            for node, files, engine in copies:
+                node.files, node.engine = files.copy(), engine.after_crash()
+                node.start()
+
+        return roll_back
+
+    # The operator
+
+    def begin_recovery(self, lost: Collection[str]) -> asyncio.Task[KVStoreError | None]:
+        """Starts `kvstore recover --yes` in a new process: with --rolled-back if nothing is `lost`.
+
+        The task returns the error with which the command ends, if any.
+        """
+        self.operator.end_process()
+        loop = self.operator.new_process()
+        client = self.operator.open_client(self.cluster, self._random, knows_all=True)
+        recovery = Recovery(
+            client._core, lost, lambda: self.operator.wall_ms() * 1000, is_rolled_back=not lost
+        )
+
+        tell = partial(self.operator.say, "progress")
+
+        async def run() -> KVStoreError | None:
+            try:
+                survey = await recovery.survey()
+                if recovery.is_needed(survey):
+                    frozen = await recovery.freeze(survey, tell)
+                    self.plans.append(plan := recovery.plan(frozen))
+                    await recovery.thaw(frozen, plan, tell, keep_tokens=False)
+            except KVStoreError as problem:
+                self.operator.say("failed", str(problem))
+                return problem
+            return None
+
+        return loop.create_task(run())
+
+    def recover(self, lost: Collection[str]) -> None:
+        """Runs the command to its end. Raises its error."""
+        command = self.begin_recovery(lost)
+        self.wait("the command ends", command.done)
+        if problem := command.result():
+            raise problem
