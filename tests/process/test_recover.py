@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import json
+import sys
 import time
 from pathlib import Path
 from typing import Any
@@ -19,6 +21,13 @@ from tests.conftest import Command, Finished, one_sentence, status_when
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 ORDERS = {b"order/%d" % number: b"paid" for number in range(200)}
+
+
+class Terminal(io.StringIO):
+    """What the operator types."""
+
+    def isatty(self) -> bool:
+        return True
 
 
 def lose(cluster: LocalCluster, command: Command, *names: str) -> None:
@@ -56,8 +65,10 @@ def test_two_of_five_nodes_are_lost(
         assert command("recover", "--lost", lost).code == 2, "without a terminal, it needs --yes"
         tried = json.loads(command("recover", "--lost", lost, "--dry-run", "--output", "json").out)
         assert (tried["changed"], tried["empty"], 0 in tried["at_risk"]) == (False, [], True)
+        monkeypatch.setattr(sys, "stdin", Terminal("no\nyes\n"))
+        assert command("recover", "--lost", lost).code == 1
         assert len(kv.status().nodes) == 5
-        done = command("recover", "--lost", lost, "--yes")
+        done = command("recover", "--lost", lost)
 
         assert done.code == 0, done.err
         assert b"may lose their latest writes" in done.out

@@ -30,6 +30,7 @@ from kvstore.client.dispatch.read_sections import IndexScans, StaleReads
 from kvstore.client.dispatch.sections import Section, WriteSection
 from kvstore.client.dispatch.write_queue import WriteQueue
 from kvstore.client.transport.retry import Failure, Verdict, judge
+from kvstore.cluster.errors import NO_MAJORITY_ADVICE
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.codec.byteslist import CodecError, decode_places
@@ -76,7 +77,10 @@ class AnsweredLane(Lane):
         detail = f"no connection to {self.name}{self.connection.advice}"
         for queue in queues:
             self._blame(queue)
-            queue.failed(Failure(detail + self._routing.advice(queue.partition)))
+            # Keep what a reachable replica has said about the others.
+            has_advice = queue.failure is not None and NO_MAJORITY_ADVICE in queue.failure.detail
+            advice = f", and a majority is missing: {NO_MAJORITY_ADVICE}" if has_advice else ""
+            queue.failed(Failure(detail + advice))
             self._dispatcher.park(queue)
         self._ask_for_map()
 

@@ -7,7 +7,6 @@ from random import Random
 from threading import Lock
 from typing import Final
 
-from kvstore.cluster.errors import NO_MAJORITY_ADVICE
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap, NodeInfo
 from kvstore.codec.limits import Limits
@@ -182,13 +181,6 @@ class Routing:
             route.leader = None
         if replica in route.replicas:
             route.turn = route.replicas.index(replica) + 1
-
-    def advice(self, partition: PartitionId) -> str:
-        """Returns a hint for an error message if only a minority of the replicas is reachable."""
-        replicas = self.routes[partition].replicas
-        up = sum(not self._is_down(each) for each in replicas)
-        is_minority = 0 < 2 * up <= len(replicas)
-        return f", and a majority is missing: {NO_MAJORITY_ADVICE}" if is_minority else ""
 
     # --- requests for any replica
 

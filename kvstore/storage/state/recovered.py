@@ -12,7 +12,6 @@ from kvstore.cluster.ids import Index, Term
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import encode_configuration
 from kvstore.codec.steps import shown_name
-from kvstore.storage.engine.keys import Keyspace, section_end, section_prefix
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.position import encode_position
 
@@ -27,19 +26,18 @@ def jump_partition(
     """Lets a partition continue at log index and revision `index`, in one engine write.
 
     Whatever refers to the time before then fails, instead of missing the lost writes: watch cursors
-    find no history, retries find no session, and commits are too old. Intents are kept only if
-    their transaction's public name is in `committed`. `state` must not be used afterwards.
+    find no history, and commits are too old. Intents are kept only if their transaction's public
+    name is in `committed`. Sessions are kept, because they list exactly the writes that are left.
+    `state` must not be used afterwards.
     """
-    batch, group, generation = state.engine.new_batch(), state.group, state.generation
-    for section in (Keyspace.EVENTS, Keyspace.SESSIONS):
-        start = section_prefix(group, generation, section)
-        batch.delete_range(start, section_end(group, generation, section))
+    batch = state.engine.new_batch()
+    batch.delete_range(state.history.prefix, state.history.end)
     for name, _intent in list(state.intents.items()):
         if shown_name(name) not in committed:
             state.intents.set(name, None)
     state.txn_statuses.set_floor(index)
     state.write_tables(batch)
-    position = encode_position(index, index, term, state.clock_ms, forgotten_through=index)
+    position = encode_position(index, index, term, state.clock_ms, state.forgotten_through)
     batch.put(state.state_key, position)
     batch.put(state.configuration_key, encode_configuration(configuration))
     state.engine.write(batch)

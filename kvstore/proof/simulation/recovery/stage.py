@@ -37,8 +37,8 @@ class Stage:
         self.operator: Final = Machine(kernel, "recover")
         self.plans: Final[list[RecoveryPlan]] = []
         """The plans that the operator was shown, by all runs of the command."""
-        self._app = Machine(kernel, "app")
-        self._app_loop = self._app.new_process()
+        self.app: Final = Machine(kernel, "app")
+        self._app_loop = self.app.new_process()
         self._random = kernel.random("stage")
 
     def start(self) -> None:
@@ -88,7 +88,7 @@ class Stage:
 
     def client(self, *, near_cache_bytes: int = 0) -> AsyncClient[bytes]:
         """Returns a new client of the application, which knows all nodes."""
-        return self._app.open_client(
+        return self.app.open_client(
             self.cluster, self._random, knows_all=True, near_cache_bytes=near_cache_bytes
         )
 
