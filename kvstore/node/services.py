@@ -8,7 +8,7 @@ from typing import Final
 
 from kvstore.client import AsyncClient
 from kvstore.client.transport.channel import OpenChannel
-from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.partition.outlook import PlannerSettings
 from kvstore.control.intent_resolver import IntentResolver
 from kvstore.control.rebalancer import Planning
@@ -17,6 +17,7 @@ from kvstore.metrics.sources import MetricSources
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.own_address import local_address
 from kvstore.node.peers import Peers
+from kvstore.node.recovery.logged_meta import LoggedMeta
 from kvstore.node.recovery.service import Frozen, RecoveryService
 from kvstore.node.seams import Seams
 from kvstore.node.settings.settings import NodeSettings
@@ -76,7 +77,7 @@ class Services:
             directory,
             seams.files,
             settings.advertised_address,
-            host.meta,
+            LoggedMeta(host.meta, host.replicas[META_GROUP].log),
             host.replicas,
             lambda _mark: host.fail(Frozen("`kvstore recover` has frozen it")),
         )
@@ -84,12 +85,12 @@ class Services:
             self.keys.handler(SnapshotCalls(view, self.open_transactions, seams.random)),
             self._open_admin(),
             backups.handler(),
-            recovery.handler(),
             peers.service(host.meet, host.receive).handler(),
         ]
-        self.methods: Final = [
-            self._signed(self.auth_interceptor.guarded(each)) for each in methods
-        ]
+        leaderless = recovery.interceptor(seams.clock.monotonic_s, is_on=is_on)
+        guarded = [*map(self.auth_interceptor.guarded, methods)]
+        guarded.append(leaderless.guarded(recovery.handler()))
+        self.methods: Final = [self._signed(each) for each in guarded]
         """The handlers of all services, for the server."""
 
     def _signed(self, methods: Methods) -> Methods:

@@ -85,7 +85,7 @@ def test_two_of_five_nodes_are_lost(
         assert "--join" in cluster.logs(pair[0]), "the lost node is refused, and told what to do"
 
 
-def test_only_an_admin_recovers_a_secure_cluster(
+def test_only_an_admin_recovers_a_secure_cluster_whose_survivor_has_crashed(
     command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with LocalCluster(partitions=2, data_dir=tmp_path / "cluster", secure=True) as cluster:
@@ -98,7 +98,7 @@ def test_only_an_admin_recovers_a_secure_cluster(
             async with AsyncClient(cluster.endpoints, tls=cluster.tls, timeout_s=30) as kv:
                 await kv.put_many(ORDERS)
                 users, tokens = Users(kv), {}
-                for name in ("app", "root"):  # a node that knows root knows both
+                for name in ("app", "root"):
                     await users.add(name)
                     await users.set_role(Role(name, read=(b"",), is_admin=name == "root"))
                     await users.grant(name, name)
@@ -114,6 +114,8 @@ def test_only_an_admin_recovers_a_secure_cluster(
         lose(cluster, command, "n2", "n3")
         status_when(command, lambda status: status["lacks_majority"])
         assert b"kvstore recover" in command("status").out
+        cluster.kill("n1")  # it will have its users only in its log
+        cluster.start("n1")
 
         refused = run_as("app", "recover", "--lost", "n2,n3", "--yes")
         assert (refused.code, "for an admin" in one_sentence(refused)) == (5, True)

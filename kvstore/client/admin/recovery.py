@@ -33,6 +33,8 @@ FREEZE: Final = Method(pb.FreezeRequest, pb.FreezeResponse)
 THAW: Final = Method(pb.ThawRequest, pb.ThawResponse)
 STEP_S_MAX: Final = 120.0
 """How long a node may take to freeze or thaw, which includes replaying its commit log."""
+_MAP_S_MAX: Final = 3.0
+"""How long to wait for the client's own map, which only helps to reach nodes through endpoints."""
 _POLL_S: Final = 0.2
 _REPEAT: Final = "run the command again"
 
@@ -107,7 +109,7 @@ class Recovery:
         core, loop = self._core, asyncio.get_running_loop()
         deadline_s = loop.time() + core.timeout_s
         with suppress(Unavailable):  # the nodes will say more clearly what is wrong
-            await core.begin(None)
+            await core.begin(min(core.timeout_s, _MAP_S_MAX))
         if core.dispatcher is None:
             raise Unavailable("the client has no connections")
         self._connections = core.dispatcher.connections

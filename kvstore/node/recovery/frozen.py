@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from importlib.metadata import version
@@ -11,8 +11,7 @@ from typing import Any, Final
 
 import structlog
 
-from kvstore.cluster.ids import META_GROUP, GroupId, Index, ReplicaId, member_of, partition_of
-from kvstore.cluster.raft.messages import Entry
+from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, member_of, partition_of
 from kvstore.codec.limits import Limits
 from kvstore.control.replica_gc import delete_state
 from kvstore.errors import CorruptionError, Unavailable
@@ -21,6 +20,7 @@ from kvstore.net.wire.map import map_to_wire
 from kvstore.node.datadir.recovery_mark import RecoveryMark, is_frozen, read_mark, remove_mark
 from kvstore.node.local_member import LocalMember, find_local_member
 from kvstore.node.policies import raft_config
+from kvstore.node.recovery.logged_meta import LoggedMeta, entries_after
 from kvstore.node.recovery.rewrite import Rewrite
 from kvstore.node.recovery.service import RecoveryService
 from kvstore.node.seams import Seams, Server
@@ -28,7 +28,6 @@ from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.storage import Storage
 from kvstore.replica.replica import Replica
 from kvstore.security.requirements import Requirements
-from kvstore.service.auth.interceptor import AuthInterceptor
 from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, Methods, service
 from kvstore.storage.apply.applier import apply_round
 from kvstore.storage.apply.meta_machine import MetaMachine
@@ -37,7 +36,6 @@ _FROZEN: Final = (
     "this node is frozen until `kvstore recover` has finished; if the command was interrupted,"
     " run it again"
 )
-_APPLY_BYTES: Final = 1 << 20
 _CALLS_GRACE_S: Final = 0.5
 
 _log: Final = structlog.get_logger("kvstore.node")
@@ -101,9 +99,9 @@ class _FrozenNode:
             if new.plan:
                 planned.set()
 
-        address = settings.advertised_address
+        address, logged = settings.advertised_address, LoggedMeta(meta, replicas[META_GROUP].log)
         recovery = RecoveryService(
-            storage.directory, seams.files, address, meta, replicas, on_mark, mark
+            storage.directory, seams.files, address, logged, replicas, on_mark, mark
         )
         _log.warning(_FROZEN)
         await self.server.start(self._methods(recovery))
@@ -126,14 +124,9 @@ class _FrozenNode:
         _log.warning("the cluster is recovered", nodes=nodes, index=rewrite.map.recovery_index)
 
     def _methods(self, recovery: RecoveryService) -> list[Methods]:
-        """Returns all services. No leader can tell of newer users than those here."""
-        interceptor = AuthInterceptor(
-            recovery.meta,
-            self.seams.clock.monotonic_s,
-            lambda _since_s: True,
-            is_on=self.required.auth == "on",
-        )
-        interceptor.tick()
+        """Returns the handlers of all services, with their permission checks."""
+        is_on = self.required.auth == "on"
+        interceptor = recovery.interceptor(self.seams.clock.monotonic_s, is_on=is_on)
         calls = _FrozenCalls(recovery, self.required, self.seams.level)
         return [
             {
@@ -190,7 +183,7 @@ def _apply_logs(storage: Storage, own: LocalMember, meta: MetaMachine) -> dict[G
     maker, engine = storage.maker, storage.engine
     voters = own.begins_with(own.founders)
     replicas = {META_GROUP: maker.make(META_GROUP, member_of(own.me, 0), voters)}
-    for entries in _unapplied(replicas[META_GROUP]):
+    for entries in entries_after(replicas[META_GROUP].log, meta.applied_index):
         meta.apply(entries)
     for group in maker.recovered.groups:
         last = maker.recovered.member_epoch(group, own.me)
@@ -200,16 +193,7 @@ def _apply_logs(storage: Storage, own: LocalMember, meta: MetaMachine) -> dict[G
         founders = () if meta.map is None else meta.map.partitions[partition_of(group)].founders
         replica = maker.make(group, last.member, own.begins_with(founders, last.member))
         replicas[group] = replica
-        for entries in _unapplied(replica):
+        for entries in entries_after(replica.log, replica.core.applied):
             if replica.state is not None:
                 apply_round(engine, [(replica.state, entries)])
     return replicas
-
-
-def _unapplied(replica: Replica) -> Iterator[list[Entry]]:
-    """Yields the entries after the applied index, about a megabyte at a time."""
-    first, end = replica.core.applied + 1, Index(replica.log.last_index() + 1)
-    while first < end:
-        entries = list(replica.log.entries(Index(first), end, _APPLY_BYTES))
-        yield entries
-        first += len(entries)

@@ -19,14 +19,15 @@ from kvstore.net.status import Code
 from kvstore.net.wire.recovery import copy_to_wire
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.datadir.recovery_mark import RecoveryMark, write_mark
+from kvstore.node.recovery.logged_meta import LoggedMeta
 from kvstore.node.recovery.rewrite import NUMBER_MAX, Rewrite
 from kvstore.replica.replica import Replica
 from kvstore.security.access import hash_of
 from kvstore.security.access_format import encode_access
 from kvstore.security.login import TOKEN_HEADER, token_in
 from kvstore.service.auth.caller_context import current_limits
+from kvstore.service.auth.interceptor import AuthInterceptor
 from kvstore.service.rpc.handlers import RECOVERY, Context, Methods, Refusal, service
-from kvstore.storage.apply.meta_machine import MetaMachine
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.system.environment import FileSystem
 
@@ -44,12 +45,18 @@ class RecoveryService:
     directory: DataDirectory
     files: FileSystem
     address: str
-    meta: MetaMachine
+    meta: LoggedMeta
     replicas: Mapping[GroupId, Replica]
     on_mark: Callable[[RecoveryMark], None]
     """Called once a new mark is durable."""
     mark: RecoveryMark | None = None
     """None while the node is running."""
+
+    def interceptor(self, now_s: Callable[[], float], *, is_on: bool) -> AuthInterceptor:
+        """Returns the permission check for `handler`, which needs no leader to confirm users."""
+        interceptor = AuthInterceptor(self.meta, now_s, lambda _since_s: True, is_on=is_on)
+        interceptor.tick()  # it has nothing to catch up with
+        return interceptor
 
     def handler(self) -> Methods:
         """Returns the service's methods. Only a frozen node takes a request as large as a plan."""

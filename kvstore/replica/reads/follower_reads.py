@@ -20,6 +20,7 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
+from kvstore.cluster.errors import NO_MAJORITY_ADVICE
 from kvstore.cluster.ids import META_GROUP, GroupId, Index
 from kvstore.codec.peer.host_messages import ReadIndexRequest, ReadIndexResponse
 from kvstore.codec.read_level import with_bound
@@ -150,6 +151,7 @@ class FollowerReads:
         self._read = read
         self._catch_up = catch_up
         self._replicas = shared.replicas
+        self._reaches_majority = shared.admission.reaches_majority
         self._wait_ticks = shared.config.heartbeat_ticks + WAIT_TICKS_MORE
         self._monotonic_s = shared.monotonic_s
         self._exchange = ReadIndexExchange(shared, random, read, self._wait_ticks, self._on_answer)
@@ -180,7 +182,8 @@ class FollowerReads:
                 within = max(1, min(self._wait_ticks, expires_in_ticks))
                 replica.level_reads.append((self._ticks + within, request))
             else:
-                reader.refuse(request, "it knows no leader")
+                advice = "" if self._reaches_majority(replica) else f": {NO_MAJORITY_ADVICE}"
+                reader.refuse(request, f"it knows no leader{advice}")
         elif isinstance(request, StaleRead):
             as_of_s = reader.points.asked_s
             if as_of_s is not None and request.came_s - as_of_s > request.max_staleness_s / 2:

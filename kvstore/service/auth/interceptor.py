@@ -15,7 +15,7 @@ import math
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import (
@@ -35,19 +35,28 @@ from kvstore.service.auth import audit
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, NEWS_S, CallerContext, is_member
 from kvstore.service.auth.permissions import NEEDS, Need
 from kvstore.service.rpc.handlers import Context, Methods, as_status
-from kvstore.storage.apply.meta_machine import MetaMachine
 
 _CALLERS_MAX: Final = 64
 """The most callers cached per connection. A proxy may carry the calls of many users."""
 _KEYS: Final = "/kvstore.v1.KV/"
 _BATCH: Final = "/kvstore.v1.KV/Batch"
 _EVENTS: Final = "/kvstore.v1.KV/Events"
-_RECOVERY: Final = "/kvstore.v1.Recovery/"
-"""These calls are made when no leader can confirm the users, so those known here decide."""
 _DELAYED_MAX: Final = 4096
 """The most refusals that are delayed at once. Further ones are sent immediately."""
 _CATCHING_UP_S_MAX: Final = 5.0
 """After this time without a meta group leader, a node serves with the users that it knows."""
+
+
+class KnownMeta(Protocol):
+    """The meta group's state, as far as this node knows it."""
+
+    @property
+    def map(self) -> ClusterMap | None:
+        """The cluster map, if there is one."""
+
+    @property
+    def access(self) -> Access:
+        """The users and roles."""
 
 
 class AuthInterceptor:
@@ -55,7 +64,7 @@ class AuthInterceptor:
 
     def __init__(
         self,
-        meta: MetaMachine,
+        meta: KnownMeta,
         now_s: Callable[[], float],
         has_news_of: Callable[[float], bool],
         *,
@@ -188,8 +197,7 @@ class AuthInterceptor:
     async def _admitted(self, path: str, need: Need, context: Context) -> CallerContext:
         """Returns the caller. Raises CallFailed if the call is not allowed."""
         caller_context = self._caller_context_of(context)
-        is_final = path.startswith(_RECOVERY)
-        if caller_context.is_guess and (is_final or self._knows_all):
+        if caller_context.is_guess and self._knows_all:
             await self._hold_back(path, caller_context, context.time_remaining())
             caller_context = self._caller_context_of(
                 context
@@ -200,7 +208,7 @@ class AuthInterceptor:
         reason = _refusal(caller_context, need)
         if reason is None:
             return caller_context
-        if not (is_final or self._knows_all):
+        if not self._knows_all:
             raise as_status(_NO_NEWS)
         if not caller_context.is_guess:
             audit.refused(caller_context, path, str(reason))

@@ -6,7 +6,7 @@ leaves alone.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, Term
@@ -59,18 +59,8 @@ class MetaMachine:
 
         Engine errors propagate, and then nothing was applied.
         """
-        cluster_map, access = self.map, self.access
-        applied_index = self.applied_index
-        for entry in entries:
-            if entry.index != applied_index + 1:
-                raise InvariantViolation(f"meta entry {entry.index} applied after {applied_index}")
-            applied_index = entry.index
-            if not entry.data or entry.kind is not EntryKind.NORMAL or is_mark(entry):
-                continue
-            if is_access_change(entry.data):
-                access = _apply_access_change(access, entry)
-            else:
-                cluster_map = _apply_command(cluster_map, entry)
+        cluster_map, access = self.after(entries)
+        applied_index = entries[-1].index
         batch = self._engine.new_batch()
         batch.put(self._key(Keyspace.STATE), encode_position(applied_index, 0, entries[-1].term))
         # An empty value means that the cluster is not bootstrapped yet.
@@ -85,6 +75,22 @@ class MetaMachine:
         changed = cluster_map is not self.map
         self.map, self.access = cluster_map, access
         return changed
+
+    def after(self, entries: Iterable[Entry]) -> tuple[ClusterMap | None, Access]:
+        """Returns the map and the users that `apply` would reach, and changes nothing."""
+        cluster_map, access = self.map, self.access
+        applied_index = self.applied_index
+        for entry in entries:
+            if entry.index != applied_index + 1:
+                raise InvariantViolation(f"meta entry {entry.index} applied after {applied_index}")
+            applied_index = entry.index
+            if not entry.data or entry.kind is not EntryKind.NORMAL or is_mark(entry):
+                continue
+            if is_access_change(entry.data):
+                access = _apply_access_change(access, entry)
+            else:
+                cluster_map = _apply_command(cluster_map, entry)
+        return cluster_map, access
 
     def replace(
         self, cluster_map: ClusterMap, access: Access, term: Term, members: Configuration

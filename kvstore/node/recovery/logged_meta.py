@@ -1,0 +1,58 @@
+"""The cluster map and the users as of the end of a node's meta log, whether committed or not."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from kvstore.cluster.ids import Index
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.raft.messages import Entry
+from kvstore.replica.log.log_store import LogStore
+from kvstore.security.access import Access
+from kvstore.storage.apply.meta_machine import MetaMachine
+
+_READ_BYTES: Final = 1 << 20
+
+
+class LoggedMeta:
+    """What the meta state will be once a recovery has applied the whole log. Changes nothing.
+
+    After a crash, a node applies its latest entries only when a leader confirms their commit.
+    Without a majority, its applied state may therefore lack the admin who wants to recover it, or
+    still have one who was removed.
+    """
+
+    def __init__(self, meta: MetaMachine, log: LogStore) -> None:
+        self._meta = meta
+        self._log = log
+        self._known_at: tuple[int, tuple[int, int]] | None = None
+        self._known = meta.map, meta.access
+
+    @property
+    def map(self) -> ClusterMap | None:
+        """The newest map."""
+        return self._newest()[0]
+
+    @property
+    def access(self) -> Access:
+        """The newest users and roles."""
+        return self._newest()[1]
+
+    def _newest(self) -> tuple[ClusterMap | None, Access]:
+        applied = self._meta.applied_index
+        if self._known_at != (applied, self._log.glance()):
+            self._known_at = applied, self._log.glance()
+            is_installing = applied + 1 < self._log.first_index()  # a snapshot
+            batches = () if is_installing else entries_after(self._log, applied)
+            self._known = self._meta.after(entry for batch in batches for entry in batch)
+        return self._known
+
+
+def entries_after(log: LogStore, index: int) -> Iterator[list[Entry]]:
+    """Yields all entries of `log` after `index`, about a megabyte at a time."""
+    first, end = index + 1, Index(log.last_index() + 1)
+    while first < end:
+        entries = list(log.entries(Index(first), end, _READ_BYTES))
+        yield entries
+        first += len(entries)
