@@ -40,9 +40,12 @@ async def gather_all(calls: Iterable[Awaitable[T]]) -> list[T]:
 
 
 async def current_revisions(client: AsyncClient, prefix: bytes) -> dict[int, int]:
-    """Returns the current revision of each partition that may have keys with `prefix`."""
+    """Returns the current revision of each partition that may have keys with `prefix`.
+
+    This reads a range with hardly a key, so it waits for no transaction and delays no writer.
+    """
     receipts: list[Receipt] = []
-    await client.count(prefix=prefix + STATE_NAME, receipts=receipts)  # a range with hardly a key
+    await client.count(prefix=prefix + STATE_NAME, receipts=receipts)
     return {each.partition: each.revision for each in receipts}
 
 

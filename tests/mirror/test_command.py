@@ -88,7 +88,7 @@ def test_each_side_has_its_own_credentials(command: Command, tmp_path: Path) -> 
 
         without_token = command("mirror", *both, *logins[:-2])
         assert one_sentence(without_token).startswith("target: ")
-        assert "show a token" in without_token.err
+        assert "requires authentication" in without_token.err
         assert one_sentence(command("mirror", *both, *logins)).startswith("source: ")
         mirror = (*both, *logins, "--prefix", "app/")
         differing = command("mirror", "--verify", "--wait", "0", *mirror)

@@ -127,6 +127,7 @@ async def test_it_copies_a_prefix_and_follows_puts_deletes_and_transactions(pair
         assert await pair.copied() == numbered(30)
         await pair.original.delete_range(start="002")
         await pair.original.transaction(then=[Delete("000"), *(Put(key, "t") for key in "abc")])
+        await pair.original.get_many(["000", *"abc"])  # all partitions have now applied it
         await running.caught_up()
         assert await pair.copied() == {b"001": b"v", b"a": b"t", b"b": b"t", b"c": b"t"}
     assert await pair.target.get("outside") is None
