@@ -20,6 +20,7 @@ BENCHMARKS: Final = {
     "near-cache": ("client.near_cache", "reads from a client's near cache"),
     "overload": ("overload", "ten times more load than the cluster can handle"),
     "path": ("path", "the path of one put and one get, step by step"),
+    "redis": ("redis.run", "the Redis gateway and a Valkey that is as durable"),
     "redis-collections": ("redis_collections", "Redis collections with a million members"),
     "restart": ("restart", "a restart after a crash, with many small entries in the log"),
     "scaling": ("scaling", "the cost of many partitions, many keys and large values"),

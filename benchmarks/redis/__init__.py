@@ -1,0 +1,1 @@
+"""The Redis gateway beside a Valkey whose writes are as durable."""

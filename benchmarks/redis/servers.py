@@ -1,0 +1,64 @@
+"""Starts the servers that are compared: gateways, and Valkey with two replicas."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from kvstore.local.plan import HOST, free_ports
+
+_READY_S: Final = 60.0
+
+
+@contextmanager
+def gateways(endpoints: str, count: int) -> Iterator[list[str]]:
+    """Yields the addresses of `count` gateways."""
+    ports = free_ports(HOST, count)
+    command = [sys.executable, "-m", "kvstore", "redis", f"--endpoints={endpoints}"]
+    with _running([[*command, f"--listen={HOST}:{port}"] for port in ports]):
+        for port in ports:
+            _wait_for(port, b"role:master")
+        yield [f"{HOST}:{port}" for port in ports]
+
+
+@contextmanager
+def valkey(folder: Path) -> Iterator[str]:
+    """Yields the address of a primary with two replicas. All three sync every write."""
+    ports, commands = free_ports(HOST, 3), []
+    for port in ports:
+        (folder / str(port)).mkdir()
+        command = ["valkey-server", "--bind", HOST, "--port", str(port), "--save", ""]
+        command += ["--dir", str(folder / str(port)), "--repl-diskless-sync-delay", "0"]
+        command += ["--appendonly", "yes", "--appendfsync", "always"]
+        commands.append(command + ["--replicaof", HOST, str(ports[0])] * (port != ports[0]))
+    with _running(commands):
+        for port in ports[1:]:
+            _wait_for(port, b"master_link_status:up")
+        yield f"{HOST}:{ports[0]}"
+
+
+@contextmanager
+def _running(commands: Sequence[Sequence[str]]) -> Iterator[None]:
+    with ExitStack() as stack:
+        for command in commands:
+            process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+            stack.enter_context(process)
+            stack.callback(process.terminate)
+        yield
+
+
+def _wait_for(port: int, state: bytes) -> None:
+    deadline_s = time.monotonic() + _READY_S
+    while time.monotonic() < deadline_s:
+        with suppress(OSError), socket.create_connection((HOST, port), timeout=1) as connection:
+            connection.sendall(b"INFO replication\r\n")
+            if state in connection.recv(1 << 16):
+                return
+        time.sleep(0.1)
+    raise TimeoutError(f"the server on port {port} is not ready")
