@@ -11,7 +11,7 @@ from kvstore.redis.core.transaction import Blocked
 from kvstore.redis.server.blocking import Waiter
 from kvstore.redis.server.direct import is_direct, run_direct
 from kvstore.redis.server.failures import error_reply, is_unknown
-from kvstore.redis.server.job import Done, Result, Work
+from kvstore.redis.server.job import Done, Result, TooSlowToShare, Work
 from kvstore.redis.server.limits import QUEUED_MAX, REQUEST_BYTES_MAX
 from kvstore.redis.server.session import Queued, Session
 from kvstore.redis.server.users import login_required
@@ -21,7 +21,6 @@ _NEVER_QUEUED: Final = frozenset({"EXEC", "DISCARD", "MULTI", "WATCH", "QUIT", "
 _SUBSCRIBING: Final = frozenset({"SUBSCRIBE", "PSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE"})
 _WHILE_SUBSCRIBED: Final = _SUBSCRIBING | {"PING", "QUIT", "RESET"}
 _ON_ITS_OWN: Final = Flag.CONNECTION | Flag.BLOCKING | Flag.ALONE
-_PIPELINE_ATTEMPTS_MAX: Final = 2
 
 
 def can_share(session: Session, call: Call) -> bool:
@@ -41,12 +40,14 @@ async def run_together(session: Session, calls: list[Call]) -> list[Reply]:
     """
     if len(calls) == 1:
         return [await run_one(session, calls[0])]
-    work = Work(calls, session.database, session.protocol, attempts_max=_PIPELINE_ATTEMPTS_MAX)
+    work = Work(calls, session.database, session.protocol, is_pipeline=True)
     result = await session.user.scheduler.submit(work)
     if isinstance(result, Done):
         return result.replies
     if isinstance(result, Unavailable) or is_unknown(result):
         return [error_reply(result)] * len(calls)
+    if isinstance(result, TooSlowToShare):
+        return [await run_one(session, call) for call in calls]
     half = len(calls) // 2
     return await run_together(session, calls[:half]) + await run_together(session, calls[half:])
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple
@@ -25,8 +24,8 @@ class Work(NamedTuple):
     may_block: bool = False
     watched: Mapping[bytes, int] = MappingProxyType({})
     """The stored keys of WATCH with their revisions, or 0 for an absent key."""
-    attempts_max: float = math.inf
-    """After this many conflicts the job fails, even if it has time left."""
+    is_pipeline: bool = False
+    """The client did not ask for a transaction, so the calls may run separately after a failure."""
 
 
 class Done(NamedTuple):
@@ -41,6 +40,10 @@ class WatchedKeyChanged(Exception):
     """The job did not run, because a key has changed since WATCH."""
 
 
+class TooSlowToShare(Exception):
+    """Commands took so long that their shared transaction might time out. Each must run alone."""
+
+
 Result = Done | Exception
 """Blocked and WatchedKeyChanged are results too. Any other exception is a failure."""
 
@@ -53,6 +56,7 @@ class Job:
         self.work = work
         self.result: asyncio.Future[Result] = loop.create_future()
         """Cancelling it withdraws a job that has not begun."""
+        self._clock = loop.time
         self.submitted_s = loop.time()
         self.attempts = 0
         self.is_alone = False
@@ -79,15 +83,19 @@ class Job:
         self.is_alone = self.is_alone or Flag.ALONE in flags
         self.size += sum(map(len, call.arguments))
 
-    async def attempt(self, buffer: Buffer) -> Result:
-        """Runs the commands in `buffer`, after those of other jobs."""
+    async def attempt(self, buffer: Buffer, until_s: float) -> Result:
+        """Runs the commands in `buffer`. Raises TooSlowToShare if one ends after `until_s`."""
         work, savepoint = self.work, buffer.savepoint()
         self.written, self.has_effects = [], False
         if work.watched and await self._has_watched_changed(buffer):
             return WatchedKeyChanged()
         txn = Transaction(buffer, work.database, work.protocol, may_block=work.may_block)
+        replies = []
         try:
-            replies = [await call.run(txn) for call in work.calls]
+            for call in work.calls:
+                replies.append(await call.run(txn))
+                if self._clock() > until_s:
+                    raise TooSlowToShare
         except Blocked as blocked:
             buffer.roll_back(savepoint)
             return blocked.with_traceback(None)

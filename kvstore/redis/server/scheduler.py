@@ -10,6 +10,7 @@ next transaction on those keys, so that gateways take turns.
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -20,12 +21,13 @@ from kvstore import KVStoreError, TransactionConflict, Unavailable
 from kvstore.redis.core.buffer import Buffer
 from kvstore.redis.core.store import Store
 from kvstore.redis.server.failures import is_unknown
-from kvstore.redis.server.job import Job, Result, Work
+from kvstore.redis.server.job import Job, Result, TooSlowToShare, Work
 from kvstore.redis.server.limits import SHARED_BYTES_MAX, SHARED_CALLS_MAX
 from kvstore.redis.server.statistics import Statistics
 
 _ORDERED_FROM: Final = 3
 """After this many attempts, partitions prepare in order, so that one of two rivals wins."""
+_PIPELINE_ATTEMPTS_MAX: Final = 2
 _CONTENDED_S: Final = 0.25
 """How long after a conflict the winner of a key still pauses."""
 _PAUSE_S_MAX: Final = 0.05
@@ -152,12 +154,15 @@ class Scheduler:
         buffer = Buffer(self._store, native)
         try:
             await buffer.fetch({key for job in jobs for key in job.reads})
-            results = [await job.attempt(buffer) for job in jobs]
+            until_s = math.inf
+            if len(jobs) > 1 or jobs[0].work.is_pipeline:
+                until_s = asyncio.get_running_loop().time() + self._timeout_s / 4
+            results = [await job.attempt(buffer, until_s) for job in jobs]
             await buffer.flush()
         except Exception as problem:
             if is_unknown(problem):  # of a write outside the transaction, such as a cursor
                 raise Unavailable(f"the command was interrupted: {problem}") from problem
-            if not isinstance(problem, Unavailable):
+            if not isinstance(problem, Unavailable | TooSlowToShare):
                 await _check_reads(buffer)
             raise
         if buffer.needs_commit or any(job.work.watched for job in jobs):
@@ -171,7 +176,8 @@ class Scheduler:
         now_s = asyncio.get_running_loop().time()
         again = []
         for job in batch.jobs:
-            if now_s - job.submitted_s < self._timeout_s and job.attempts < job.work.attempts_max:
+            should_split = job.work.is_pipeline and job.attempts >= _PIPELINE_ATTEMPTS_MAX
+            if now_s - job.submitted_s < self._timeout_s and not should_split:
                 job.keys.update(job.written)  # scripts use keys that they have not declared
                 again.append(job)
             else:

@@ -69,6 +69,21 @@ async def test_a_command_that_the_cluster_refuses_fails_alone(gateway: Gateway, 
     assert await Peer(gateway).pipeline("INCR a", "INCR bad", "INCR a") == [4, "-ERR refused", 5]
 
 
+async def test_slow_commands_do_not_use_up_the_time_of_a_shared_transaction(
+    gateway: Gateway, peer: Peer, kv: Any
+) -> None:
+    async def slow_ttl(_key: bytes) -> None:
+        await asyncio.sleep(3)
+
+    kv.ttl = slow_ttl
+    assert await peer.pipeline("INCR a", "TTL a", "INCR a") == [1, -1, 2]
+    assert await peer.pipeline("INCR a", "TTL a", "INCR a") == [3, -1, 4]
+    assert kv.commits == 3
+    requests = ["INCR a", "INCR a", "TTL a", "INCR a"]
+    assert await asyncio.gather(*(Peer(gateway)(each) for each in requests)) == [5, 6, -1, 7]
+    assert kv.commits == 6
+
+
 def _raise(problem: Exception) -> None:
     raise problem
 

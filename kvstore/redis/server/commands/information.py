@@ -70,6 +70,7 @@ def _sections(session: Session) -> dict[str, dict[str, object]]:
         "Memory": {
             "used_memory": 0,
             "used_memory_human": "0B",
+            "used_memory_lua": 0,
             "maxmemory": 0,
             "maxmemory_policy": "noeviction",
         },
@@ -100,7 +101,7 @@ async def _keyspace(session: Session) -> dict[str, object]:
     "INFO",
     -1,
     keys=NO_KEYS,
-    difference="Has fewer fields, which describe this gateway. `used_memory` is 0. The section "
+    difference="Has fewer fields, which describe this gateway. Memory is given as 0. The section "
     "`keyspace` counts all keys, so it appears only if you name it or `all`.",
 )
 async def _info(session: Session, arguments: list[bytes]) -> Reply:
