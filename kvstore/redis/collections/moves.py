@@ -13,7 +13,7 @@ from kvstore.redis.core.transaction import Transaction
 
 group: Final = Group[Transaction]("generic", Flag.WRITE)
 
-_COPY_DIFFERENCE: Final = "The time grows with the size of a collection, which may be 64 MiB."
+_COPY_DIFFERENCE: Final = "The time grows with the size of a collection, which may be 128 MiB."
 
 
 async def _rename(txn: Transaction, source: bytes, target: bytes, *, replaces: bool) -> int:

@@ -39,8 +39,7 @@ def _listed(members: Collection[bytes]) -> list[bytes]:
 @group.command("SADD", -3, Flag.WRITE)
 async def _sadd(txn: Transaction, arguments: list[bytes]) -> Reply:
     members = await load(txn, arguments[0], Set)
-    await members.map.prefetch(arguments[1:])
-    if added := sum([await members.add(member) for member in arguments[1:]]):
+    if added := await members.add_all(arguments[1:]):
         await save(txn, members)
     return added
 
@@ -145,7 +144,7 @@ async def _reply(operation: Operation, txn: Transaction, keys: list[bytes]) -> R
 async def _store(operation: Operation, txn: Transaction, keys: list[bytes]) -> Reply:
     members = await _combined(txn, keys[1:], operation)
     destination = create(txn, keys[0], Set)
-    await destination.map.fill((member, b"") for member in members)
+    await destination.add_all(members)
     await save(txn, destination)
     return len(members)
 

@@ -141,7 +141,7 @@ async def _zrangestore(txn: Transaction, arguments: list[bytes]) -> Reply:
 async def store(txn: Transaction, key: bytes, scores: dict[bytes, float]) -> int:
     """Replaces `key` with a sorted set, and returns its size."""
     destination = create(txn, key, SortedSet)
-    await destination.fill(scores)
+    await destination.exchange({}, scores)
     await save(txn, destination)
     return len(scores)
 

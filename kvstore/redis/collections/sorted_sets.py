@@ -71,15 +71,17 @@ def _new_score(options: set[bytes], old: float | None, score: float) -> float | 
 async def _zadd(txn: Transaction, arguments: list[bytes]) -> Reply:
     options, pairs = _parse_add(arguments[1:])
     members = await load(txn, arguments[0], SortedSet)
-    await members.prefetch(pairs)
+    old = await members.scores([member for member, _ in pairs])
+    updated: dict[bytes, float] = {}
     before, changed, new = len(members), 0, None
     for member, score in pairs:
-        old = await members.score(member)
-        new = _new_score(options, old, score)
-        if new is not None and new != old:
-            await members.put(member, new)
+        current = updated.get(member, old.get(member))
+        new = _new_score(options, current, score)
+        if new is not None and new != current:
+            updated[member] = new
             changed += 1
-    if changed:
+    if updated:
+        await members.exchange({member: old[member] for member in updated.keys() & old}, updated)
         await save(txn, members)
     if b"INCR" in options:
         return new
@@ -94,10 +96,10 @@ async def _zincrby(txn: Transaction, arguments: list[bytes]) -> Reply:
 @group.command("ZREM", -3, Flag.WRITE)
 async def _zrem(txn: Transaction, arguments: list[bytes]) -> Reply:
     members = await load(txn, arguments[0], SortedSet)
-    await members.map.prefetch(arguments[1:])
-    if removed := sum([await members.remove(member) for member in arguments[1:]]):
+    if removed := await members.scores(arguments[1:]):
+        await members.exchange(removed, {})
         await save(txn, members)
-    return removed
+    return len(removed)
 
 
 @group.command("ZCARD", 2, Flag.READONLY)
@@ -107,13 +109,14 @@ async def _zcard(txn: Transaction, arguments: list[bytes]) -> Reply:
 
 @group.command("ZSCORE", 3, Flag.READONLY)
 async def _zscore(txn: Transaction, arguments: list[bytes]) -> Reply:
-    return await (await load(txn, arguments[0], SortedSet)).score(arguments[1])
+    members = await load(txn, arguments[0], SortedSet)
+    return (await members.scores(arguments[1:])).get(arguments[1])
 
 
 @group.command("ZMSCORE", -3, Flag.READONLY)
 async def _zmscore(txn: Transaction, arguments: list[bytes]) -> Reply:
     members = await load(txn, arguments[0], SortedSet)
-    found = dict(SortedSet.decoded(await members.map.find_all(arguments[1:])))
+    found = await members.scores(arguments[1:])
     return [found.get(member) for member in arguments[1:]]
 
 

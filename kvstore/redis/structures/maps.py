@@ -8,15 +8,13 @@ from typing import ClassVar, Final
 from xxhash import xxh3_64_digest
 
 from kvstore.redis.core.layout import Kind
-from kvstore.redis.structures.structure import Structure
+from kvstore.redis.structures.structure import Structure, is_bulk
 from kvstore.redis.tree.tree import Tree
 
 HASH_BYTES: Final = 6
 """Hashes serve as scan cursors, which some clients parse as floats."""
 _NAME_START: Final = HASH_BYTES + 4
 _ORDER_BYTES: Final = 4
-_ENTRIES_PER_LOOKUP: Final = 16
-"""Looking up one name costs about as much as reading this many entries in a row."""
 
 Item = tuple[bytes, bytes]
 
@@ -31,55 +29,36 @@ class Map:
         """Returns the value of `name`, or None."""
         return (await self._find(_key(name)))[1]
 
-    async def prefetch(self, names: Collection[bytes]) -> None:
-        """Reads the pages of `names` together, which is faster than one after the other."""
-        if len(names) > 1:
-            await self._tree.prefetch_keys(map(_key, names))
-
-    async def put(self, name: bytes, value: bytes) -> bytes | None:
-        """Sets the value of `name`, and returns its previous value."""
-        key = _key(name)
-        position, old = await self._find(key)
-        if old != value:
-            await self._tree.splice(position, position + (old is not None), [key + value])
-        return old
-
-    async def remove(self, name: bytes) -> bytes | None:
-        """Removes `name`, and returns its previous value."""
-        position, old = await self._find(_key(name))
-        if old is not None:
-            await self._tree.splice(position, position + 1)
-        return old
-
     async def find_all(self, names: Collection[bytes]) -> list[Item]:
         """Returns the items of those `names` that exist, each once."""
-        if self._are_many(names):
+        if is_bulk(len(names), self._tree):
             wanted = set(names)
             return [item for item in await self.items() if item[0] in wanted]
-        await self.prefetch(names)
+        await self._tree.prefetch_keys(list(map(_key, names)))
         found = [(name, await self.get(name)) for name in set(names)]
         return [(name, value) for name, value in found if value is not None]
+
+    async def update(self, changes: Mapping[bytes, bytes | None]) -> None:
+        """Sets the values of names, and removes the names whose value is None."""
+        tree = self._tree
+        if is_bulk(len(changes), tree):
+            entries = [entry for entry in await tree.all() if _item(entry)[0] not in changes]
+            entries += [_key(name) + value for name, value in changes.items() if value is not None]
+            await tree.splice(0, len(tree), sorted(entries))
+            return
+        keys = list(map(_key, changes))
+        await tree.prefetch_keys(keys)
+        for key, value in zip(keys, changes.values(), strict=True):
+            position, old = await self._find(key)
+            if old != value:
+                new = [] if value is None else [key + value]
+                await tree.splice(position, position + (old is not None), new)
 
     async def remove_all(self, names: Collection[bytes]) -> int:
         """Removes `names`, and returns how many of them existed."""
         before = len(self._tree)
-        if self._are_many(names):
-            doomed = set(names)
-            kept = [entry for entry in await self._tree.all() if _item(entry)[0] not in doomed]
-            if len(kept) < before:
-                await self._tree.splice(0, before, kept)
-        else:
-            await self.prefetch(names)
-            for name in names:
-                await self.remove(name)
+        await self.update(dict.fromkeys(names))
         return before - len(self._tree)
-
-    def _are_many(self, names: Collection[bytes]) -> bool:
-        return len(names) > 1 and len(names) * _ENTRIES_PER_LOOKUP > len(self._tree)
-
-    async def fill(self, items: Iterable[Item]) -> None:
-        """Fills an empty map with items that have distinct names."""
-        await self._tree.splice(0, 0, sorted(_key(name) + value for name, value in items))
 
     async def items(self) -> list[Item]:
         """Returns all names and values."""
@@ -139,9 +118,11 @@ class Set(Mapped):
         """Returns whether `member` is in the set."""
         return await self.map.get(member) is not None
 
-    async def add(self, member: bytes) -> bool:
-        """Adds `member`, and returns whether it is new."""
-        return await self.map.put(member, b"") is None
+    async def add_all(self, members: Iterable[bytes]) -> int:
+        """Adds `members`, and returns how many are new."""
+        before = len(self)
+        await self.map.update(dict.fromkeys(members, b""))
+        return len(self) - before
 
     async def members(self) -> list[bytes]:
         """Returns all members."""
@@ -163,12 +144,13 @@ class Hash(Mapped):
 
     async def update(self, values: Mapping[bytes, bytes]) -> int:
         """Sets fields, and returns how many are new."""
-        fields, before = self.map, len(self)
-        await fields.prefetch(values)
-        for field, value in values.items():
-            stored = await fields.get(field)
-            await fields.put(field, (stored[:_ORDER_BYTES] if stored else self._serial()) + value)
-        return len(self) - before
+        serials = {
+            field: stored[:_ORDER_BYTES] for field, stored in await self.map.find_all(values)
+        }
+        await self.map.update(
+            {field: (serials.get(field) or self._serial()) + values[field] for field in values}
+        )
+        return len(values) - len(serials)
 
     def _serial(self) -> bytes:
         serial = (int.from_bytes(self.collection.metadata) + 1) % (1 << 8 * _ORDER_BYTES)

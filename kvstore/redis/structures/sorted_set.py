@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 from kvstore.redis.core.layout import Kind
 from kvstore.redis.structures.maps import HASH_BYTES, Item, Mapped
+from kvstore.redis.structures.structure import is_bulk
 from kvstore.redis.tree.tree import Tree
 
 _SCORE_BYTES: Final = 8
@@ -28,11 +29,6 @@ class SortedSet(Mapped):
     def _order(self) -> Tree:
         return self.collection.trees[1]
 
-    async def score(self, member: bytes) -> float | None:
-        """Returns the score of `member`, or None."""
-        stored = await self.map.get(member)
-        return None if stored is None else _decode(stored)
-
     async def rank(self, member: bytes) -> int | None:
         """Returns the position of `member`, or None."""
         stored = await self.map.get(member)
@@ -44,39 +40,50 @@ class SortedSet(Mapped):
         return await self._order.rank(bound.to_bytes(_SCORE_BYTES))
 
     async def count_before(self, member: bytes, *, or_equal: bool) -> int:
-        """Returns the number of members that sort before `member`, if all scores are equal."""
-        first = b"".join(await self._order.slice(0, 1))
-        return await self._order.rank(first[:_SCORE_BYTES] + member + (b"\0" if or_equal else b""))
+        """Returns the number of members that sort before `member`.
+
+        As in Redis, the result is meaningful only if members are in the same order as their scores.
+        """
+        bound = member + b"\0" if or_equal else member
+        if not self:
+            return 0
+        low, high = 0, len(self)
+        first, last = await self._order.pick([low, high - 1])
+        if first[:_SCORE_BYTES] == last[:_SCORE_BYTES]:
+            return await self._order.rank(first[:_SCORE_BYTES] + bound)
+        while low < high:
+            middle = (low + high) // 2
+            (entry,) = await self._order.pick([middle])
+            low, high = (middle + 1, high) if entry[_SCORE_BYTES:] < bound else (low, middle)
+        return low
 
     async def slice(self, start: int, stop: int) -> list[Scored]:
         """Returns the members and scores at the positions from `start` to `stop`."""
         entries = await self._order.slice(start, stop)
         return [(entry[_SCORE_BYTES:], _decode(entry[:_SCORE_BYTES])) for entry in entries]
 
-    async def prefetch(self, scores: Iterable[Scored]) -> None:
-        """Reads the pages together that adding these members needs."""
-        scores = list(scores)
-        if len(scores) > 1:
-            await self.map.prefetch([member for member, _ in scores])
-            await self._order.prefetch_keys(_encode(score) + member for member, score in scores)
+    async def scores(self, members: Collection[bytes]) -> dict[bytes, float]:
+        """Returns the scores of those `members` that exist."""
+        return dict(self.decoded(await self.map.find_all(members)))
 
-    async def put(self, member: bytes, score: float) -> None:
-        """Adds `member`, or changes its score."""
-        new = _encode(score)
-        await self._unlist(member, await self.map.put(member, new))
-        position = await self._order.rank(new + member)
-        await self._order.splice(position, position, [new + member])
-
-    async def remove(self, member: bytes) -> bool:
-        """Removes `member`, and returns whether it existed."""
-        old = await self.map.remove(member)
-        await self._unlist(member, old)
-        return old is not None
-
-    async def _unlist(self, member: bytes, stored: bytes | None) -> None:
-        if stored is not None:
-            position = await self._order.rank(stored + member)
-            await self._order.splice(position, position + 1)
+    async def exchange(self, old: Mapping[bytes, float], new: Mapping[bytes, float]) -> None:
+        """Removes the members `old`, which exist with these scores, and adds the members `new`."""
+        stored = {member: _encode(score) for member, score in new.items()}
+        await self.map.update({**dict.fromkeys(old), **stored})
+        order = self._order
+        removed = {_encode(score) + member for member, score in old.items()}
+        added = [score + member for member, score in stored.items()]
+        if is_bulk(max(len(removed), len(added)), order):
+            kept = [entry for entry in await order.all() if entry not in removed]
+            await order.splice(0, len(order), sorted(kept + added))
+            return
+        await order.prefetch_keys([*removed, *added])
+        for entry in removed:
+            position = await order.rank(entry)
+            await order.splice(position, position + 1)
+        for entry in added:
+            position = await order.rank(entry)
+            await order.splice(position, position, [entry])
 
     async def remove_range(self, start: int, stop: int) -> list[Scored]:
         """Removes and returns the members at the positions from `start` to `stop`."""
@@ -85,12 +92,6 @@ class SortedSet(Mapped):
             await self._order.splice(start, start + len(removed))
             await self.map.remove_all([member for member, _ in removed])
         return removed
-
-    async def fill(self, scores: Mapping[bytes, float]) -> None:
-        """Fills an empty sorted set."""
-        items = [(member, _encode(score)) for member, score in scores.items()]
-        await self.map.fill(items)
-        await self._order.splice(0, 0, sorted(score + member for member, score in items))
 
     @staticmethod
     def decoded(items: Iterable[Item]) -> list[Scored]:

@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from kvstore.redis.core.layout import Kind
 from kvstore.redis.tree.collection import Collection
+from kvstore.redis.tree.tree import Tree
+
+_ENTRIES_PER_LOOKUP: Final = 24
+"""Finding or changing one entry costs about as much as going through this many in a row."""
+
+
+def is_bulk(count: int, tree: Tree) -> bool:
+    """Returns whether going through all of `tree` is faster than `count` lookups."""
+    return count > 1 and count * _ENTRIES_PER_LOOKUP > len(tree)
 
 
 class Structure:

@@ -8,7 +8,7 @@ from typing import Final
 
 from kvstore.redis.tree.errors import TooMuchWork
 
-PAGE_BYTES_MAX: Final = 128 << 20
+PAGE_BYTES_MAX: Final = 256 << 20
 """The pages that a transaction reads and writes. It keeps them in memory."""
 VISITED_BYTES_MAX: Final = 512 << 20
 """The entries that a transaction looks at, counting repetitions."""

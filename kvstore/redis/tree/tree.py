@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from itertools import accumulate
 from typing import Final
 
@@ -78,12 +78,11 @@ class Tree:
         """Returns the number of entries below `key` in a sorted tree."""
         return (await self.seek(key))[0]
 
-    async def prefetch_keys(self, keys: Iterable[bytes]) -> None:
+    async def prefetch_keys(self, keys: Sequence[bytes]) -> None:
         """Reads the pages that `seek` needs for `keys`, with one round trip for each level."""
         level = self.root
-        cut = [key[: self._separator_bytes] for key in keys] if level.height else []
-        while level.height and cut:
-            indexes = {max(bisect_right(level.entries, key) - 1, 0) for key in cut}
+        while level.height and len(keys) > 1:
+            indexes = {max(bisect_right(level.entries, key) - 1, 0) for key in keys}
             links = [(level.pages[index], level.checksums[index]) for index in sorted(indexes)]
             children = await self._load(links)
             if level.height == 1:

@@ -71,6 +71,7 @@ TRANSCRIPTS: dict[str, list[tuple[str, Any]]] = {
         ("ZREMRANGEBYSCORE z -inf (1", 1),
         ("SADD s a q", 2),
         ("ZUNION 2 z s WEIGHTS 2 5 WITHSCORES", [(b"b", 2), (b"q", 5), (b"c", 6), (b"a", 7)]),
+        ("ZRANGEBYLEX z (a [c", [b"b", b"c"]),
         ("ZREM z c", 1),
         ("ZRANGEBYLEX z (a +", [b"b"]),
     ],
