@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from kvstore.redis.collections.access import load
 from kvstore.redis.collections.stream_ids import format_id, parse_bound, parse_id
-from kvstore.redis.core.command import Flag, Group
+from kvstore.redis.core.command import NO_KEYS, Flag, Group
 from kvstore.redis.core.numbers import parse_int
 from kvstore.redis.core.replies import NULL_ARRAY, RedisError, Reply, syntax_error, text
 from kvstore.redis.core.transaction import Transaction
@@ -163,6 +163,14 @@ def _parse_full(words: list[bytes]) -> int:
 async def _xinfo_groups(txn: Transaction, arguments: list[bytes]) -> Reply:
     await _existing(txn, arguments[0])
     return []
+
+
+@group.command("XINFO HELP", 2, keys=NO_KEYS)
+async def _xinfo_help(_txn: Transaction, _arguments: list[bytes]) -> Reply:
+    return [
+        "XINFO STREAM <key> [FULL [COUNT <count>]]: describes a stream.",
+        "XINFO GROUPS <key>: an empty list, because kvstore has no consumer groups.",
+    ]
 
 
 async def _existing(txn: Transaction, key: bytes) -> Stream:

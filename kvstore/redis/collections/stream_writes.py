@@ -18,7 +18,7 @@ group: Final = Group[Transaction]("stream", Flag.WRITE)
 _BLOCK_ENTRIES: Final = 100
 _DEFAULT_LIMIT: Final = 100 * _BLOCK_ENTRIES
 _TRIM_DIFFERENCE: Final = (
-    f"Trimming with `~` removes multiples of {_BLOCK_ENTRIES} entries, or all of them."
+    f"Trimming with `~` removes blocks of {_BLOCK_ENTRIES} entries, whatever their size."
 )
 
 
@@ -86,7 +86,9 @@ class _Options:
             count = max(len(stream) - self.threshold, 0) if self.strategy else 0
         if self.is_approximate:
             count = min(count, _DEFAULT_LIMIT if self.limit is None else self.limit or count)
-            count -= count % _BLOCK_ENTRIES if count < len(stream) else 0
+            if count < len(stream):
+                removed_before = stream.history.entries_added - len(stream)
+                count = max(count - (removed_before + count) % _BLOCK_ENTRIES, 0)
         await stream.tree.splice(0, count)
         return count
 

@@ -142,7 +142,8 @@ async def test_generated_stream_ids_grow_even_if_the_clock_is_behind(redis: Comm
 async def test_approximate_trimming_keeps_at_least_the_threshold(redis: Commands) -> None:
     await redis.multi(*["XADD x * f v"] * 350)
     assert await redis("XTRIM x MAXLEN ~ 10 LIMIT 150") == 100
-    assert await redis("XTRIM x MAXLEN ~ 10") == 200
+    assert await redis("XTRIM x MAXLEN 220") == 30
+    assert await redis("XTRIM x MAXLEN ~ 10") == 170
 
 
 async def test_random_members_are_distinct_unless_the_count_is_negative(redis: Commands) -> None:
