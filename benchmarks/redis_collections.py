@@ -8,6 +8,7 @@ until the sweeper has deleted its pages.
 
 from __future__ import annotations
 
+import os
 import re
 import socket
 import time
@@ -27,10 +28,11 @@ from kvstore.redis.core.replies import encode
 from kvstore.redis.tree.layout import RESERVED
 
 SMALL: Final = 100
-FILL_STEP: Final = 20_000
+FILL_STEP: Final = 250_000
 ROUND: Final = 100
 """Commands between two readings of the clocks."""
-SWEPT_WITHIN_S: Final = 600
+TIMEOUT_S: Final = 600
+"""For each command, which lets the gateway add a whole step at once, and for the sweeper."""
 
 Words = Callable[[int], list[bytes]]
 """Returns the arguments that add the member with a given number."""
@@ -78,6 +80,7 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--members", type=int, default=1_000_000, help="when large (1000000)")
     parser.add_argument("--rounds", type=int, default=5, help=f"of {ROUND} commands (5)")
     given = parser.parse_args(arguments)
+    os.environ["KVSTORE_TIMEOUT"] = str(TIMEOUT_S)
     changes: list[Sequence[str]] = []
     deletes: list[Sequence[str]] = []
     with (
@@ -147,7 +150,7 @@ def _delete(redis: _Connection, kv: Client) -> tuple[str, str, str]:
     redis(b"DEL", b"large")
     took_s = time.monotonic() - began_s
     while kv.count(prefix=prefix):
-        if time.monotonic() - began_s > SWEPT_WITHIN_S:
+        if time.monotonic() - began_s > TIMEOUT_S:
             raise RuntimeError("the sweeper has not deleted the pages")
         time.sleep(1)
     return f"{pages:,}", f"{took_s * 1000:.1f}", f"{time.monotonic() - began_s:.0f}"
