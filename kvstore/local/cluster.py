@@ -269,14 +269,20 @@ class LocalCluster:
         remove_node(self.endpoints, node_id, stop, self._ready_timeout_s, self._progress, tls)
         self._forget(node_id)
 
-    def start_redis(self, port: int | None = None) -> str:
+    def start_redis(self, port: int | None = None, *, timeout_s: float | None = None) -> str:
         """Starts a Redis gateway unless one runs, and returns its URL. `down` stops it.
 
-        `port` defaults to a free port. Raises the same errors as `up`.
+        `port` defaults to a free port, and `timeout_s` is the gateway's `--timeout`. Raises the
+        same errors as `up`.
         """
+        given = {
+            "endpoints": self.endpoints,
+            "tls-ca": self.tls and self.tls.ca,
+            "timeout": timeout_s,
+        }
+        flags = [f"--{name}={value}" for name, value in given.items() if value is not None]
         with locked(self.data_dir):
-            ca = None if self.tls is None else self.tls.ca
-            return start_gateway(self.data_dir, self.endpoints, ca, port, self._ready_timeout_s)
+            return start_gateway(self.data_dir, flags, port, self._ready_timeout_s)
 
     def stop(self, node_id: str) -> None:
         """Stops a node gracefully (SIGTERM), and waits until it has exited."""

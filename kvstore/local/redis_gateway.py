@@ -32,11 +32,7 @@ _POLL_S: Final = 0.05
 
 
 def start_gateway(
-    cluster_folder: Path,
-    endpoints: str,
-    ca: str | os.PathLike[str] | None,
-    port: int | None,
-    timeout_s: float,
+    cluster_folder: Path, flags: list[str], port: int | None, timeout_s: float
 ) -> str:
     """Starts a gateway unless one runs, waits until it replies, and returns its URL."""
     folder = cluster_folder / GATEWAY_FOLDER
@@ -48,7 +44,7 @@ def start_gateway(
                 f"port {port}, where the Redis gateway would listen, is in use: end what listens "
                 "there, or choose another --redis-port"
             )
-        running = _launch(folder, endpoints, ca, port), port
+        running = _launch(folder, flags, port), port
     process, port = running
     deadline_s = time.monotonic() + timeout_s
     while not _replies(port):
@@ -68,11 +64,8 @@ def stop_gateway(cluster_folder: Path, how: signal.Signals) -> None:
                 return
 
 
-def _launch(
-    folder: Path, endpoints: str, ca: str | os.PathLike[str] | None, port: int
-) -> ProcessIdentity:
-    command = [sys.executable, "-P", "-m", "kvstore", "redis", f"--listen={HOST}:{port}"]
-    command += [f"--endpoints={endpoints}", *([f"--tls-ca={os.fspath(ca)}"] if ca else [])]
+def _launch(folder: Path, flags: list[str], port: int) -> ProcessIdentity:
+    command = [sys.executable, "-P", "-m", "kvstore", "redis", f"--listen={HOST}:{port}", *flags]
     # With the user's certificate, the gateway would give everyone that user's rights.
     environment = {k: v for k, v in os.environ.items() if not k.startswith("KVSTORE_TLS_")}
     folder.mkdir(mode=0o700, exist_ok=True)

@@ -77,7 +77,7 @@ def kvstore_client(kvstore_cluster: LocalCluster, kvstore_freshness: Freshness) 
 @pytest.fixture
 def kvstore_redis_url(kvstore_cluster: LocalCluster, kvstore_client: Client) -> str:
     """The URL of a Redis gateway on `kvstore_cluster`, which is empty when the test begins."""
-    return kvstore_cluster.start_redis()
+    return kvstore_cluster.start_redis(timeout_s=CLIENT_TIMEOUT_S)
 
 
 @pytest.fixture

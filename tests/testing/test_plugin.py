@@ -95,6 +95,24 @@ def test_the_examples_of_the_page_pass(pytester: pytest.Pytester, run: Run) -> N
 
 
 @pytest.mark.process
+def test_each_test_gets_an_empty_redis_gateway(pytester: pytest.Pytester, run: Run) -> None:
+    pytester.makeconftest(ONE_NODE)
+    pytester.makepyfile(
+        r"""
+        import socket, urllib.parse, pytest
+
+        @pytest.mark.parametrize("again", [False, True])
+        def test_counter(kvstore_redis_url, again):
+            url = urllib.parse.urlsplit(kvstore_redis_url)
+            with socket.create_connection((url.hostname, url.port)) as connection:
+                connection.sendall(b"INCR visits\r\n")
+                assert connection.recv(100) == b":1\r\n"
+        """
+    )
+    run().assert_outcomes(passed=2)
+
+
+@pytest.mark.process
 def test_each_test_begins_with_what_its_own_fixtures_put(
     pytester: pytest.Pytester, run: Run
 ) -> None:

@@ -23,7 +23,7 @@ from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.node.logs import configure_logging
 from kvstore.redis.server.gateway import Gateway, GatewaySettings
 from kvstore.security.tls import Credentials, Tls
-from kvstore.service.rpc.listener import bind
+from kvstore.service.rpc.listener import bind, raise_limit
 from kvstore.system.machine import new_event_loop
 
 _RETRY_S: Final = 1.0
@@ -37,6 +37,7 @@ def run_gateway(options: Options, typed: Namespace) -> None:
     """Serves until SIGTERM or Ctrl-C. Raises ConfigurationError."""
     configure_logging("info", as_json=typed.log_json)
     tls = typed.listen_tls_cert and _listening_context(typed.listen_tls_cert, typed.listen_tls_key)
+    raise_limit()
     gc.freeze()
     gc.set_threshold(_GC_THRESHOLD)
     with (

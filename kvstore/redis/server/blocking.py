@@ -37,18 +37,18 @@ class Waiter:
         self._work = work._replace(calls=[call])
         self._has_destination = len(call.keys) > len(blocked.keys)
         self._scheduler = scheduler
-        self._attempt: asyncio.Future[Result] | None = None
+        self.attempt: asyncio.Future[Result] | None = None
         self._has_missed_a_change = False
         self._ending: Result | None = None
 
     def wake(self) -> None:
         """Tries the command again."""
-        if self._attempt is not None:
+        if self.attempt is not None:
             self._has_missed_a_change = True
         elif not self.result.done():
             self._has_missed_a_change = False
-            self._attempt = self._scheduler.submit(self._work)
-            self._attempt.add_done_callback(self._attempted)
+            self.attempt = self._scheduler.submit(self._work)
+            self.attempt.add_done_callback(self._attempted)
 
     def end(self, problem: Exception | None = None) -> None:
         """Ends the wait with `problem`, or as a timeout does.
@@ -56,17 +56,17 @@ class Waiter:
         An attempt that is under way may have taken an element, so its result comes first.
         """
         self._ending = problem or Done([NULL_ARRAY], self._work.database)
-        if self._attempt is None:
+        if self.attempt is None:
             self._finish(self._ending)
 
     def abandon(self) -> None:
         """Ends the wait of a client that has gone, and withdraws an attempt that has not begun."""
         self.end()
-        if self._attempt is not None:
-            self._attempt.cancel()
+        if self.attempt is not None:
+            self.attempt.cancel()
 
     def _attempted(self, attempt: asyncio.Future[Result]) -> None:
-        self._attempt = None
+        self.attempt = None
         result = None if attempt.cancelled() else attempt.result()
         if result is not None and not self._is_in_vain(result):
             self._finish(result)
@@ -94,6 +94,12 @@ class Waiter:
 class _WatchedKey:
     task: asyncio.Task[None]
     waiters: dict[Waiter, None] = field(default_factory=dict)
+    will_wake: bool = False
+
+    def wake(self, _attempts: object = None) -> None:
+        self.will_wake = False
+        for waiter in self.waiters:
+            waiter.wake()
 
 
 class Waiters:
@@ -106,15 +112,15 @@ class Waiters:
 
     async def wait(self, waiter: Waiter) -> Result:
         """Returns the result of `waiter`, once it has one."""
+        already_watched = [key for key in waiter.keys if key in self._keys]
         for key in waiter.keys:
             if key not in self._keys:
                 task = asyncio.create_task(self._watch(key))
                 self._keys[key] = _WatchedKey(task)
                 self._tasks.add(task)
                 task.add_done_callback(partial(self._watch_ended, key))
-            else:
-                waiter.wake()  # the key may have changed since the command's first attempt
             self._keys[key].waiters[waiter] = None
+        self.wake(already_watched)  # they may have changed since the command's first attempt
         timer = None
         if waiter.timeout_s is not None:
             timer = asyncio.get_running_loop().call_later(waiter.timeout_s, waiter.end)
@@ -126,12 +132,22 @@ class Waiters:
             self._remove(waiter)
 
     def wake(self, keys: Iterable[bytes]) -> None:
-        """Wakes the waiters of the stored `keys`."""
-        if self._keys:
-            for key in keys:
-                if (watched := self._keys.get(key)) is not None:
-                    for waiter in watched.waiters:
-                        waiter.wake()
+        """Wakes the waiters of the stored `keys`.
+
+        If some of them are still trying, all wait for that, so that none overtakes an earlier one.
+        """
+        if not self._keys:
+            return
+        for key in keys:
+            watched = self._keys.get(key)
+            if watched is None or watched.will_wake:
+                continue
+            attempts = [each.attempt for each in watched.waiters if each.attempt is not None]
+            if attempts:
+                watched.will_wake = True
+                asyncio.gather(*attempts, return_exceptions=True).add_done_callback(watched.wake)
+            else:
+                watched.wake()
 
     async def aclose(self) -> None:
         """Waits for the watches to close. All waiters must have ended."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvstore.redis.core.buffer import Buffer
 from kvstore.redis.core.command import Call, Flag
@@ -13,6 +13,8 @@ from kvstore.redis.core.layout import Layout
 from kvstore.redis.core.replies import Reply
 from kvstore.redis.core.store import KEY_BYTES_MAX
 from kvstore.redis.core.transaction import Blocked, Transaction
+
+_LONG_FROM_WORDS: Final = 4096
 
 
 class Work(NamedTuple):
@@ -44,6 +46,10 @@ class TooSlowToShare(Exception):
     """Commands took so long that their shared transaction might time out. Each must run alone."""
 
 
+class NeedsMoreTime(Exception):
+    """A lone job has used up much of its timeout on pages, and must run again as a long one."""
+
+
 Result = Done | Exception
 """Blocked and WatchedKeyChanged are results too. Any other exception is a failure."""
 
@@ -60,6 +66,8 @@ class Job:
         self.submitted_s = loop.time()
         self.attempts = 0
         self.is_alone = False
+        self.is_long = False
+        """It changes so many pages that it needs LONG_TIMEOUT_S."""
         self.size = 0
         self.keys = set(work.watched)
         """The stored keys that the job is expected to use."""
@@ -80,7 +88,9 @@ class Job:
         self.keys.update(keys)
         if Flag.NO_PREFETCH not in flags:
             self.reads += [key for key in keys if len(key) <= KEY_BYTES_MAX]
-        self.is_alone = self.is_alone or Flag.ALONE in flags
+        if len(call.arguments) > _LONG_FROM_WORDS and not self.work.is_pipeline:
+            self.is_long = True
+        self.is_alone = self.is_alone or self.is_long or Flag.ALONE in flags
         self.size += sum(map(len, call.arguments))
 
     async def attempt(self, buffer: Buffer, until_s: float) -> Result:

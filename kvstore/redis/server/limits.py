@@ -26,6 +26,8 @@ QUEUED_MAX: Final = 100_000
 CONNECTIONS_MAX_DEFAULT: Final = 10_000
 TOKENS_MAX: Final = 256
 """The different tokens in use. Each has its own connections to the nodes."""
+LONG_TIMEOUT_S: Final = 60.0
+"""The timeout of a command that changes much of a large collection."""
 SHARED_CALLS_MAX: Final = 256
 """The commands that share a transaction without having asked for one."""
 SHARED_BYTES_MAX: Final = 1 << 20

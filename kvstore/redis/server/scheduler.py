@@ -21,8 +21,8 @@ from kvstore import KVStoreError, TransactionConflict, Unavailable
 from kvstore.redis.core.buffer import Buffer
 from kvstore.redis.core.store import Store
 from kvstore.redis.server.failures import is_unknown
-from kvstore.redis.server.job import Job, Result, TooSlowToShare, Work
-from kvstore.redis.server.limits import SHARED_BYTES_MAX, SHARED_CALLS_MAX
+from kvstore.redis.server.job import Job, NeedsMoreTime, Result, TooSlowToShare, Work
+from kvstore.redis.server.limits import LONG_TIMEOUT_S, SHARED_BYTES_MAX, SHARED_CALLS_MAX
 from kvstore.redis.server.statistics import Statistics
 
 _ORDERED_FROM: Final = 3
@@ -130,6 +130,9 @@ class Scheduler:
         except TransactionConflict as conflict:
             again = self._after_conflict(batch, conflict)
             turns = random.random() / 4
+        except NeedsMoreTime:
+            again = batch.jobs
+            again[0].is_long = again[0].is_alone = True
         except Exception as problem:
             again = self._after_failure(batch.jobs, problem)
         else:
@@ -150,25 +153,37 @@ class Scheduler:
         for job in jobs:
             job.attempts += 1
         # The end of an `async with` block would always commit. A transaction holds nothing before.
-        native = await self._store.client.begin().__aenter__()
+        native = await self._store.client.begin(timeout_s=self._timeout_of(jobs[0])).__aenter__()
         buffer = Buffer(self._store, native)
         try:
-            await buffer.fetch({key for job in jobs for key in job.reads})
-            until_s = math.inf
-            if len(jobs) > 1 or jobs[0].work.is_pipeline:
-                until_s = asyncio.get_running_loop().time() + self._timeout_s / 4
-            results = [await job.attempt(buffer, until_s) for job in jobs]
-            await buffer.flush()
+            results = await self._fill(buffer, jobs)
         except Exception as problem:
             if is_unknown(problem):  # of a write outside the transaction, such as a cursor
                 raise Unavailable(f"the command was interrupted: {problem}") from problem
-            if not isinstance(problem, Unavailable | TooSlowToShare):
+            if not isinstance(problem, Unavailable | TooSlowToShare | NeedsMoreTime):
                 await _check_reads(buffer)
             raise
         if buffer.needs_commit or any(job.work.watched for job in jobs):
             await native.commit(in_order=any(job.attempts > _ORDERED_FROM for job in jobs))
         self.on_written(key for key, write in buffer.writes.items() if write.value is not None)
         return results
+
+    async def _fill(self, buffer: Buffer, jobs: list[Job]) -> list[Result]:
+        """Runs the commands of `jobs`, and leaves their commit enough time."""
+        clock = asyncio.get_running_loop().time
+        await buffer.fetch({key for job in jobs for key in job.reads})
+        until_s = clock() + self._timeout_s / 4
+        is_shared = len(jobs) > 1 or jobs[0].work.is_pipeline
+        results = [await job.attempt(buffer, until_s if is_shared else math.inf) for job in jobs]
+        may_be_long = bool(buffer.pages.edits) and not jobs[0].is_long
+        if not may_be_long or clock() <= until_s:
+            await buffer.flush()
+        if may_be_long and clock() > until_s:
+            raise TooSlowToShare if is_shared else NeedsMoreTime
+        return results
+
+    def _timeout_of(self, job: Job) -> float:
+        return max(self._timeout_s, LONG_TIMEOUT_S) if job.is_long else self._timeout_s
 
     def _after_conflict(self, batch: _Batch, conflict: TransactionConflict) -> list[Job]:
         """Returns the jobs that have time for another attempt, and fails the others."""
@@ -177,7 +192,7 @@ class Scheduler:
         again = []
         for job in batch.jobs:
             should_split = job.work.is_pipeline and job.attempts >= _PIPELINE_ATTEMPTS_MAX
-            if now_s - job.submitted_s < self._timeout_s and not should_split:
+            if now_s - job.submitted_s < self._timeout_of(job) and not should_split:
                 job.keys.update(job.written)  # scripts use keys that they have not declared
                 again.append(job)
             else:

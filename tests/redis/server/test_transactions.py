@@ -54,7 +54,7 @@ async def test_commands_that_wait_for_a_key_share_a_transaction(gateway: Gateway
 
 
 async def test_a_command_that_the_cluster_refuses_fails_alone(gateway: Gateway, kv: Any) -> None:
-    def begin() -> Any:
+    def begin(**_options: Any) -> Any:
         txn = type(kv).begin(kv)
         put = txn.put
         txn.put = lambda key, *rest, **options: (
@@ -82,6 +82,22 @@ async def test_slow_commands_do_not_use_up_the_time_of_a_shared_transaction(
     requests = ["INCR a", "INCR a", "TTL a", "INCR a"]
     assert await asyncio.gather(*(Peer(gateway)(each) for each in requests)) == [5, 6, -1, 7]
     assert kv.commits == 6
+
+
+async def test_a_slow_change_to_a_large_collection_gets_more_time(peer: Peer, kv: Any) -> None:
+    timeouts_s = []
+
+    def begin(timeout_s: float) -> Any:
+        timeouts_s.append(timeout_s)
+        return type(kv).begin(kv)
+
+    async def slow_ttl(_key: bytes) -> None:
+        await asyncio.sleep(3)
+
+    await peer("RPUSH a", *[bytes(1000)] * 100)
+    kv.begin, kv.ttl = begin, slow_ttl
+    assert await peer("COPY a b") == 1
+    assert timeouts_s == [5, 60]
 
 
 def _raise(problem: Exception) -> None:

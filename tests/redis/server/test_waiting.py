@@ -47,6 +47,18 @@ async def test_waiters_are_served_in_order_and_before_later_commands(
     assert served == [[[b"jobs", b"a"]], [[b"jobs", b"b"]], []]
 
 
+async def test_a_waiter_that_has_just_arrived_overtakes_nobody(
+    gateway: Gateway, peer: Peer, kv: Any
+) -> None:
+    for steps in range(16):
+        first, second = await blocked(gateway, "BLPOP jobs 0"), Peer(gateway)
+        second.send("BLPOP jobs 0")
+        await asyncio.sleep(steps * kv.latency_s / 4)
+        await peer("RPUSH jobs a")
+        assert (await first.received(), await second.received()) == ([[b"jobs", b"a"]], []), steps
+        second.close()
+
+
 async def test_a_wait_ends_at_its_timeout_and_the_pipeline_goes_on(peer: Peer) -> None:
     assert await peer.pipeline("BLPOP jobs 5", "PING") == [None, "PONG"]
     assert 5 <= asyncio.get_running_loop().time() < 6
