@@ -119,9 +119,11 @@ def test_only_an_admin_recovers_a_secure_cluster_whose_survivor_has_crashed(
 
         refused = run_as("app", "recover", "--lost", "n2,n3", "--yes")
         assert (refused.code, "for an admin" in one_sentence(refused)) == (5, True)
-        done = run_as("root", "recover", "--lost", "n2,n3", "--yes")
+        done = run_as("root", "recover", "--lost", "n2,n3", "--yes", "--keep-tokens")
 
         assert done.code == 0, done.err
+        assert run_as("app", "get", "order/7").out == b"paid"
+        done = run_as("root", "recover", "--rolled-back", "--yes")
         assert b"all login tokens but yours are revoked" in done.out
         assert run_as("root", "get", "order/7").out == b"paid"
         assert "revoked" in one_sentence(run_as("app", "get", "order/7"))

@@ -171,8 +171,9 @@ def test_a_seed_with_interruptions_keeps_all_promises(seed: int) -> None:
 @staged
 def test_a_cursor_a_token_and_a_cache_do_not_hide_lost_writes(stage: Stage) -> None:
     kv = started(stage, near_cache_bytes=1 << 16)
-    lose_and_recover = leave_n1_behind(stage)
     watch = stage.do(lambda: kv.watch(PRIMARY, timeout_s=LONG_S).__aenter__())
+    stage.pass_time(1.0)  # n1 keeps a history, too
+    lose_and_recover = leave_n1_behind(stage)
     stage.do(lambda: kv.put(PRIMARY, b"lost", timeout_s=LONG_S))
     assert stage.do(watch.__anext__).value == b"lost"
     assert stage.do(lambda: kv.get(PRIMARY, consistency=Stale(2.0), timeout_s=LONG_S)) == b"lost"

@@ -1,0 +1,48 @@
+"""What `kvstore recover` says about losses that are hard to stage on real nodes."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from dataclasses import replace
+
+import pytest
+
+from kvstore.cli.admin.recover import _Report
+from kvstore.cli.options import Options
+from kvstore.client.admin.recovery import Survey
+from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.recovery import BrokenTransaction, Survivor, plan_recovery
+from tests.partition.maps import levelled, map_of
+
+MAP = levelled(map_of(partitions=6))
+PLAN = plan_recovery([Survivor(MAP.nodes[0], MAP, {})], 1)
+
+
+def report() -> _Report:
+    return _Report(Options(), Namespace(lost=["n2", "n3"], dry_run=False, keep_tokens=False))
+
+
+def test_a_loss_that_shows_only_after_the_freeze_is_added(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    shown, survey, partitions = report(), Survey({}, MAP), PLAN.empty
+    shown.show_plan(survey, replace(PLAN, empty=(), at_risk=partitions[:1]))
+    assert "5 of 6 partitions keep every acknowledged write: 1-5\n" in capsys.readouterr().out
+
+    shown.show_plan(survey, replace(PLAN, empty=partitions[1:4] + partitions[5:], at_risk=()))
+    assert capsys.readouterr().out.splitlines() == [
+        "2 of 6 partitions keep every acknowledged write: 0, 4",
+        "4 of 6 partitions have no copy left, and LOSE ALL THEIR KEYS: 1-3, 5",
+    ]
+
+
+def test_partial_transactions_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
+    broken = (
+        BrokenTransaction(b"\1", PartitionId(2), b"account/7", is_certain=True),
+        BrokenTransaction(b"\2", PartitionId(3), b"", is_certain=False),
+    )
+    report().show_transactions(replace(PLAN, broken=broken))
+    assert capsys.readouterr().out.splitlines() == [
+        "transaction 01 is partial: it lacks its part in partition 2, at key account/7",
+        "transaction 02 may be partial: it lacks its part in partition 3",
+    ]
