@@ -14,7 +14,7 @@ from kvstore.net.http2 import headers, serving
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.operations.arguments import TIMEOUT_S_MAX
 from kvstore.replica.admission import AdmissionLimits
-from kvstore.replica.reads import read_server
+from kvstore.replica.reads import cluster_snapshots, read_server
 from kvstore.security import access
 from kvstore.service import request_limits
 from kvstore.service.admin.backup_service import BACKUPS_MAX, BACKUPS_OF_ALL_MAX
@@ -56,6 +56,11 @@ LIMITS = {
     "session token": tokens.TOKEN_CHARS_MAX,
     "views": read_server.VIEWS_MAX,
     "time for which an unused view": read_server.IDLE_TICKS_MAX * TICK_S,
+    "open snapshots of one user": cluster_snapshots.SNAPSHOTS_MAX,
+    "open snapshots of all users": cluster_snapshots.SNAPSHOTS_OF_ALL_MAX,
+    "time for which a snapshot pauses": cluster_snapshots.PAUSE_S_MAX * 1000,
+    "time for which an unused snapshot": cluster_snapshots.IDLE_S_MAX,
+    "age of a snapshot": cluster_snapshots.AGE_S_MAX,
     "comparisons": transaction.OPERATIONS_MAX,
     "transaction of the client": TRANSACTION_BYTES_MAX,
     "stored values": WORK_BYTES_MAX,

@@ -18,7 +18,7 @@ from kvstore.client.transport.retry import Failure, Verdict, backoff_s, judge
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.cluster.partition.map import NodeInfo
-from kvstore.errors import Unavailable
+from kvstore.errors import ResourceExhausted, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed
 
@@ -41,6 +41,7 @@ async def take_snapshot(core: Core, timeout_s: float | None, patience_s: float =
     dispatcher, deadline_s = await core.begin(timeout_s)
     await _require_level(dispatcher, deadline_s)
     loop, failures = dispatcher.loop, 0
+    failure: Failure | None = None
     while True:
         views = Views(dispatcher, core.random)
         try:
@@ -50,7 +51,10 @@ async def take_snapshot(core: Core, timeout_s: float | None, patience_s: float =
             await _wait_for_turn(wait_s, deadline_s)
             await _pause_and_open(views, deadline_s)
         except _AttemptFailed as problem:
-            failure, failures = problem.failure, failures + 1
+            failures += 1
+            # Keep the previous failure, which says more than a timeout at the deadline.
+            if failure is None or problem.failure.verdict is not Verdict.UNKNOWN:
+                failure = problem.failure
         else:
             views.keep_alive()
             return views
@@ -104,8 +108,10 @@ async def _check_node(views: Views, node: NodeInfo, deadline_s: float) -> float:
 
 async def _wait_for_turn(wait_s: float, deadline_s: float) -> None:
     if wait_s and asyncio.get_running_loop().time() + wait_s >= deadline_s:
-        detail = f"snapshots have used up their share of time, and the next is due in {wait_s:g} s"
-        raise _AttemptFailed(Failure(detail, Verdict.OVERLOADED))
+        raise ResourceExhausted(
+            f"snapshots have used up their share of time, and the next is due in {wait_s:g} s: "
+            "try again then, or allow a longer timeout"
+        )
     await asyncio.sleep(wait_s)
 
 

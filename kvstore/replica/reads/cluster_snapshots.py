@@ -58,7 +58,7 @@ class LocalSnapshot:
         self.replicas: Final = replicas
         self.terms: Final[list[Term]] = [replica.core.term for replica in replicas]
         """The term in which each replica was paused."""
-        self.began_s: Final = now_s
+        self.began_s = now_s
         self.used_s = now_s
         self.is_pausing = True
         self.had_space = False
