@@ -155,6 +155,7 @@ def test_a_leader_that_cannot_confirm_its_leadership_spoils_the_attempt(stage: S
     reading = reader.start_until(everything(reader.kv), at(RESUME))
     for follower in stage.others(leader):
         stage.cluster.network.cut(leader.name, follower.name)
+        stage.cluster.network.cut(follower.name, leader.name)
     reader.release()
     assert stage.result(reading) == {}
     assert attempts(reader) > 1
