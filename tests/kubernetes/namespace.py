@@ -54,6 +54,7 @@ class Namespace:
     def __init__(self) -> None:
         self.name = f"kvstore-test-{secrets.token_hex(4)}"
         self._context = required("CONTEXT")
+        self._helm = ["helm", f"--kube-context={self._context}", "-n", self.name]
         self._values = image_values(required("IMAGE"))
 
     def kubectl(self, *arguments: str, stdin: str = "") -> str:
@@ -66,9 +67,12 @@ class Namespace:
     def helm(self, command: str, **values: object) -> None:
         """Installs or upgrades the release, with these values on top of the earlier ones."""
         merged = self._values | values
-        place = f"--kube-context={self._context}", "-n", self.name
-        _run(["helm", command, "kvstore", str(CHART), *place, WAIT, "-f", "-"], json.dumps(merged))
+        _run([*self._helm, command, "kvstore", str(CHART), WAIT, "-f", "-"], json.dumps(merged))
         self._values = merged
+
+    def uninstall(self) -> None:
+        _run([*self._helm, "uninstall", "kvstore"])
+        until(lambda: not self.pods(), "the pods are gone")
 
     def wait_for_rollout(self) -> None:
         self.kubectl("rollout", "status", "statefulset/kvstore", WAIT)
@@ -101,6 +105,8 @@ class Namespace:
             "imagePullPolicy": "IfNotPresent",
             "command": ["python", "-c", Path(__file__).with_name("writer.py").read_text()],
             "env": [{"name": name, "value": value} for name, value in environment.items()],
+            # Without a request, a busy machine would starve the client beyond its timeouts.
+            "resources": {"requests": {"cpu": "250m"}},
             "volumeMounts": [{"name": "tls", "mountPath": "/tls"}],
             "securityContext": {
                 "runAsNonRoot": True,
@@ -128,10 +134,11 @@ class Namespace:
         before = len(self.writes())
         until(lambda: len(self.writes()) >= before + 10, "the writer goes on")
         writes = self.writes()
-        assert [line for line in writes if not line.startswith("acknowledged ")] == []
+        failures = [line for line in writes if not line.startswith("acknowledged ")]
+        assert not failures, failures
         stored = set(self.kvstore("scan", "--prefix", "test/", pod="writer").splitlines())
         expected = {f"test/{number}\t{number}" for number in range(len(writes) + 1)}
-        assert expected - stored == set()
+        assert expected <= stored, f"lost: {expected - stored}"
         print(f"{len(writes)} writes so far, none failed or lost")
 
 

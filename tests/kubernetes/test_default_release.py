@@ -125,9 +125,29 @@ def test_a_removed_node_joins_again_with_its_old_volume(release: Namespace) -> N
     release.check_writes()
 
 
+def test_kubectl_scale_with_a_drain_by_hand(release: Namespace) -> None:
+    release.kubectl("scale", "statefulset", "kvstore", "--replicas=4")
+    until(lambda: "kvstore-3 " in release.kvstore("nodes"), "kvstore-3 has joined")
+    release.kvstore("node", "drain", "kvstore-3", "--wait")
+    release.kubectl("scale", "statefulset", "kvstore", "--replicas=3")
+    release.kvstore("node", "remove", "kvstore-3")
+    scale(release, 3)
+    release.check_writes()
+
+
 def test_changes_that_would_lose_data_are_refused(release: Namespace) -> None:
     with pytest.raises(RuntimeError, match="use --set replicaCount=3"):
         release.helm("upgrade", replicaCount=2)
     with pytest.raises(RuntimeError, match="use --set founders=3"):
         release.helm("upgrade", replicaCount=1, founders=1)
     release.check_writes()
+
+
+def test_a_release_that_is_installed_again_has_its_data(release: Namespace) -> None:
+    """Runs last, because the writer cannot outlast this."""
+    release.kubectl("delete", "pod", "writer")
+    count = release.kvstore("count")
+    release.uninstall()
+    release.helm("install")
+    release.wait_for_rollout()
+    assert release.kvstore("count") == count
