@@ -6,7 +6,8 @@
 #   KVSTORE_TLS_CA=ca.pem kvstore put greeting hello
 #
 # The service `certs` makes a CA and certificates before the nodes start, anew with each `up`. The
-# CA's key stays in a volume that no node has, and each node gets its own key alone.
+# CA's key stays in a volume that no node has, and each node gets its own key alone. The Redis gateway
+# encrypts its connections to the nodes, but not its own port.
 version: "3.8"
 
 x-node: &node
@@ -22,7 +23,8 @@ services:
     image: kvstore
     user: root
     network_mode: none
-    volumes: ["ca:/ca", "certs-n1:/for/n1", "certs-n2:/for/n2", "certs-n3:/for/n3", "certs-more:/for/more"]
+    volumes:
+      ["ca:/ca", "certs-n1:/for/n1", "certs-n2:/for/n2", "certs-n3:/for/n3", "certs-more:/for/more", "certs-redis:/for/redis"]
     entrypoint: [sh, -euc]
     command:
       - |
@@ -34,6 +36,7 @@ services:
           done
           install -o kvstore -m 644 /ca/ca.pem /for/$$node/ca.pem
         done
+        install -m 644 /ca/ca.pem /for/redis/ca.pem
   n1:
     <<: *node
     volumes: ["certs-n1:/etc/kvstore:ro"]
@@ -46,6 +49,10 @@ services:
   more:
     <<: *node
     volumes: ["certs-more:/etc/kvstore:ro"]
+  redis:
+    <<: *node
+    environment: {KVSTORE_TLS_CA: /etc/kvstore/ca.pem}
+    volumes: ["certs-redis:/etc/kvstore:ro"]
 
 volumes:
   ca:
@@ -53,3 +60,4 @@ volumes:
   certs-n2:
   certs-n3:
   certs-more:
+  certs-redis:

@@ -4,6 +4,8 @@
 # More nodes join by docker-compose up -d --scale more=2. docs/operating.md says how to take them
 # away again. KVSTORE_MORE=2 in the file .env is the same for every docker-compose up.
 #
+# docker-compose --profile redis up -d adds the Redis gateway, on port 6379 or KVSTORE_REDIS_PORT.
+#
 # Other nodes and clients are told the containers' own addresses. Where those cannot be reached, as
 # with Docker Desktop, a client goes to each node by its published port.
 # KVSTORE_NET chooses another network when 172.28.70.0/24 is taken, also later.
@@ -53,6 +55,15 @@ services:
     ports: ["127.0.0.1:7004-7009:7001"]
     volumes: ["more:/var/lib/kvstore/data"]
     networks: [cluster]
+  redis:
+    <<: *node
+    profiles: [redis]
+    command: [redis, --listen, "0.0.0.0:6379", --allow-anonymous]
+    environment:
+      KVSTORE_ENDPOINTS: "${KVSTORE_NET:-172.28.70}.11:7001,${KVSTORE_NET:-172.28.70}.12:7001,${KVSTORE_NET:-172.28.70}.13:7001"
+    ports: ["127.0.0.1:${KVSTORE_REDIS_PORT:-6379}:6379"]
+    networks: [cluster]
+    healthcheck: {disable: true} # the image's check is for nodes
 
 volumes:
   n1:

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the programs without which some tests skip: Helm, Prometheus, nginx, and a browser.
+# Installs the programs without which some tests skip: Helm, Prometheus, nginx, Redis and a browser.
 #
 # Helm comes from conda-forge, through micromamba, and goes into build/programs. The others take root
 # on a Debian. Where that is not possible or does not work, the script says so, and why. It never
@@ -19,7 +19,7 @@ else
 fi
 
 missing=()
-for program in prometheus chromium nginx; do # Debian's packages have the same names
+for program in prometheus chromium nginx redis-server; do # Debian's packages have the same names
     command -v "$program" >/dev/null || [ -x "/usr/sbin/$program" ] || missing+=("$program")
 done
 [ -e /usr/lib/nginx/modules/ngx_stream_module.so ] || missing+=(libnginx-mod-stream)

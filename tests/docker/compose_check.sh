@@ -2,7 +2,7 @@
 # The compose cluster, for real: built, started, written and read from outside and inside, also
 # where only the published ports are in reach; one container killed, and read again. Two nodes join,
 # all containers are made anew under other addresses, one more under load, and the two nodes leave.
-# In the end all get certificates, by docker-compose.secure.yml.
+# In the end all get certificates, by docker-compose.secure.yml, and a Redis gateway starts.
 #
 # Takes some five minutes, and longer where Docker and the base images have to be made first.
 # KVSTORE_FORM=compiled checks the compiled image, which takes five minutes more.
@@ -132,6 +132,10 @@ await() {
 # Of 16 partitions with 3 replicas each, one of 4 or 5 nodes gets at least 9.
 has_its_share() { "$kvstore" nodes | grep -Eq "^$1 .* partitions=(9|1[0-9]) coming=0 "; }
 have_the_form() { [ "$("$kvstore" status | grep -c " form=$form")" -eq 3 ]; }
+redis_accepts() (
+    exec 3<>"/dev/tcp/$(compose port redis 6379 | tr : /)" && printf '%s\r\n' "$1" >&3 &&
+        read -r -t 20 reply <&3 && [[ $reply == +OK* ]]
+) 2>/dev/null
 write_until_enough() {
     local number=0
     until [ -e "$scratch/enough" ]; do
@@ -256,4 +260,10 @@ if [ -z "${KVSTORE_TLS_CA:-}" ]; then
     refused=$("$kvstore" get city --timeout 2 2>&1) && expect refused "$refused"
     expect Jever "$(KVSTORE_TLS_CA=$scratch/ca.pem "$kvstore" get city)"
 fi
+
+say "writing through the Redis gateway"
+export COMPOSE_PROFILES=redis KVSTORE_REDIS_PORT=0 # any free port
+compose up --detach --no-build --no-deps redis
+await redis_accepts 'SET city Varel'
+expect Varel "$(KVSTORE_TLS_CA=$scratch/ca.pem "$kvstore" get redis/0/city)"
 say "the compose cluster holds"

@@ -21,6 +21,13 @@ _USAGE = (
     "make test-kubernetes CONTEXT=NAME IMAGE=REPOSITORY:TAG NEXT_IMAGE=REPOSITORY:TAG"
     " (see docs/deploying.md)"
 )
+_REDIS_CLIENT = """
+import socket, sys
+with socket.create_connection(("kvstore-redis", 6379), 60).makefile("rw") as gateway:
+    for command in sys.argv[1:]:
+        print(command, end="\\r\\n", file=gateway, flush=True)
+        print(gateway.readline(), end="")
+"""
 
 
 def required(name: str) -> str:
@@ -79,6 +86,12 @@ class Namespace:
 
     def kvstore(self, *arguments: str, pod: str = "kvstore-0") -> str:
         return self.kubectl("exec", pod, "--", "kvstore", "--timeout=30", *arguments)
+
+    def redis(self, *commands: str) -> list[str]:
+        """Sends commands to the gateway's Service, and returns the first line of each reply."""
+        self.kubectl("rollout", "status", "deployment/kvstore-redis", WAIT)
+        program = ("python", "-c", _REDIS_CLIENT)
+        return self.kubectl("exec", "writer", "--", *program, *commands).splitlines()
 
     def pods(self) -> dict[str, Any]:
         """Returns the pods of the nodes, by name."""

@@ -119,9 +119,10 @@ def test_scaling_to_five_and_back(release: Namespace) -> None:
 
 
 def test_a_removed_node_joins_again_with_its_old_volume(release: Namespace) -> None:
-    for _ in range(2):
-        scale(release, 4)
-        scale(release, 3)
+    """Needs the volume that the test before it has left."""
+    scale(release, 4)
+    assert "this node was removed" in release.kubectl("logs", "kvstore-3")
+    scale(release, 3)
     release.check_writes()
 
 
@@ -133,6 +134,13 @@ def test_kubectl_scale_with_a_drain_by_hand(release: Namespace) -> None:
     release.kvstore("node", "remove", "kvstore-3")
     scale(release, 3)
     release.check_writes()
+
+
+def test_the_redis_gateway(release: Namespace) -> None:
+    release.helm("upgrade", redis={"enabled": True, "replicaCount": 1})
+    assert release.redis("SET city Bremen") == ["+OK"]
+    assert release.kvstore("get", "redis/0/city").strip() == "Bremen"
+    release.helm("upgrade", redis={"enabled": False})
 
 
 def test_changes_that_would_lose_data_are_refused(release: Namespace) -> None:

@@ -83,6 +83,14 @@ def test_scaling_with_the_shared_certificate(release: Namespace) -> None:
     release.check_writes()
 
 
+def test_the_redis_gateway_requires_a_token(release: Namespace) -> None:
+    release.helm("upgrade", redis={"enabled": True, "replicaCount": 1})
+    token = release.kvstore("user", "token", "shop").strip()
+    refused, *accepted = release.redis("SET city Bremen", f"AUTH {token}", "SET city Bremen")
+    assert refused.startswith("-NOAUTH")
+    assert accepted == ["+OK", "+OK"]
+
+
 def test_the_cron_job_makes_backups_and_deletes_old_ones(release: Namespace) -> None:
     token = release.kvstore("user", "token", "backup").strip()
     release.apply("Secret", "backup-token", stringData={"token": token})
