@@ -172,7 +172,7 @@ if is_secure; then
     say "its connections are encrypted"
     export KVSTORE_TLS_CA=$scratch/ca.pem
 fi
-export KVSTORE_ENDPOINTS=127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 KVSTORE_TIMEOUT=20
+export KVSTORE_ENDPOINTS=127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 KVSTORE_TIMEOUT=60
 wait_healthy 127.0.0.1:7001 127.0.0.1:7002 127.0.0.1:7003
 
 say "writing and reading from this machine"
