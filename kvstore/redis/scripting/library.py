@@ -8,7 +8,6 @@ the texts, the gateway's cache is the only copy.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -28,8 +27,7 @@ _ENTRY_BYTES: Final = 400
 class Library:
     """The scripts that compile, by SHA-1."""
 
-    def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
-        self._now_s = now_s
+    def __init__(self) -> None:
         self._cache: dict[bytes, tuple[Script, float]] = {}
         """Scripts with the time when the cluster had them, oldest first."""
         self._cached_bytes = 0
@@ -38,7 +36,7 @@ class Library:
         """Returns the script, or None if it was never loaded or has been flushed."""
         sha1 = sha1.lower()
         script, checked_s = self._cache.get(sha1, (None, 0.0))
-        if len(sha1) != _SHA1_DIGITS or (script and self._now_s() < checked_s + RECHECK_S):
+        if len(sha1) != _SHA1_DIGITS or (script and time.monotonic() < checked_s + RECHECK_S):
             return script
         try:
             source = await store.client.get(store.layout.script(sha1))
@@ -73,7 +71,7 @@ class Library:
 
     def _remember(self, script: Script) -> None:
         self._forget(script.sha1)
-        self._cache[script.sha1] = script, self._now_s()
+        self._cache[script.sha1] = script, time.monotonic()
         self._cached_bytes += _ENTRY_BYTES + len(script.source)
         while self._cached_bytes > CACHED_BYTES_MAX:
             self._forget(next(iter(self._cache)))

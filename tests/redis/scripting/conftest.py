@@ -1,0 +1,27 @@
+"""Gateways on a store in memory. Their workers are real processes, so time is real too."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from kvstore.redis.server.gateway import Gateway, GatewaySettings
+from tests.redis.server.conftest import kv, peer
+
+__all__ = ["kv", "peer"]
+
+PATIENT = GatewaySettings(timeout_s=90)
+
+
+@pytest.fixture
+async def gateway(kv: Any) -> AsyncIterator[Gateway]:
+    async with Gateway(lambda _token: kv, PATIENT) as running:
+        yield running
+
+
+@pytest.fixture
+async def other_gateway(kv: Any) -> AsyncIterator[Gateway]:
+    async with Gateway(lambda _token: kv, PATIENT) as running:
+        yield running

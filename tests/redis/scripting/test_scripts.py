@@ -1,0 +1,123 @@
+"""Scripts as transactions, and their texts. tests/redis/comparison checks the language."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from kvstore import PermissionDenied, TransactionConflict, Unavailable
+from kvstore.redis.scripting import library, pool
+from kvstore.redis.scripting.script import sha1_of
+from kvstore.redis.server.gateway import Gateway
+from tests.redis.memory import MemoryClient
+from tests.redis.server.conftest import Peer
+
+pytestmark = pytest.mark.process
+
+COUNT = "return redis.call('incr', 'undeclared')"
+NO_SCRIPT = "-NOSCRIPT No matching script. Please use EVAL."
+
+
+@pytest.fixture
+def without_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(library, "RECHECK_S", 0)
+
+
+async def test_a_script_that_runs_again_takes_effect_once(peer: Peer, kv: MemoryClient) -> None:
+    sha1 = await peer("SCRIPT LOAD", COUNT)
+    kv.failures = [TransactionConflict("changed"), TransactionConflict("changed")]
+    assert await peer("EVALSHA", sha1, 0) == 1
+    assert (kv.failures, await peer("GET undeclared")) == ([], b"1")
+
+
+async def test_undeclared_keys_are_guarded_across_gateways(
+    gateway: Gateway, other_gateway: Gateway, peer: Peer
+) -> None:
+    peers = [Peer(each) for each in (gateway, other_gateway) * 2]
+    await asyncio.gather(*(each("EVAL", "return 1", 0) for each in peers))
+    replies = await asyncio.gather(*(each("EVAL", COUNT, 0) for each in peers))
+    assert sorted(replies) == [1, 2, 3, 4]
+
+
+async def test_a_script_in_multi_is_part_of_its_commit(peer: Peer, kv: MemoryClient) -> None:
+    await peer("MULTI")
+    await peer("SET undeclared 5")
+    await peer("EVAL", COUNT, 0)
+    await peer("GET undeclared")
+    assert (await peer("EXEC"), kv.commits) == (["OK", 6, b"6"], 1)
+
+
+async def test_an_error_keeps_earlier_writes(peer: Peer) -> None:
+    reply = await peer("EVAL", "redis.call('set', 'k', 1)\nerror('mine')", 0)
+    assert reply.startswith("-ERR user_script:2: mine")
+    assert await peer("GET k") == b"1"
+
+
+async def test_pcall_cannot_hide_a_failure_of_the_cluster(
+    peer: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def unavailable(_keys: Any) -> None:
+        raise Unavailable("no leader")
+
+    script = "redis.call('set', 'k', 1) pcall(redis.call, 'get', 'other') return 1"
+    with monkeypatch.context() as patch:
+        patch.setattr(kv, "get_many_records", unavailable)
+        assert await peer("EVAL", script, 0) == "-TRYAGAIN no leader"
+    assert await peer("GET k") is None
+    assert await peer("EVAL", "return 7", 0) == 7
+
+
+async def test_read_only_scripts_cannot_write(peer: Peer) -> None:
+    refusal = "-ERR Write commands are not allowed from read-only scripts."
+    assert (await peer("EVAL_RO", COUNT, 0)).startswith(refusal)
+    assert (await peer("EVALSHA_RO", sha1_of(COUNT.encode()), 0)).startswith(refusal)
+    assert "with write flag" in await peer("EVAL_RO", "#!lua\nreturn 1", 0)
+    assert await peer("EVAL_RO", "return redis.call('exists', 'undeclared')", 0) == 0
+
+
+@pytest.mark.usefixtures("without_cache")
+async def test_texts_are_loaded_and_flushed_for_all_gateways(
+    peer: Peer, other_gateway: Gateway, kv: MemoryClient
+) -> None:
+    other = Peer(other_gateway)
+    loaded, evaluated = await peer("SCRIPT LOAD", "return 1"), sha1_of(b"return 2")
+    await peer("EVAL", "return 1", 0)
+    await peer("EVAL", "return 2", 0)
+    assert [await other("EVALSHA", each.upper(), 0) for each in (loaded, evaluated)] == [1, 2]
+    kv.advance(library.EVAL_TTL_S)
+    assert await other("SCRIPT EXISTS", loaded, evaluated, "short") == [1, 0, 0]
+    assert await peer("SCRIPT FLUSH") == "OK"
+    assert await other("EVALSHA", loaded, 0) == NO_SCRIPT
+
+
+async def test_only_a_text_that_compiles_and_fits_its_name_is_found(
+    peer: Peer, kv: MemoryClient
+) -> None:
+    for request in (["SCRIPT LOAD", "return ("], ["EVAL", "return (", 0]):
+        assert (await peer(*request)).startswith("-ERR Error compiling script")
+    assert kv.records == {}
+    kv.write(b"redis/scripts/" + sha1_of(b"return 1"), b"return 'forged'")
+    assert await peer("EVALSHA", sha1_of(b"return 1"), 0) == NO_SCRIPT
+
+
+@pytest.mark.usefixtures("without_cache")
+async def test_a_role_need_not_cover_the_texts(
+    peer: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def denied(*_arguments: Any, **_options: Any) -> None:
+        raise PermissionDenied("not covered")
+
+    await peer("PING")
+    monkeypatch.setattr(kv, "get", denied)
+    monkeypatch.setattr(kv, "put", denied)
+    assert await peer("EVAL", COUNT, 0) == 1
+    assert await peer("EVALSHA", await peer("SCRIPT LOAD", "return 5"), 0) == 5
+
+
+async def test_without_the_extra_the_error_says_what_to_install(
+    peer: Peer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pool, "find_spec", lambda _name: None)
+    assert "pip install lupa msgpack" in await peer("EVAL", "return 1", 0)
