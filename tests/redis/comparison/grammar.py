@@ -1,4 +1,4 @@
-"""Draws random commands on collections, mostly valid, for comparing replies with those of Redis."""
+"""Draws random commands, mostly valid, for comparing replies with those of Redis."""
 
 from __future__ import annotations
 
@@ -27,6 +27,14 @@ _WORDS: Final = {
     "end": "LEFT right",
     "pole": "MIN max",
     "t": "0.01",
+    "k": "k1 k2 k3",
+    "any": "k1 k2 k3 h1 l1 s1 z1 x1 absent",
+    "v": "a text 0 7 -7 007 1.5 1e3 9223372036854775807 -9223372036854775808 \xff",
+    "by": "1 -1 10 9223372036854775807 -9223372036854775808",
+    "bit": "0 1",
+    "field": "u1 u8 i5 i64 u63",
+    "when": "NX XX GT lt",
+    "glob": "* k? [hk]1 *[^1]",
 }
 _WRONG: Final = "h1 l1 s1 z1 x1 absent x -1 0 1.5 nan COUNT LIMIT 9223372036854775808 ( ~"
 
@@ -154,7 +162,69 @@ RENAMENX <z> <z>
 COPY <h> <h> | DB <i> | REPLACE
 COPY <s> <s> REPLACE
 MOVE <s> <i>
+SET <k> <v>
+SET <k> <v> | NX | XX | GET | KEEPTTL
+SET <k> <v> | GET | EX <ttl_s> | PXAT <at_ms>
+SETNX <k> <v>
+SETEX <k> <ttl_s> <v>
+PSETEX <k> <ttl_ms> <v>
+GET <any>
+GETSET <k> <v>
+GETDEL <k>
+GETEX <k> | PERSIST | PX <ttl_ms> | EXAT <at_s>
+MGET <any> <any> | <any>
+MSET <k> <v> | <k> <v>
+MSETNX <k> <v> | <k> <v>
+APPEND <k> <v>
+STRLEN <any>
+GETRANGE <k> <i> <i>
+SETRANGE <k> <i> <v>
+INCR <k>
+DECR <k>
+INCRBY <k> <by>
+DECRBY <k> <by>
+INCRBYFLOAT <k> <f>
+LCS <k> <k> | LEN | IDX | MINMATCHLEN <n> | WITHMATCHLEN
+SETBIT <k> <i> <bit>
+GETBIT <k> <i>
+BITCOUNT <k> | <i> <i> | BIT
+BITPOS <k> <bit> | <i> | <i> | BIT
+BITOP XOR <k> <k> | <k>
+BITOP AND <k> <k> <k>
+BITOP NOT <k> <k>
+BITFIELD <k> | OVERFLOW SAT | INCRBY <field> <n> <i> | SET <field> #1 <i> | GET <field> <n>
+EXPIRE <any> <ttl_s> | <when>
+PEXPIRE <any> <ttl_ms> | <when> | <when>
+EXPIREAT <any> <at_s> | <when>
+PEXPIREAT <k> -1
+PERSIST <any>
+TTL <any>
+PTTL <any>
+EXPIRETIME <any>
+PEXPIRETIME <any>
+TYPE <any>
+EXISTS <any> <any> | <any>
+TOUCH <any> <any>
+UNLINK <k> | <k>
+RENAME <k> <k>
+COPY <k> <k> | REPLACE
+KEYS <glob>
+SCAN 0 COUNT 1000 | MATCH <glob> | TYPE string
+DBSIZE | x
+ECHO <v>
+PING <v> | <v>
+PUBLISH <k> <v>
 """.strip().splitlines()
+
+
+def _draw_word(kind: str, random: Random) -> str:
+    """TTLs are days apart, so that neither their order nor their end depends on the clock."""
+    if kind in _WORDS:
+        return random.choice(_WORDS[kind].split())
+    number, unit = random.randrange(1, 5_000) * 100_000, kind.partition("_")[2]
+    if kind.startswith("at"):
+        number += 4_000_000_000
+    return str(number * (1000 if unit == "ms" else 1))
 
 
 def draw_command(random: Random) -> list[bytes]:
@@ -163,7 +233,7 @@ def draw_command(random: Random) -> list[bytes]:
     first, *others = template.split("|")
     parts = [first, *(part for part in others if part[0] == "!" or random.random() < 0.5)]
     words = [
-        random.choice(_WORDS[word[1:-1]].split()) if word[0] == "<" else word
+        _draw_word(word[1:-1], random) if word[0] == "<" else word
         for word in " ".join(part.removeprefix("!") for part in parts).split()
     ]
     if template[0] != "!" and random.random() < 1 / 6:
@@ -171,4 +241,4 @@ def draw_command(random: Random) -> list[bytes]:
         words[at : at + random.randint(0, 1)] = random.choices(
             _WRONG.split(), k=random.randint(0, 1)
         )
-    return [word.encode() for word in words]
+    return [word.encode("latin-1") for word in words]

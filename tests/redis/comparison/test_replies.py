@@ -1,0 +1,139 @@
+"""The gateway gives the replies of Redis 7.0 to random commands, transactions and scripts.
+
+KVSTORE_REDIS_SEEDS=N runs so many seeds.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from kvstore import AsyncClient, LocalCluster
+from kvstore.redis.server.users import Connect
+from kvstore.redis.tree import node, pages, tree
+from tests.redis.comparison.conftest import connected, gateway_port
+from tests.redis.comparison.grammar import draw_command
+from tests.redis.memory import MemoryClient
+
+pytestmark = pytest.mark.process
+
+SEEDS = int(os.environ.get("KVSTORE_REDIS_SEEDS", "4"))
+Words = list[bytes]
+IN_SCRIPT = [b"EVAL", b"return redis.pcall(unpack(ARGV))", b"0"]
+SAMPLING = {b"SPOP", b"SRANDMEMBER", b"HRANDFIELD", b"ZRANDMEMBER"}
+UNORDERED = {b"SMEMBERS", b"SUNION", b"SINTER", b"SDIFF", b"KEYS"}
+CLOCKS_PER_S = {b"TTL": 1, b"EXPIRETIME": 1, b"PTTL": 1000, b"PEXPIRETIME": 1000}
+
+
+def in_memory() -> Connect:
+    client: Any = MemoryClient()
+    return lambda _token: client
+
+
+def has_one_valid_reply(words: Words) -> bool:
+    """Samples are random, and each server has its own cursors."""
+    if words[0] in SAMPLING:
+        return words[2:3] == [b"0"]
+    if words[0].endswith(b"SCAN"):
+        return b" 0 COUNT 1000" in b" ".join(words) and words.index(b"0") == 1 + (len(words[0]) > 4)
+    return True
+
+
+def draw(random: Random) -> Words:
+    while not has_one_valid_reply(words := draw_command(random)):
+        pass
+    return words
+
+
+def requests(random: Random) -> Iterator[Words]:
+    """One step: a command, a script or a transaction. Commands that may block get a transaction."""
+    words, form = draw(random), random.random()
+    may_block = words[0].startswith((b"BL", b"BR", b"BZ", b"XREAD"))
+    if form < 0.1:
+        yield IN_SCRIPT + words
+    elif form < 0.8 and not may_block:
+        yield words
+    else:
+        if random.random() < 0.3:
+            yield [b"WATCH", b"k1", b"k2"]
+            yield [b"APPEND", random.choice([b"k1", b"k3"]), b"1"]
+        yield [b"MULTI"]
+        yield words
+        for _ in range(random.randrange(4)):
+            yield random.choice([[], [], IN_SCRIPT]) + draw(random)
+        yield [b"EXEC" if random.random() < 0.9 else b"DISCARD"]
+
+
+def comparable(words: Words, reply: Any, *, is_expected: bool) -> Any:
+    """Removes what Redis leaves unspecified."""
+    name = words[len(IN_SCRIPT)] if words[0] == b"EVAL" else words[0]
+    if name in CLOCKS_PER_S and reply[0] == ":" and (number := int(reply[1:])) > 0:
+        return pytest.approx(number, abs=1000 * CLOCKS_PER_S[name]) if is_expected else number
+    if not isinstance(reply, list):
+        return reply
+    if name in UNORDERED:
+        return [reply[0], *sorted(reply[1:])]
+    if name.endswith(b"SCAN"):
+        items, width = reply[2][1:], 2 if name in (b"HSCAN", b"ZSCAN") else 1
+        return [*reply[:2], sorted(items[at : at + width] for at in range(0, len(items), width))]
+    if name == b"XINFO" and b"radix-tree-keys" in reply:
+        at = reply.index(b"radix-tree-keys")
+        return reply[:at] + reply[at + 4 :]
+    return reply
+
+
+def of_step(step: list[Words], replies: list[Any], *, is_expected: bool) -> list[Any]:
+    """Pairs the replies with their requests, also those inside the reply to EXEC."""
+    pairs = list(zip(step, replies, strict=True))
+    if step[-1] == [b"EXEC"] and isinstance(replies[-1], list):
+        pairs[-1:] = zip(step[step.index([b"MULTI"]) + 1 : -1], replies[-1][1:], strict=True)
+    return [(words, comparable(words, each, is_expected=is_expected)) for words, each in pairs]
+
+
+async def compare(redis_port: int, connect: Connect, seed: int, steps: int) -> None:
+    random, protocol = Random(seed), 2 + seed % 2
+    async with (
+        gateway_port(connect) as port,
+        connected(port, protocol) as ours,
+        connected(redis_port, protocol) as theirs,
+    ):
+        for _ in range(steps):
+            step = list(requests(random))
+            found = of_step(step, [await ours(*each) for each in step], is_expected=False)
+            assert found == of_step(step, [await theirs(*each) for each in step], is_expected=True)
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+async def test_random_requests(redis_port: int, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    if seed % 4 >= 2:  # small collections become deep trees
+        monkeypatch.setattr(node, "PAGE_BYTES", 256)
+        monkeypatch.setattr(tree, "PAGE_BYTES", 256)
+        monkeypatch.setattr(tree, "ROOT_BYTES", 300)
+        monkeypatch.setattr(pages, "COMMIT_PAGES_MAX", 6)
+    await compare(redis_port, in_memory(), seed, 1000)
+
+
+async def test_random_requests_on_real_nodes(redis_port: int, cluster: LocalCluster) -> None:
+    def connect(_token: str | None) -> AsyncClient:
+        return AsyncClient(cluster.endpoints, timeout_s=60)
+
+    await compare(redis_port, connect, SEEDS, 75 * SEEDS)
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+async def test_scripts(redis_port: int, protocol: int) -> None:
+    lines = Path(__file__).with_name("scripts.txt").read_text(encoding="utf-8").splitlines()
+    scripts = [line.replace("¶", "\n").encode() for line in lines if line and line[:2] != "--"]
+    async with (
+        gateway_port(in_memory()) as port,
+        connected(port, protocol) as ours,
+        connected(redis_port, protocol) as theirs,
+    ):
+        for script in scripts:
+            words = b"EVAL", script, b"1", b"k", b"a", b"2"
+            assert await ours(*words) == await theirs(*words), script
