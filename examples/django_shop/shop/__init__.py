@@ -1,0 +1,1 @@
+"""A shop whose cache, sessions and tasks are in kvstore."""

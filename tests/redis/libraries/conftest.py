@@ -1,0 +1,18 @@
+"""A gateway process on the shared cluster, for real client libraries."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from kvstore import LocalCluster
+from kvstore.local.plan import HOST
+from tests.redis.test_process import gateway
+
+
+@pytest.fixture(scope="package")
+def url(cluster: LocalCluster) -> Iterator[str]:
+    flags = f"--endpoints={cluster.endpoints}", f"--listen={HOST}:0", "--prefix=libraries/"
+    with gateway(*flags) as (_, port):
+        yield f"redis://{HOST}:{port}?socket_timeout=150"
