@@ -37,7 +37,7 @@ RELEASED_PYTHON := $(CURDIR)/$(RELEASED)/venv/bin/python
 MUTANTS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help environment demo test test-processes test-units test-tools chaos chaos-docker chaos-storage simulate mutants soak wheel test-compiled test-upgrade test-installation test-kubernetes check format proto docs clean
+.PHONY: help environment demo test test-processes test-units test-tools chaos chaos-redis chaos-docker chaos-storage simulate mutants soak wheel test-compiled test-upgrade test-installation test-kubernetes check format proto docs clean
 
 help: ## Say what there is to make
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -92,6 +92,9 @@ chaos: $(READY_DEV) ## Break real clusters in all ways, and let them grow and sh
 		tests/chaos/test_outages.py tests/chaos/test_elastic_rounds.py tests/chaos/test_chaos_runs.py \
 		tests/chaos/test_near_cache_rounds.py tests/chaos/test_backup_rounds.py \
 		tests/mirror/test_command.py -m chaos -s
+
+chaos-redis: $(READY_DEV) ## Kill nodes and Redis gateways under MULTI, scripts, queues and Celery (5 minutes)
+	$(BIN)/python -m pytest tests/chaos/test_redis_rounds.py tests/redis/libraries -m chaos -s
 
 chaos-docker: $(READY) ## Break a cluster of containers for two minutes, and judge it; needs Docker
 	$(BIN)/kvstore chaos --compose docker-compose.yml --duration 120
