@@ -36,7 +36,9 @@ def in_memory() -> Connect:
 
 
 def has_one_valid_reply(words: Words) -> bool:
-    """Samples are random, and each server has its own cursors."""
+    """Samples are random, sets have no order, and each server has its own cursors."""
+    if words[0] == b"SORT" and b"BY" in words:
+        return words[1].startswith(b"l")
     if words[0] in SAMPLING:
         return words[2:3] == [b"0"]
     if words[0].endswith(b"SCAN"):

@@ -116,6 +116,12 @@ async def test_scripts_reach_neither_files_nor_python(peer: Peer, tmp_path: Path
     assert await peer("EVAL", "return {(function() " + errors + " end)()}", 0) == [b"string"] * 2
 
 
+async def test_unusual_input_of_cmsgpack_stays_inside_lua(peer: Peer) -> None:
+    timestamp, nan_as_key = b"\xd6\xff\0\0\0\7", b"\x81\xca\x7f\xc0\0\0\1"
+    assert await peer("EVAL", "return cmsgpack.unpack(ARGV[1])", 0, timestamp) == 7
+    assert "table index is" in await peer("EVAL", "cmsgpack.unpack(ARGV[1])", 0, nan_as_key)
+
+
 async def test_bytecode_is_refused(peer: Peer) -> None:
     dump = "string.dump(function() return 1 end)"
     assert await peer("EVAL", f"return loadstring({dump}) == nil", 0) == 1

@@ -60,7 +60,12 @@ def _unpack_limit(packed: Any, limit: Any, offset: Any = 0) -> tuple[Any, ...]:
         raise ScriptError(f"Invalid request to unpack with offset of {start} and limit of {count}.")
     if start > len(data):
         raise ScriptError(f"Start offset {start} greater than input length {len(data)}.")
-    unpacker = msgpack.Unpacker(raw=True, strict_map_key=False, ext_hook=_refuse_extension)
+    unpacker = msgpack.Unpacker(
+        raw=True,
+        strict_map_key=False,
+        ext_hook=_refuse_extension,
+        timestamp=1,  # as a number: no Python object may reach the script
+    )
     unpacker.feed(data[start:])
     values, end = list[Any](), start
     try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import random
 from collections.abc import Callable
@@ -128,8 +129,8 @@ class Interpreter:
         if isinstance(value, list):
             return self._lua.table_from([self._to_lua(each) for each in value])
         if isinstance(value, dict):
-            if None in value:
-                raise ScriptError("table index is nil")
+            if any(key is None or (isinstance(key, float) and math.isnan(key)) for key in value):
+                raise ScriptError("table index is nil or NaN")
             return self._lua.table_from({k: self._to_lua(v) for k, v in value.items()})
         return float(value) if type(value) is int else value
 
