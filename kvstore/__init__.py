@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from kvstore.client.sync.threads import SyncScan, SyncWatch, Transaction
     from kvstore.client.traces import ClientTraces
     from kvstore.client.txn.transaction import AsyncTransaction
-    from kvstore.client.values import Codec
+    from kvstore.client.values import Codec, Undecodable
     from kvstore.client.watch.change import Change, ChangeKind
     from kvstore.client.watch.watch import AsyncWatch
     from kvstore.codec.change import Fence
@@ -149,6 +149,7 @@ __all__ = [
     "TransactionResult",
     "Unauthenticated",
     "Unavailable",
+    "Undecodable",
 ]
 
 _HOMES: Final = {
@@ -170,7 +171,7 @@ _HOMES: Final = {
     "kvstore.client.sync.threads": "SyncScan SyncWatch Transaction",
     "kvstore.client.traces": "ClientTraces",
     "kvstore.client.txn.transaction": "AsyncTransaction",
-    "kvstore.client.values": "Codec",
+    "kvstore.client.values": "Codec Undecodable",
     "kvstore.client.watch.watch": "AsyncWatch",
     "kvstore.codec.change": "Fence",
     "kvstore.codec.record": "Record",

@@ -193,7 +193,7 @@ class BatchFailed(KVStoreError):
     ) -> None:
         super().__init__(message)
         self.done = dict(done or {})
-        """The keys that were written, with their revisions."""
+        """The keys that were written, with their revisions; 0 for the delete of an absent key."""
         self.failed = dict(failed or {})
         """The error of each failed key, which says whether that key may have been written."""
         if any(each.outcome is Outcome.UNKNOWN for each in self.failed.values()):

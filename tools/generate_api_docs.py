@@ -34,7 +34,11 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
         "Put, Delete, Get, Increment, Append and Touch.",
         ("AsyncClient", "Client", "Tls"),
     ),
-    ("Results", "What calls give.", ("Record", "PutResult", "DeleteResult", "Location", "Codec")),
+    (
+        "Results",
+        "What calls give.",
+        ("Record", "PutResult", "DeleteResult", "Location", "Codec", "Undecodable"),
+    ),
     (
         "Consistency",
         "How much a read has to see, and what it says of where it is from"
@@ -289,7 +293,8 @@ def _function(
     if "property" in decorators:
         return Member(node.name, f"{node.name}: {returns}", text, False)
     _drop_internal_keywords(f"{cls.__name__}.{node.name}", node.args)
-    name = f"{cls.__name__}.{node.name}" if "classmethod" in decorators else node.name
+    public = "AsyncClient" if cls.__name__ == "AsyncReader" else cls.__name__
+    name = f"{public}.{node.name}" if "classmethod" in decorators else node.name
     if isinstance(node, ast.AsyncFunctionDef):
         name = f"async for … in {name}" if "Generator" in returns else f"await {name}"
     return Member(node.name, _signature(cls, name, node), text, True)

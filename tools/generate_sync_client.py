@@ -21,7 +21,9 @@ HEAD: Final = '''\
 # Written by tools/generate_sync_client.py from async_reader.py, async_client.py and lock.py.
 """The client for programs without asyncio: the methods of AsyncClient and Lock, for threads."""
 '''
-_NOT_GENERATED: Final = frozenset({"aclose", "backup", "run", "acquire", "release"})
+_NOT_GENERATED: Final = frozenset(
+    {"aclose", "backup", "run", "acquire", "release", "from_url", "from_env"}
+)
 """Methods that threads do not have, or that threads.py has in another form."""
 _FOR_THREADS: Final = {
     "AsyncScan": ("SyncScan", "SyncScan({}, self._background.iterate, self)"),
@@ -38,7 +40,7 @@ _FIRST: Final = {
 }
 """What a method tries before it asks the client."""
 _ON_ONE_KEY: Final = frozenset(
-    ("get", "get_record", "put", "delete", "increment", "append", "touch", "apply")
+    ("get", "exists", "get_record", "put", "delete", "increment", "append", "touch", "apply")
 )
 """Methods that the calling thread may run itself."""
 _WORDS: Final = ((r"\bawait ", ""), (r"\basync (with|for)\b", r"\1"), ("aclosing", "closing"))

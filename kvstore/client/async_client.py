@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from copy import copy
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 
 from kvstore.client.async_reader import AsyncReader
 from kvstore.client.consistency import Receipt, checked_receipts
-from kvstore.client.dispatch.many import put_each
+from kvstore.client.dispatch.many import delete_each, put_each
 from kvstore.client.levels import require_versioned_rules
 from kvstore.client.lock.lock import LOCK_TTL_S, Lock
 from kvstore.client.scan.range_ops import DeleteProgress, delete_keys
@@ -105,8 +105,9 @@ class AsyncClient(AsyncReader[V]):
         """Returns a client that converts values with `Codec.JSON`, `Codec.TEXT` or your own codec.
 
         The codec applies to all values that calls take and return. Records and the operations of
-        `transaction` still use the stored bytes, and `append` adds bytes. The new client shares
-        this client's connections, and closing it does not close them.
+        `transaction` still use the stored bytes, which `encode` and `decode` convert, and `append`
+        adds bytes. The new client shares this client's connections, and closing it does not close
+        them.
         """
         if not isinstance(codec, Codec):
             raise InvalidArgument(f"codec must be a Codec, not {type(codec).__name__}")
@@ -409,6 +410,21 @@ class AsyncClient(AsyncReader[V]):
         if self._codec is not None and isinstance(items, Mapping):
             items = {key: self._data("value", value) for key, value in items.items()}  # type: ignore[assignment]
         return ByKey(await put_each(self._core, self._prefix, items, ttl, receipts, timeout_s))
+
+    async def delete_many(
+        self,
+        keys: Iterable[bytes | str],
+        *,
+        receipts: list[Receipt] | None = None,
+        timeout_s: float | None = None,
+    ) -> int:
+        """Deletes all `keys`, and returns how many of them existed.
+
+        The call is not atomic: use a `transaction` of Delete operations for all or nothing. If any
+        delete fails, the call raises BatchFailed, which has the outcome of each key. The call
+        appends one or more receipts per partition to `receipts`.
+        """
+        return await delete_each(self._core, self._prefix, keys, receipts, timeout_s)
 
     async def transaction(
         self,

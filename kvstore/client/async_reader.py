@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import aclosing
 from copy import copy
@@ -10,6 +11,7 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
+from kvstore.client.configuration import parse_environment, parse_url
 from kvstore.client.consistency import Answer, Consistency, Level, Receipt, checked_receipts
 from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, Core
 from kvstore.client.dispatch.many import get_each
@@ -79,6 +81,29 @@ class AsyncReader(ClientView[V]):
         self._set_up(core, near_cache_bytes, traces)
 
     @classmethod
+    def from_url(cls, url: str, **arguments: Any) -> Self:
+        """Returns a client for a URL such as "kvstore://a:7001,b:7001/app/".
+
+        The path is a prefix for all keys, as in `prefixed`; here it is "app/". The query may give
+        `timeout`, `tls_ca`, `tls_cert`, `tls_key` and `token_file`, as the options of the command
+        line do. `arguments` go to the constructor, and override the URL.
+        """
+        given, prefix = parse_url(url)
+        client = cls(**given | arguments)
+        client._add_prefix(prefix)
+        return client
+
+    @classmethod
+    def from_env(cls, **arguments: Any) -> Self:
+        """Returns a client that is configured by the variables of the command line.
+
+        They are KVSTORE_ENDPOINTS, KVSTORE_TIMEOUT, KVSTORE_TLS_CA, KVSTORE_TLS_CERT,
+        KVSTORE_TLS_KEY, and KVSTORE_TOKEN_FILE or KVSTORE_TOKEN. `arguments` go to the constructor,
+        and override the variables.
+        """
+        return cls(**parse_environment(os.environ) | arguments)
+
+    @classmethod
     def _of(cls, core: Core, near_cache_bytes: int, traces: ClientTraces | None) -> Self:
         """Returns a client that owns `core`."""
         client = object.__new__(cls)
@@ -106,8 +131,7 @@ class AsyncReader(ClientView[V]):
         keys are in one partition.
         """
         view = copy(self)
-        view._prefix = self._prefix + as_bytes("prefix", prefix)
-        view._exact = None if view._prefix else bytes
+        view._add_prefix(as_bytes("prefix", prefix))
         return view
 
     def __copy__(self) -> Self:
@@ -168,6 +192,16 @@ class AsyncReader(ClientView[V]):
             level = kind_of_reads(consistency)
             record, _ = await self._read_at(self._full(key), *level, timeout_s)
         return None if record is None else self._value_of(key, record)
+
+    async def exists(
+        self,
+        key: bytes | str,
+        *,
+        consistency: Level = Consistency.LINEARIZABLE,
+        timeout_s: float | None = None,
+    ) -> bool:
+        """Returns whether `key` exists. The read costs and guarantees the same as a `get`."""
+        return await self._read(key, consistency, timeout_s) is not None
 
     async def get_record(
         self,
@@ -281,6 +315,24 @@ class AsyncReader(ClientView[V]):
             self._core, self._near_cache, self._prefix, keys, consistency, receipts, timeout_s
         )
         return ByKey({key: record_of(key, record) for key, record in found.items()})
+
+    def encode(self, value: V | str) -> bytes:
+        """Returns the bytes that this client stores for `value`, for a Put or a Compare.
+
+        With a codec, `Put("order/7", orders.encode(order))` stores what `orders.put` would.
+        """
+        return self._data("value", value)
+
+    def decode(self, stored: Record | bytes | None) -> V | None:
+        """Returns the value in a record or in stored bytes, as `get` would. None stays None.
+
+        Use it with a codec, for the results of `wait_for`, `get_record` and `transaction`:
+        `orders.decode(await orders.wait_for("order/7"))`.
+        """
+        data = stored.value if isinstance(stored, Record) else stored
+        if not isinstance(data, bytes | None):
+            raise InvalidArgument(f"stored must be a Record or bytes, not {type(data).__name__}")
+        return self._as_value(None, data)
 
     def near_cache_status(self) -> NearCacheStatus | None:
         """Returns the near cache's hit counts and size, or None if the cache is disabled."""

@@ -16,10 +16,21 @@ from kvstore.operations.operation import Write
 
 _CALLS: Final = (
     *("get", "get_record", "read", "ttl", "get_many", "get_many_records", "count", "wait_for"),
-    *("put", "delete", "increment", "append", "touch", "apply", "put_many", "delete_range"),
+    *(
+        "put",
+        "delete",
+        "increment",
+        "append",
+        "touch",
+        "apply",
+        "put_many",
+        "delete_many",
+        "delete_range",
+        "exists",
+    ),
     *("transaction", "run"),
 )
-_OF_MANY: Final = ("get_many", "get_many_records", "put_many")
+_OF_MANY: Final = ("get_many", "get_many_records", "put_many", "delete_many")
 
 
 class ClientTraces:

@@ -23,6 +23,16 @@ else:
 
 
 @dataclass(frozen=True, slots=True)
+class Undecodable:
+    """Stands for a value that a `Codec.lenient` codec could not decode."""
+
+    data: bytes
+    """The stored bytes."""
+    error: Exception
+    """The error that the codec raised."""
+
+
+@dataclass(frozen=True, slots=True)
 class Codec(Generic[T]):
     """Converts values to and from stored bytes. Pass it to `with_codec` of a client.
 
@@ -50,14 +60,30 @@ class Codec(Generic[T]):
         """Returns the decoded value of a stored record. Raises InvalidArgument if that fails."""
         return self.decoded(key, value_of(key, record))
 
-    def decoded(self, key: bytes | str, data: bytes) -> T:
+    def decoded(self, key: bytes | str | None, data: bytes) -> T:
         """Returns the value that `data` encodes. Raises InvalidArgument if decoding fails."""
         try:
             return self.decode(data)
         except Exception as problem:  # a codec may raise anything
-            raise InvalidArgument(
-                f"the value of key {key!r} was not stored by this codec: {problem}"
-            ) from problem
+            value = "the value" if key is None else f"the value of key {key!r}"
+            raise InvalidArgument(f"{value} was not stored by this codec: {problem}") from problem
+
+    def lenient(self) -> Codec[T | Undecodable]:
+        """Returns a codec that yields an Undecodable for a bad value, instead of raising an error.
+
+        A watch or scan with that codec continues past a value that another program has stored.
+        """
+
+        def encode(value: T | Undecodable) -> bytes | str:
+            return value.data if isinstance(value, Undecodable) else self.encode(value)
+
+        def decode(data: bytes) -> T | Undecodable:
+            try:
+                return self.decode(data)
+            except Exception as problem:  # a codec may raise anything
+                return Undecodable(data, problem)
+
+        return Codec(encode, decode)
 
 
 def _as_json(value: object) -> str:

@@ -27,11 +27,15 @@ class ClientView(Generic[V]):
         # Without a codec, V is bytes.
         self._value_of: Callable[[bytes | str, bytes], V] = value_of  # type: ignore[assignment]
 
+    def _add_prefix(self, prefix: bytes) -> None:
+        self._prefix += prefix
+        self._exact = None if self._prefix else bytes
+
     def _full(self, key: bytes | str) -> bytes:
         """Returns `key` as it is stored, with the prefix."""
         return self._prefix + as_bytes("key", key)
 
-    def _as_value(self, key: bytes | str, data: bytes | None) -> V | None:
+    def _as_value(self, key: bytes | str | None, data: bytes | None) -> V | None:
         """Decodes a stored value with the codec, if any. None stays None."""
         codec = self._codec
         return data if codec is None or data is None else codec.decoded(key, data)  # type: ignore[return-value]

@@ -24,6 +24,7 @@ HUGE: Final = 10**5000
 SINGLE: Final[dict[str, tuple[Any, ...]]] = {
     "put": ("v",),
     "get": (),
+    "exists": (),
     "get_record": (),
     "ttl": (),
     "delete": (),
@@ -178,6 +179,8 @@ CASES: Final[list[Case]] = [
     *(("get_many", ([K, key],), {}, words) for key, words in BAD_KEYS),
     *(("get_many_records", ([K, key],), {}, words) for key, words in BAD_KEYS),
     ("get_many", (K,), {}, "keys must be a list or another iterable, not str"),
+    *(("delete_many", ([K, key],), {}, words) for key, words in BAD_KEYS),
+    ("delete_many", (K,), {}, "keys must be a list or another iterable, not str"),
     ("get_many", (5,), {}, "keys must be a list or another iterable, not int"),
     *(
         ("put_many", ({K: "v", key: "v"},), {}, words)

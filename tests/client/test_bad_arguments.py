@@ -26,7 +26,7 @@ ELSEWHERE = {
     ),  # in the tests of each
     # Nothing can be wrong with these.
     *("token", "index_of", "aclose", "close", "status", "cluster_map", "near_cache_status"),
-    *("hot_keys", "node_metrics"),
+    *("hot_keys", "node_metrics", "from_url", "from_env", "encode", "decode"),
 }
 
 

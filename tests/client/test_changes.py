@@ -177,7 +177,7 @@ async def test_increments_add_up(kv: AsyncClient) -> None:
 
 async def test_what_is_no_number_is_not_added_to(kv: AsyncClient) -> None:
     await kv.put("key", "ten")
-    with pytest.raises(NotANumber, match=r"'key'.*no decimal number") as caught:
+    with pytest.raises(NotANumber, match=r"'key'.*not a 64-bit decimal number") as caught:
         await kv.increment("key")
     assert caught.value.outcome is Outcome.DEFINITE
     assert await kv.get("key") == b"ten"

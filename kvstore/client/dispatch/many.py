@@ -28,6 +28,7 @@ AT_ONCE_BYTES: Final = OUTBOX_BYTES_MAX // 8
 """The bytes of keys and values that one call has pending at a time, leaving space for others."""
 
 _PUT: Final = int(OperationKind.PUT)
+_DELETE: Final = int(OperationKind.DELETE)
 
 
 async def get_each(
@@ -46,9 +47,7 @@ async def get_each(
     kind, bound = kind_of_reads(consistency)
     receipts = checked_receipts(receipts)
     is_plain = kind is ReceiptReads and receipts is None
-    if isinstance(keys, bytes | str) or not isinstance(keys, Iterable):
-        raise InvalidArgument(f"keys must be a list or another iterable, not {type(keys).__name__}")
-    wanted = dict.fromkeys([prefix + as_bytes("key", key) for key in keys], b"")
+    wanted = _full_keys(prefix, keys)
     dispatcher, deadline_s = await core.begin(timeout_s)
     for key in wanted:
         dispatcher.routing.limits.check_key(key)
@@ -76,6 +75,30 @@ async def get_each(
     return {key: record for key, record in found.items() if record is not None}
 
 
+def _full_keys(prefix: bytes, keys: Any) -> dict[bytes, bytes]:
+    """Returns the distinct `keys` with `prefix`, each with an empty argument."""
+    if isinstance(keys, bytes | str) or not isinstance(keys, Iterable):
+        raise InvalidArgument(f"keys must be a list or another iterable, not {type(keys).__name__}")
+    return dict.fromkeys([prefix + as_bytes("key", key) for key in keys], b"")
+
+
+async def delete_each(core: Core, prefix: bytes, keys: Any, receipts: Any, timeout_s: Any) -> int:
+    """Implements `AsyncClient.delete_many`: returns how many keys existed, or raises
+    BatchFailed."""
+    wanted = _full_keys(prefix, keys)
+    receipts = checked_receipts(receipts)
+    dispatcher, deadline_s = await core.begin(timeout_s)
+    for key in wanted:
+        dispatcher.routing.limits.check_key(key)
+
+    def ask(key: bytes, argument: bytes) -> Future[Any]:
+        return dispatcher.write(_DELETE, key, argument, deadline_s, receipts)
+
+    answers = await for_each(wanted, ask)
+    revisions = _revisions({key[len(prefix) :]: answer for key, answer in answers.items()})
+    return sum([revision != 0 for revision in revisions.values()])
+
+
 async def put_each(
     core: Core, prefix: bytes, items: Any, ttl: Any, receipts: Any, timeout_s: Any
 ) -> dict[bytes, int]:
@@ -101,11 +124,18 @@ async def put_each(
         kind, argument = encoded(key, Mutation(Action.PUT, value, ttl_ms=ttl_ms), limits)
         return dispatcher.write(kind, key, argument, deadline_s, receipts)
 
-    done: dict[bytes, int] = {}
-    failed: dict[bytes, KVStoreError] = {}
+    outcomes: dict[bytes, Any] = {}
     for full, answer in (await for_each(pairs, ask)).items():
         key = full[len(prefix) :]
-        outcome = answer if ttl_ms is None else _settled(key, answer)
+        outcomes[key] = answer if ttl_ms is None else _settled(key, answer)
+    return _revisions(outcomes)
+
+
+def _revisions(outcomes: dict[bytes, Any]) -> dict[bytes, int]:
+    """Returns the revision of each key's write. Raises BatchFailed if any outcome is an error."""
+    done: dict[bytes, int] = {}
+    failed: dict[bytes, KVStoreError] = {}
+    for key, outcome in outcomes.items():
         if isinstance(outcome, KVStoreError):
             failed[key] = outcome
         else:

@@ -23,8 +23,15 @@ from kvstore.client.lock.lock_queue import Head, LockQueue
 from kvstore.client.lock.lock_wait import Moment, Waiter
 from kvstore.client.transport.fork import tell_in_child
 from kvstore.codec.change import Fence
-from kvstore.errors import ClientClosed, ConditionFailed, InvalidArgument, KVStoreError, LockLost
-from kvstore.operations.arguments import TIMEOUT_S_MAX, Ttl, as_bytes, checked_ttl_ms
+from kvstore.errors import (
+    ClientClosed,
+    ConditionFailed,
+    InvalidArgument,
+    KVStoreError,
+    LockLost,
+    LockTimeout,
+)
+from kvstore.operations.arguments import TIMEOUT_S_MAX, Ttl, as_bytes, checked_flag, checked_ttl_ms
 from kvstore.system.boot_time import boot_time
 
 if TYPE_CHECKING:
@@ -165,8 +172,21 @@ class Lock:
     async def __aexit__(self, *_error: object) -> None:
         await self.release()
 
-    async def acquire(self) -> None:
-        """Waits until the lock is acquired. Raises LockTimeout if it stays taken for too long."""
+    async def acquire(self, *, blocking: bool = True) -> bool:
+        """Waits until the lock is acquired, and returns True. Raises LockTimeout at the timeout.
+
+        With `blocking=False`, the call tries once, and returns False if the lock is taken. It never
+        overtakes the waiters in the queue.
+        """
+        try:
+            await self._acquire(blocking=checked_flag("blocking", blocking))
+        except LockTimeout:
+            if blocking:
+                raise
+            return False
+        return True
+
+    async def _acquire(self, *, blocking: bool) -> None:
         if self._token is not None or self._owner:
             raise RuntimeError(f"{self!r} is in use; make another Lock for another holder")
         self._loop = asyncio.get_running_loop()
@@ -182,7 +202,7 @@ class Lock:
             self._now_s,
         )
         try:
-            token = await waiter.wait()
+            token = await waiter.wait(blocking=blocking)
         except BaseException:
             self._owner = b""
             if waiter.may_hold:

@@ -85,6 +85,7 @@ class Waiter:
         self._random = random
         self._now_s = now_s
         self._pause_s = _PAUSE_S_MIN
+        self._blocking = True
         self._is_held = False
         """Whether an attempt has found the lock unavailable."""
         self._revision = 0
@@ -121,8 +122,12 @@ class Waiter:
     def _is_late(self) -> bool:
         return self._now_s()[0] >= self._deadline_s
 
-    async def wait(self) -> int:
-        """Acquires the lock and returns its fencing token. Raises LockTimeout at the deadline."""
+    async def wait(self, *, blocking: bool) -> int:
+        """Acquires the lock and returns its fencing token.
+
+        Raises LockTimeout at the deadline or, unless `blocking`, as soon as it would have to queue.
+        """
+        self._blocking = blocking
         try:
             async with self._interruption:
                 return await self._wait()
@@ -230,6 +235,8 @@ class Waiter:
         """Waits for a handover and returns its token, or 0 when the next attempt is due."""
         if self._turn is not None:
             return 0
+        if self._is_held and not self._blocking:
+            raise self._timeout()
         if self._is_held and self._room is None:
             await self._wait_for_room()
         if self._news.is_live:

@@ -92,6 +92,18 @@ class Client(ThreadedClient[V]):
             lambda client: client.get(key, consistency=consistency, timeout_s=timeout_s)
         )
 
+    def exists(
+        self,
+        key: bytes | str,
+        *,
+        consistency: Level = Consistency.LINEARIZABLE,
+        timeout_s: float | None = None,
+    ) -> bool:
+        """Returns whether `key` exists. The read costs and guarantees the same as a `get`."""
+        return self._do(
+            lambda client: client.exists(key, consistency=consistency, timeout_s=timeout_s)
+        )
+
     def get_record(
         self,
         key: bytes | str,
@@ -169,6 +181,21 @@ class Client(ThreadedClient[V]):
                 keys, consistency=consistency, receipts=receipts, timeout_s=timeout_s
             )
         )
+
+    def encode(self, value: V | str) -> bytes:
+        """Returns the bytes that this client stores for `value`, for a Put or a Compare.
+
+        With a codec, `Put("order/7", orders.encode(order))` stores what `orders.put` would.
+        """
+        return self._client.encode(value)
+
+    def decode(self, stored: Record | bytes | None) -> V | None:
+        """Returns the value in a record or in stored bytes, as `get` would. None stays None.
+
+        Use it with a codec, for the results of `wait_for`, `get_record` and `transaction`:
+        `orders.decode(orders.wait_for("order/7"))`.
+        """
+        return self._client.decode(stored)
 
     def near_cache_status(self) -> NearCacheStatus | None:
         """Returns the near cache's hit counts and size, or None if the cache is disabled."""
@@ -469,8 +496,9 @@ class Client(ThreadedClient[V]):
         """Returns a client that converts values with `Codec.JSON`, `Codec.TEXT` or your own codec.
 
         The codec applies to all values that calls take and return. Records and the operations of
-        `transaction` still use the stored bytes, and `append` adds bytes. The new client shares
-        this client's connections, and closing it does not close them.
+        `transaction` still use the stored bytes, which `encode` and `decode` convert, and `append`
+        adds bytes. The new client shares this client's connections, and closing it does not close
+        them.
         """
         view: Client[T] = self._sharing(self._client.with_codec(codec))
         return view
@@ -753,6 +781,23 @@ class Client(ThreadedClient[V]):
         """
         return self._background.run(
             self._client.put_many(items, ttl=ttl, receipts=receipts, timeout_s=timeout_s)
+        )
+
+    def delete_many(
+        self,
+        keys: Iterable[bytes | str],
+        *,
+        receipts: list[Receipt] | None = None,
+        timeout_s: float | None = None,
+    ) -> int:
+        """Deletes all `keys`, and returns how many of them existed.
+
+        The call is not atomic: use a `transaction` of Delete operations for all or nothing. If any
+        delete fails, the call raises BatchFailed, which has the outcome of each key. The call
+        appends one or more receipts per partition to `receipts`.
+        """
+        return self._background.run(
+            self._client.delete_many(keys, receipts=receipts, timeout_s=timeout_s)
         )
 
     def transaction(

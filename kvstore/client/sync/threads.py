@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import os
 import threading
 import time
 import weakref
@@ -15,6 +16,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, Self, TypeVar
 
 from kvstore.client.async_client import AsyncClient
+from kvstore.client.configuration import parse_environment, parse_url
 from kvstore.client.consistency import Level
 from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, Core
 from kvstore.client.lock.lock import Lock
@@ -103,6 +105,30 @@ class ThreadedClient(Generic[V]):
         tell_in_child(self, ThreadedClient._on_fork)
         if traces is not None:
             traces._follow_thread(self)
+
+    @classmethod
+    def from_url(cls, url: str, **arguments: Any) -> Self:
+        """Returns a client for a URL such as "kvstore://a:7001,b:7001/app/".
+
+        The path is a prefix for all keys, as in `prefixed`; here it is "app/". The query may give
+        `timeout`, `tls_ca`, `tls_cert`, `tls_key` and `token_file`, as the options of the command
+        line do. `arguments` go to the constructor, and override the URL.
+        """
+        given, prefix = parse_url(url)
+        client = cls(**given | arguments)
+        for view in (client._client, client._here):
+            view._add_prefix(prefix)
+        return client
+
+    @classmethod
+    def from_env(cls, **arguments: Any) -> Self:
+        """Returns a client that is configured by the variables of the command line.
+
+        They are KVSTORE_ENDPOINTS, KVSTORE_TIMEOUT, KVSTORE_TLS_CA, KVSTORE_TLS_CERT,
+        KVSTORE_TLS_KEY, and KVSTORE_TOKEN_FILE or KVSTORE_TOKEN. `arguments` go to the constructor,
+        and override the variables.
+        """
+        return cls(**parse_environment(os.environ) | arguments)
 
     def _on_fork(self) -> None:
         if self._calls is not None:
@@ -481,18 +507,21 @@ class ThreadedLock:
     def __exit__(self, *_error: object) -> None:
         self.release()
 
-    def acquire(self) -> None:
-        """Waits until the lock is acquired. Raises LockTimeout if another holder keeps it."""
-        self._release_if_interrupted(self._lock.acquire())
+    def acquire(self, *, blocking: bool = True) -> bool:
+        """Waits until the lock is acquired, and returns True. Raises LockTimeout at the timeout.
+
+        With `blocking=False`, the call tries once, and returns False if the lock is taken.
+        """
+        return self._release_if_interrupted(self._lock.acquire(blocking=blocking))
 
     def release(self) -> None:
         """Releases the lock. Does nothing if the lock is not held."""
         self._release_if_interrupted(self._lock.release())
 
-    def _release_if_interrupted(self, job: Coroutine[Any, Any, None]) -> None:
+    def _release_if_interrupted(self, job: Coroutine[Any, Any, T]) -> T:
         """Runs `job`, and releases the lock after Ctrl-C: the event loop would renew it forever."""
         try:
-            self._background.run(job)
+            return self._background.run(job)
         except (KVStoreError, RuntimeError):
             raise
         except BaseException:

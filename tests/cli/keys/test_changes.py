@@ -101,7 +101,7 @@ def test_increments_print_the_sum(kvstore: Command) -> None:
     assert "-3" in kvstore("--output", "table", "increment", "k").out.decode()
     stdout(kvstore, "put", "k", "text")
     for arguments, words in (
-        (("increment", "k"), "no decimal number"),
+        (("increment", "k"), "not a 64-bit decimal number"),
         (("increment", "n", "--by", str(2**63 - 1)), "the number is 11"),
         (("increment", "n", "--by", str(2**63)), "by is 9223372036854775808"),
     ):

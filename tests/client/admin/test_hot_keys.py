@@ -29,7 +29,7 @@ def hot(key: bytes, per_s: float) -> HotKey:
     [
         ([hot(b"a", 50)], True, "near_cache_bytes"),
         ([hot(b"a", 50)], False, "split it into several keys"),
-        ([hot(b"{t}a", 9), hot(b"{t}b", 9)], True, "share the tag {t}"),
+        ([hot(b"{t}a", 9), hot(b"{t}b", 9)], True, "share the hash tag {t}"),
         ([hot(b"a", 9), hot(b"b", 9)], True, "none of its keys stands out"),
         ([], True, "none of its keys stands out"),
     ],

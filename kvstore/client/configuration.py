@@ -1,0 +1,71 @@
+"""The arguments of a client, read from a URL or from the variables of the command line."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import unquote, unquote_to_bytes
+
+from kvstore.errors import InvalidArgument
+from kvstore.security.tls import Tls
+from kvstore.spelling.values import parse_duration
+
+_URL: Final = re.compile(r"kvstore://([^/?#@]+)(?:/([^?#]*))?(?:\?([^#]*))?")
+_PARAMETERS: Final = ("timeout", "tls_ca", "tls_cert", "tls_key", "token_file")
+
+
+def parse_url(url: object) -> tuple[dict[str, Any], bytes]:
+    """Returns the client's arguments and the key prefix in `url`. Raises InvalidArgument."""
+    match = _URL.fullmatch(url) if isinstance(url, str) else None
+    if match is None:  # the message omits the URL, which may contain a password
+        raise InvalidArgument(
+            "the URL must have the form kvstore://HOST:PORT[,HOST:PORT…][/PREFIX][?NAME=VALUE&…],"
+            " without a user or password; pass a login token as `token`, or name a `token_file`"
+        )
+    endpoints, prefix, query = match.groups("")
+    given = {"endpoints": endpoints}
+    for pair in filter(None, query.split("&")):
+        name, _, value = pair.partition("=")
+        if name not in _PARAMETERS:
+            raise InvalidArgument(
+                f"the URL has the parameter {name!r}; it may have {', '.join(_PARAMETERS)}"
+            )
+        if not value or name in given:
+            raise InvalidArgument(f"the URL's parameter {name} needs exactly one value")
+        given[name] = unquote(value)
+    return _arguments(given, lambda name: f"the URL's {name}"), unquote_to_bytes(prefix)
+
+
+def parse_environment(environment: Mapping[str, str]) -> dict[str, Any]:
+    """Returns the client's arguments in the KVSTORE_ variables. Raises InvalidArgument."""
+    names = ("endpoints", "token", *_PARAMETERS)
+    given = {name: value for name in names if (value := environment.get(_variable(name)))}
+    return _arguments(given, _variable)
+
+
+def _variable(name: str) -> str:
+    return f"KVSTORE_{name.upper()}"
+
+
+def _arguments(given: Mapping[str, str], label: Callable[[str], str]) -> dict[str, Any]:
+    """Converts the settings in `given`. `label` names a setting in error messages."""
+    arguments: dict[str, Any] = {
+        name: given[name] for name in ("endpoints", "token") if name in given
+    }
+    if "timeout" in given:
+        try:
+            arguments["timeout_s"] = parse_duration(given["timeout"])
+        except ValueError as problem:
+            raise InvalidArgument(f"{label('timeout')} {problem}") from None
+    ca, cert, key, token_file = (
+        Path(given[name]).expanduser() if name in given else None for name in _PARAMETERS[1:]
+    )
+    if ca is not None:
+        arguments["tls"] = Tls(ca, cert, key)
+    elif cert or key:
+        raise InvalidArgument(f"{label('tls_ca')} is missing: TLS needs the CA's certificate")
+    if token_file is not None:
+        arguments["token"] = token_file
+    return arguments
