@@ -24,11 +24,16 @@ def celery_worker() -> Iterator[None]:
     """Runs a worker with two processes."""
     command = [sys.executable, "-m", "celery", "--quiet", "--app=shop.tasks", "worker"]
     command += ["--concurrency=2", "--loglevel=error"]
-    with subprocess.Popen(command, cwd=Path(__file__).parent) as worker:  # noqa: S603
+    folder = Path(__file__).parent
+    with subprocess.Popen(command, cwd=folder, stdout=sys.stderr) as worker:  # noqa: S603
         try:
             yield
         finally:
             worker.terminate()
+            try:
+                worker.wait(30)
+            except subprocess.TimeoutExpired:
+                worker.kill()
 
 
 def place_orders(customer: Client, numbers: range) -> list[str]:
