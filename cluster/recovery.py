@@ -1,4 +1,4 @@
-"""Plans the way back for a cluster that has lost a majority of some group for good.
+"""Plans the recovery of a cluster in which a Raft group has permanently lost its quorum.
 
 The input is what each surviving node holds. The output is a new start for every group: the
 survivors with the newest log become its only members, and its log index and revision jump ahead.
@@ -31,7 +31,7 @@ from kvstore.cluster.revisions import revision_floor
 
 _EPOCHS_SKIPPED: Final = 100_000
 _EPOCH_ZERO_S: Final = 1_600_000_000
-"""Recovered epochs are at least the seconds since this Unix time. They have to fit 32 bits."""
+"""Recovered epochs are at least the seconds since this Unix time. Epochs must fit in 32 bits."""
 _REPLICAS_SKIPPED: Final = 100
 """Lost nodes may have admitted nodes that no survivor knows. Their ids count as removed."""
 _META_VOTERS_MAX: Final = 5
@@ -113,7 +113,7 @@ class RecoveryPlan:
 
     @property
     def is_needed(self) -> bool:
-        """Whether some group cannot go on by itself."""
+        """Whether a Raft group needs recovery to make progress."""
         return bool(self.is_meta_at_risk or self.at_risk or self.empty)
 
 

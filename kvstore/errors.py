@@ -239,7 +239,7 @@ class ConfigurationError(KVStoreError):
 
 
 class IncarnationEnded(KVStoreError):
-    """The node's incarnation has ended for good: its data was lost or replaced.
+    """The node's incarnation has ended permanently: its data was lost or replaced.
 
     The cluster will never accept the node's current data as that incarnation. The message says what
     to do.

@@ -1,8 +1,8 @@
 """Reads backup files, and verifies every byte before using it.
 
 A file that is not a backup, or has a newer format, raises ConfigurationError. A damaged file raises
-CorruptionError. Both errors name the file and say what to do. A reader holds only a few frames in
-memory, and the users and roles.
+CorruptionError. Both errors name the file and say what to do. A reader keeps only the backup's
+users and roles and a few frames of the file in memory.
 """
 
 from __future__ import annotations

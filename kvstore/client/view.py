@@ -17,7 +17,7 @@ class ClientView(Generic[V]):
     def __init__(self, core: Core) -> None:
         self._core = core
         self._key_calls: KeyCalls = core
-        """Starts operations on a single key. `Client` runs those in the calling thread."""
+        """Starts single-key operations, which `Client` runs in the calling thread."""
         self._prefix = b""
         """Prepended to every key. Set by `prefixed`."""
         self._exact: type | None = bytes

@@ -68,7 +68,7 @@ class SegmentStore:
         self.bytes_on_disk = 0
         """The size of all segments and spares."""
         self.oldest_needed = 0
-        """Segments with lower numbers have been released."""
+        """Segments with lower numbers are no longer needed (see `release`)."""
 
     @property
     def has_spare(self) -> bool:
@@ -82,7 +82,7 @@ class SegmentStore:
 
     @property
     def can_release(self) -> bool:
-        """Whether creating a segment would drop released ones."""
+        """Whether the log still has unneeded segments, which creating the next one would drop."""
         return min(self.headers, default=self.oldest_needed) < self.oldest_needed
 
     def may_be_short(self, checkpoint: Sequence[LogRecord], batch_bytes: int) -> bool:

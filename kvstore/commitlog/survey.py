@@ -69,7 +69,7 @@ class LogSurvey:
     """The survey of a whole log."""
 
     segments: list[SurveyedSegment] = field(default_factory=list)
-    """The segments in order, including missing and released ones."""
+    """The segments in order, including any that are missing or no longer needed."""
     spares: int = 0
     bytes_on_disk: int = 0
     findings: list[LogFinding] = field(default_factory=list)

@@ -190,7 +190,9 @@ class Mirror:
         ]
 
     async def _sweep(self, start: bytes) -> bytes:
-        """Deletes those of the target's next keys that the source lacks. Returns where to go on.
+        """Scans one page of the target from `start`, and deletes the keys that the source lacks.
+
+        Returns the start of the next page, or b"" after the last page.
 
         This must follow the copy, which does not report keys that were deleted before their turn.
         """

@@ -1,7 +1,7 @@
 """Keeps a forgotten `--tls` or `--auth` from weakening a cluster.
 
 A node that lacks one of them asks the other nodes what they require before it serves, and reads
-what it required itself at its last start. It goes on asking the nodes that did not answer.
+what it required itself at its last start. It keeps asking the nodes that did not answer.
 """
 
 from __future__ import annotations

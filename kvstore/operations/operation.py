@@ -235,7 +235,10 @@ Operation = Put | Delete | Get | Increment | Append | Touch
 
 
 def checked(operation: Write[Any], fence: object = None) -> Mutation:
-    """Returns the change for `operation`. Raises InvalidArgument; does not check cluster limits."""
+    """Validates `operation` and converts it to a Mutation. Raises InvalidArgument.
+
+    Does not check the cluster's size limits.
+    """
     return operation._change(checked_fence(fence))
 
 

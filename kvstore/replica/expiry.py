@@ -52,7 +52,7 @@ three times as many. This keeps the backlog from growing forever.
 _LATE_MAX: Final = 15
 
 CLOCK_BEHIND_MS_MAX: Final = 5000
-"""How far the logged clock may lag behind the leader's while any key has a TTL."""
+"""How far the time in the Raft log may lag behind the leader's clock while any key has a TTL."""
 
 _LOOKED_UP_AT_ONCE: Final = 64
 """Records per engine read; kept small because records may be large."""

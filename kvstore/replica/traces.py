@@ -27,7 +27,7 @@ UNWRITTEN_MAX: Final = 4096
 
 
 class OpenSpan(Protocol):
-    """A span that has begun. All times are those of the node's monotonic clock, in seconds."""
+    """A span that has begun. All times are read from the node's monotonic clock, in seconds."""
 
     @property
     def context(self) -> bytes:

@@ -169,7 +169,7 @@ class Load:
     def _look(
         self, kind: int, partition: PartitionId, body: bytes, result: bytes, count: int
     ) -> None:
-        """Samples those of a section's `count` operations that are due."""
+        """Records the samples that fall among a section's `count` operations."""
         while self._ahead < 0:
             place = count + self._ahead
             if kind == _WRITE:

@@ -1,4 +1,4 @@
-"""What the services can see of their node."""
+"""The node state that RPC handlers may use."""
 
 from __future__ import annotations
 

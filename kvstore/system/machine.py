@@ -21,7 +21,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     try:
         import uvloop  # noqa: PLC0415 - not there on every system
     except ImportError:
-        import asyncio  # noqa: PLC0415 - takes long, and most who come here need no loop
+        import asyncio  # noqa: PLC0415 - slow to import, and most importers need no loop
 
         return asyncio.new_event_loop()
     return uvloop.new_event_loop()

@@ -101,7 +101,7 @@ class SystemFile:
             offset += self._write_all(buffers, offset)
 
     def _write_all(self, buffers: Sequence[bytes], offset: int) -> int:
-        """Writes at most _IOV_MAX `buffers`; returns how many bytes they have."""
+        """Writes at most _IOV_MAX `buffers`; returns their total size in bytes."""
         total = sum(map(len, buffers))
         if total == 0:
             return 0
@@ -153,7 +153,7 @@ class SystemFile:
 
 
 class SystemLock(SystemFile):
-    """An flock. It belongs to the open file, so it also excludes this same process."""
+    """An flock. It belongs to the open file, so a second attempt fails even in this process."""
 
     __slots__ = ()
 

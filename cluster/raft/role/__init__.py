@@ -1,1 +1,1 @@
-"""What a replica does as follower, candidate and leader, and the parts of a leader."""
+"""Raft's roles (follower, candidate, leader), and the helper classes that they use."""

@@ -128,7 +128,7 @@ class Recovery:
         return plan_recovery(survivors, now_us, is_rolled_back=self._is_rolled_back)
 
     def is_needed(self, survey: Survey) -> bool:
-        """Returns whether some group cannot go on by itself, or nodes are still frozen."""
+        """Returns whether a Raft group needs recovery, or nodes are still frozen."""
         return survey.is_interrupted or self.plan(survey).is_needed
 
     async def freeze(self, survey: Survey, tell: Tell) -> Survey:

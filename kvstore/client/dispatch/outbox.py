@@ -32,7 +32,7 @@ class Carrier(Protocol):
 
 
 class QueueState(Enum):
-    """Who is responsible for sending a queue."""
+    """The party responsible for sending a queue's operations."""
 
     IDLE = auto()
     """Nobody: the queue is empty."""

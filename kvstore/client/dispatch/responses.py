@@ -343,7 +343,7 @@ class AnsweredLane(Lane):
             self._dispatcher.park(queue, failure.again_in_s)
 
     def _end(self, queue: Queue, section: Section, error: Callable[[], KVStoreError]) -> None:
-        """Fails a section for good: with `error`, or with OutcomeUnknown if it is in doubt."""
+        """Fails a section permanently: with `error`, or with OutcomeUnknown if it is in doubt."""
         if section.doubt is not None:
             problem = error()
             if not isinstance(problem, OutcomeUnknown):

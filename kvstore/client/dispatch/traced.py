@@ -91,7 +91,7 @@ class TracedDispatcher(Dispatcher):
     """A dispatcher that records the span under which each operation was queued."""
 
     def __init__(self, followed: Followed, *arguments: Any, **options: Any) -> None:
-        """`arguments` and `options` are those of Dispatcher."""
+        """`arguments` and `options` are the same as for Dispatcher."""
         super().__init__(*arguments, **options)
         self._followed = followed
 

@@ -158,7 +158,7 @@ class AsyncSnapshot(Generic[V]):
         cursor: str | None = None,
         timeout_s: float | None = None,
     ) -> AsyncScan[tuple[bytes, V]]:
-        """Iterates in byte order over keys and values. The arguments are those of a client's."""
+        """Iterates in byte order over keys and values. Arguments are as for `AsyncClient.scan`."""
         asked = asked_scan(self._prefix, prefix, start, end, limit, reverse, cursor)
         return self._scan(asked, lambda key, record: (key, self._value_of(key, record)), timeout_s)
 

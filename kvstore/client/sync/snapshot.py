@@ -97,7 +97,7 @@ class SyncSnapshot(Generic[V]):
         cursor: str | None = None,
         timeout_s: float | None = None,
     ) -> SyncScan[tuple[bytes, V]]:
-        """Iterates in byte order over keys and values. The arguments are those of a client's."""
+        """Iterates in byte order over keys and values. Arguments are as for `Client.scan`."""
         scan = self._source.scan(
             prefix=prefix,
             start=start,

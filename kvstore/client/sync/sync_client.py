@@ -366,12 +366,12 @@ class Client(ThreadedClient[V]):
     def snapshot(self, *, timeout_s: float | None = None) -> SyncSnapshot[V]:
         """Returns a read-only view of all keys at one moment, for use in `with`.
 
-        Entering `with kv.snapshot() as then` takes the snapshot, within `timeout_s`. It has
-        every write that was acknowledged before, and each transaction wholly or not at all. Read it
-        with `get`, `get_many`, `scan` and `count`.
+        Entering `with kv.snapshot() as then` takes the snapshot, within `timeout_s`. The
+        snapshot contains every write acknowledged before then, and never only part of a
+        transaction. Read it with `get`, `get_many`, `scan` and `count`.
 
         Taking a snapshot pauses the cluster's writes for a few round trips, and needs a leader in
-        every partition (docs/snapshots.md). Reading from it delays nobody.
+        every partition (docs/snapshots.md). Reading from a snapshot pauses nothing.
         """
         return SyncSnapshot(self._client.snapshot(timeout_s=timeout_s), self._background, self)
 

@@ -36,7 +36,7 @@ class Channel(Protocol):
     """
 
     def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
-        """Returns the response. Raises CallFailed, also if the channel is closed meanwhile."""
+        """Returns the response. Raises CallFailed if the call fails or the channel is closed."""
 
     def is_ready(self) -> bool:
         """Returns whether a call would use an open connection. If not, starts connecting."""

@@ -50,7 +50,7 @@ class LeadershipRequest:
     """ROW integers for each group, concatenated."""
     member_epochs: dict[int, tuple[MemberId, MemberId]] = field(default_factory=dict)
     """The member ids of sender and receiver, by row position in `numbers`, for groups in which
-    either has a nonzero member epoch. Elsewhere their ids are those of the meta
+    either has a nonzero member epoch. In other groups, both have the same ids as in the meta
     group."""
 
 

@@ -36,7 +36,7 @@ _GOAWAY: Final = Struct(">LL")
 
 @unique
 class FrameType(IntEnum):
-    """The types of frames that this end knows. It ignores others."""
+    """The frame types that this implementation handles. Other types are ignored."""
 
     DATA = 0
     HEADERS = 1

@@ -68,7 +68,7 @@ class _FrozenNode:
     server: Server
 
     async def with_storage(self, step: Callable[[Storage, RecoveryMark], Awaitable[None]]) -> None:
-        """Runs `step`, unless the data are damaged: those will be replaced, not recovered."""
+        """Runs `step`, unless the data are damaged. Damaged data are replaced, not recovered."""
         files = self.seams.files
         with ExitStack() as cleanup:
             storage = Storage(self.settings, self.seams, cleanup)
@@ -163,7 +163,7 @@ class _FrozenCalls:
         return admin_pb2.GetMapResponse(map=map_to_wire(cluster_map, limits, {}))
 
     async def status(self, _request: object, _context: Context) -> admin_pb2.StatusResponse:
-        """Returns who the node is, and a warning that it is frozen."""
+        """Returns the node's identity, and a warning that the node is frozen."""
         directory, cluster_map = self.recovery.directory, self.recovery.meta.map
         return admin_pb2.StatusResponse(
             node_id=directory.node_id,

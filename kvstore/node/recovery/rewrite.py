@@ -38,7 +38,7 @@ from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.recovered import jump_partition
 
 NUMBER_MAX: Final = 1 << 62
-"""The highest attempt, index or term. It leaves room to count on."""
+"""The highest attempt, index or term. Leaves headroom for later increments."""
 _EPOCH_MAX: Final = (1 << 32) - (1 << 24)
 """Epochs become part of member ids, which have 32 bits for them."""
 

@@ -146,7 +146,7 @@ class NamespaceMesh(Mesh):
             self._on += alike
 
     def _remove(self, rules: Sequence[Rule] | None) -> None:
-        """Removes those of `rules` that are in force, or all rules if None."""
+        """Removes the given `rules` if they are in force, or all rules if None."""
         for alike in grouped(rule for rule in self._on if rules is None or rule in rules):
             self._run(self._plan.removing(alike))
             self._on = [rule for rule in self._on if rule not in alike]

@@ -94,7 +94,7 @@ class NetworkPlan:
     def cutting(self, pairs: Iterable[Pair]) -> list[Rule]:
         """Returns the rules that drop packets in these directions.
 
-        Packets are dropped at the receiver. Those for the clients are dropped at the sender, so
+        Packets are dropped at the receiver. Packets to the clients are dropped at the sender, so
         that the tool's own namespace needs no rules.
         """
         return [self._rule(pair, _DROP) for pair in pairs]

@@ -32,9 +32,9 @@ class AnsweredScans:
 
     Many scans of many short-lived keys imply too many reads of absent keys to judge, and nearly all
     of them are redundant. Between two operations on a key, nothing is known to change it. Of the
-    scans that lie wholly in such a gap and missed the key, the first to end is enough: any order
-    that explains it can place the others right next to it. A write of unknown outcome between them
-    can just as well take effect after them.
+    scans that fall entirely within such a gap and missed the key, the first to end is enough: any
+    order that explains it can place the others right next to it. A write of unknown outcome between
+    them can just as well take effect after them.
     """
 
     def __init__(self, scans: Iterable[Operation]) -> None:

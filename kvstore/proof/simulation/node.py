@@ -236,7 +236,7 @@ class SimulatedNode(Machine):
             loop.spawn(self.process.stop(node, loop))
 
     def lose(self, reason: str) -> None:
-        """Destroys the machine for good."""
+        """Destroys the machine permanently."""
         self.wipe(reason)
         self.state = State.LOST
         self.is_on = False

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 REST_S_MAX: Final = 6.0
-"""More than any pause earns, unless the process was suspended or its clock jumped meanwhile."""
+"""Caps the wait between pauses. Reached only after a process suspension or a clock jump."""
 OVERHEAD_S: Final = 0.01
 """Added to each pause for the work around it, which takes processor time from writers too."""
 

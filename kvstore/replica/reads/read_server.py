@@ -47,7 +47,7 @@ ReadMany = Callable[[Sequence[bytes]], list[bytes | None]]
 def found(state: PartitionState, request: ReadRequest) -> bytes:
     """Returns the encoded result of `request`: a page, or as many of its first records as fit.
 
-    Omits keys that have expired according to the logged clock.
+    Omits keys that have expired by the partition's clock, which is recorded in its Raft log.
     """
     if request.scan is not None:
         return encode_page(state.scan(request.scan))

@@ -146,8 +146,8 @@ class Histories:
     def _reign(self, replica: Replica) -> _Reign:
         """Returns the demand in the current term.
 
-        A new leader does not know who asked its predecessor, so it assumes that whatever is being
-        recorded was just asked for.
+        A new leader does not know which requests the previous leader received, so it assumes that
+        whatever is being recorded was just requested.
         """
         reign = self._reigns.get(replica.group)
         if reign is None or reign.term != replica.core.term:

@@ -66,7 +66,7 @@ class SnapshotCalls:
         return [group_of(checked_partition(number, partitions)) for number in numbers]
 
     async def _check(self, user: str, groups: list[GroupId], left_s: float) -> pb.SnapshotResponse:
-        """Reports whatever would make a pause fail, so that the client pauses nobody in vain."""
+        """Reports anything that would make a pause fail, before the client pauses any writes."""
         self._snapshots.require_room(user)
         answers = await self._read_indexes(groups, left_s)
         me = self._view.me
@@ -98,7 +98,7 @@ class SnapshotCalls:
         )
 
     async def _resume(self, user: str, request: pb.SnapshotRequest, left_s: float) -> None:
-        """Lets writes go on, and confirms that no other leader can have written meanwhile."""
+        """Resumes writes, and confirms that no other leader can have written during the pause."""
         snapshot = self._snapshots.paused(user, request.snapshot_id, request.ticket)
         self._snapshots.resume(snapshot)
         groups = [replica.group for replica in snapshot.replicas]

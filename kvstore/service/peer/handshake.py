@@ -1,5 +1,5 @@
 """Decides which peers this node accepts: members of its cluster whose replica id and incarnation
-(`incarnation`) are the ones that the cluster knows.
+are the ones that the cluster knows.
 
 | the sender's handshake shows | its stream is |
 | --- | --- |
@@ -42,8 +42,8 @@ class Objection:
 
 
 class Introductions:
-    """Builds the handshake (`Introduction`) that this node sends with its rounds, checks those of
-    its peers, and learns their addresses from them.
+    """Builds the handshake (`Introduction`) that this node sends with its rounds, checks its peers'
+    handshakes, and learns the peers' addresses from them.
     """
 
     def __init__(

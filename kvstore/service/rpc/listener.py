@@ -1,6 +1,6 @@
 """The socket that a node listens on, and how connections are accepted.
 
-The event loop's own servers stop for good when the process runs out of file descriptors. This
+The event loop's own servers stop permanently when the process runs out of file descriptors. This
 listener pauses instead, and accepts the waiting connections later.
 
 Connections share the process's descriptors with the commit log and the engine, so the node reserves

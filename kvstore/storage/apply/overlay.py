@@ -22,7 +22,7 @@ class Overlay(Generic[T]):
         self._part: dict[bytes, T | None] | None = None
 
     def fetch(self, keys: Sequence[bytes]) -> None:
-        """Loads those of `keys` that are not loaded yet. Must precede `get` of these keys."""
+        """Loads any of `keys` that are not loaded yet. Must precede `get` of these keys."""
         before = self._before
         unknown = list(dict.fromkeys(key for key in keys if key not in before))
         for start in range(0, len(unknown), _FETCH_MAX):

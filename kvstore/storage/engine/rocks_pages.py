@@ -55,7 +55,7 @@ tombstones, or never if that is 0.
 
 
 class PageReader:
-    """Fills one page from one or more iterators. The arguments are those of `Engine.scan`."""
+    """Fills one page from one or more iterators. Arguments are as for `Engine.scan`."""
 
     def __init__(self, *, limit: int, bytes_max: int, keys_only: bool, reverse: bool) -> None:
         self._limit = limit

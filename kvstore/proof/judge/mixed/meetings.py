@@ -16,7 +16,7 @@ def _pair(one: Feature, other: Feature) -> str:
 
 
 PAIRS: Final = frozenset(_pair(*each) for each in combinations_with_replacement(Feature, 2))
-"""All pairs of features, also those of a feature with itself."""
+"""All pairs of features, including each feature paired with itself."""
 
 
 def meetings(operations: Iterable[Operation]) -> Counter[str]:

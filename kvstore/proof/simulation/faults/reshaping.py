@@ -35,7 +35,7 @@ def join(scene: Scene) -> Undo | None:
 
 @fault("die", "elastic")
 def die(scene: Scene) -> Undo | None:
-    """Destroys a machine for good, so that other nodes take over its replicas."""
+    """Destroys a machine permanently, so that other nodes take over its replicas."""
     node = _a_member(scene, State.RUNNING, State.PAUSED, State.DOWN)
     if node is None or not scene.cluster.soundness.may_lose_another(node.name):
         return None

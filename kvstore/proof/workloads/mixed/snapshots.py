@@ -26,7 +26,7 @@ _BETWEEN_READS_S_MEAN: Final = 0.02
 
 
 async def read_snapshot(actor: Actor) -> None:
-    """Takes a snapshot, and reads keys and ranges from it while others go on writing."""
+    """Takes a snapshot, and reads keys and ranges from it while other clients keep writing."""
     random, call = actor.random, Call((Feature.SNAPSHOT,))
     with actor.calling(call):
         async with actor.client.snapshot() as then:

@@ -40,7 +40,7 @@ class Space:
         return partition_for(key, self.partitions)
 
     def is_spread(self, keys: Iterable[bytes]) -> bool:
-        """Returns whether `keys` lie in several partitions."""
+        """Returns whether `keys` span several partitions."""
         return len({self.partition_of(key) for key in keys}) > 1
 
     def under(self, prefix: bytes) -> list[bytes]:

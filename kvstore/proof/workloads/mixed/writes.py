@@ -28,7 +28,7 @@ _FEATURES: Final = {
     Action.TOUCH: Feature.TTL,
 }
 _OPERANDS: Final = {Action.PUT: b"0%d", Action.INCREMENT: b"%d", Action.APPEND: b"+%d"}
-"""A put writes a number too, so counters go on from it. No sum has its leading zero."""
+"""A put writes a number too, so counters continue from it. No sum has its leading zero."""
 
 
 def draw_action(actor: Actor, *, is_named: bool = False) -> Action:
