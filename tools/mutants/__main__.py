@@ -26,7 +26,7 @@ from tools.mutants.planting import (
 )
 
 TEST_S_MAX: Final = 60
-_TEST: Final = re.compile(r"^(tests/.*?::.*?)(?: (?:FAILED|ERROR)\b.*)?$", re.MULTILINE)
+_TEST: Final = re.compile(r"^(tests/.*?::.*?)(?: (?:FAILED|ERROR|\++ Timeout)\b.*)?$", re.MULTILINE)
 
 
 def main(arguments: Sequence[str]) -> int:
