@@ -38,7 +38,8 @@ def include_directory() -> Path:
 def test_the_package_has_the_proto_files() -> None:
     directory = include_directory()
     shipped = {each.relative_to(directory) for each in directory.rglob("*.proto")}
-    assert shipped == {Path(f"kvstore/v1/{name}.proto") for name in ("admin", "kv", "map")}
+    names = ("admin", "kv", "map", "recovery")
+    assert shipped == {Path(f"kvstore/v1/{name}.proto") for name in names}
 
 
 @pytest.mark.process

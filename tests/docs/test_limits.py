@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+from kvstore.backup import file_format
 from kvstore.client.consistency import STALENESS_S_MAX
 from kvstore.client.dispatch.traced import TRACED_MAX
 from kvstore.client.txn.parts import TRANSACTION_BYTES_MAX
@@ -17,6 +18,7 @@ from kvstore.replica.admission import AdmissionLimits
 from kvstore.replica.reads import cluster_snapshots, read_server
 from kvstore.security import access
 from kvstore.service import request_limits
+from kvstore.service.admin import revision_service
 from kvstore.service.admin.backup_service import BACKUPS_MAX, BACKUPS_OF_ALL_MAX
 from kvstore.service.kv import batch, events
 from kvstore.service.kv import gateway as plain_calls
@@ -60,6 +62,10 @@ LIMITS = {
     "open snapshots of all users": cluster_snapshots.SNAPSHOTS_OF_ALL_MAX,
     "time for which a snapshot pauses": cluster_snapshots.PAUSE_S_MAX * 1000,
     "time for which an unused snapshot": cluster_snapshots.IDLE_S_MAX,
+    "`floor` of": revision_service.FLOOR_MAX,
+    "time by which that floor": revision_service.CLOCK_SKEW_S,
+    "`RaiseRevisions` calls": revision_service.CALLS_MAX,
+    "users and roles in a backup": file_format.USERS_BYTES_MAX,
     "age of a snapshot": cluster_snapshots.AGE_S_MAX,
     "comparisons": transaction.OPERATIONS_MAX,
     "transaction of the client": TRANSACTION_BYTES_MAX,
