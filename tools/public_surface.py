@@ -36,6 +36,7 @@ _PROTOCOLS: Final = frozenset(
 _ATTRIBUTE: Final = "value"
 _PLAIN: Final = (bool, int, float, str, bytes, type(None))
 """Defaults that are compared by value; of others it only counts that they are there."""
+_MANY: Final = {"takes": -1}
 _SOME: Final = "…"
 _REQUIRED: Final = "required"
 _BY_POSITION: Final = (
@@ -235,6 +236,8 @@ def _breaks(place: str, before: Any, now: Any) -> Iterator[str]:
             yield from _new_duties(place, before, now)
     elif isinstance(before, list) and place.endswith((" flags", " bases", " choices", " labels")):
         yield from (f"{place}: {name} is gone" for name in before if name not in now)
+    elif place.endswith(" arguments") and before and now == [*before[:-1], before[-1] | _MANY]:
+        return  # the last argument may now be repeated
     elif before not in (now, _ATTRIBUTE):  # an attribute that holds a function may become a method
         yield f"{place}: {before!r} became {now!r}"
 

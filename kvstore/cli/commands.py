@@ -21,8 +21,9 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "redis": ("process.redis", "Serve the Redis protocol, for programs written for Redis."),
     "put": ("keys.writes", "Set a key to a value."),
     "get": ("keys.reads", "Print the value of a key, or of several."),
+    "exists": ("keys.reads", "Test whether keys exist; the exit code says so, too."),
     "ttl": ("keys.reads", "Print the remaining TTL of a key, in seconds."),
-    "delete": ("keys.writes", "Delete a key."),
+    "delete": ("keys.writes", "Delete a key, or several."),
     "increment": ("keys.writes", "Add to the number under a key, and print the sum."),
     "append": ("keys.writes", "Add to the end of a value, and print its new length in bytes."),
     "touch": ("keys.writes", "Give a key a new TTL, or none, and leave its value as it is."),
@@ -132,6 +133,18 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
 }
 """The module and the summary of each command, by name. Groups have no module."""
 
+SECTIONS: Final = {
+    "read and write keys": "put get exists delete increment append ttl touch txn shell",
+    "ranges of keys": "scan count watch delete-range",
+    "copy data": "import export backup restore mirror",
+    "run servers": "local serve redis",
+    "observe a cluster": "status health top dashboard hot nodes locate explain",
+    "maintain a cluster": "node rebalance leaders scrub inspect recover",
+    "security": "user role certs",
+    "measure and test": "bench chaos simulate verify",
+}
+"""The headings of `kvstore --help`, each with its commands."""
+
 NODE: Final = "serve"
 """This command takes settings of a node instead of the shared options."""
 _ABOUT: Final = "A distributed key-value store: partitioned, replicated, durable, linearizable."
@@ -154,7 +167,7 @@ _ELSEWHERE: Final = {
     "put KEY VALUE --ttl TIME": ("psetex", "setex"),
     "put KEY VALUE --if-absent": ("setnx",),
     "put KEY VALUE --previous": ("getset",),
-    "get": ("cat", "exists", "fetch", "mget", "read", "show"),
+    "get": ("cat", "fetch", "mget", "read", "show"),
     "get KEY --output json": ("type",),
     "delete": ("del", "remove", "rm", "unlink"),
     "scan": ("find", "keys", "list", "ls", "range"),
@@ -227,9 +240,13 @@ def parser_of(name: str) -> Parser:
 
 def _parser_of_group(name: str) -> Parser:
     about = COMMANDS[name][1] if name else _ABOUT
-    width = max(map(len, inside(name))) + 2
-    lines = (f"  {each:<{width}}{summary}" for each, summary in inside(name).items())
-    parser = Parser(name, "\n".join((about, "", "commands:", *lines)))
+    summaries = inside(name)
+    width = max(map(len, summaries)) + 2
+    lines = [about]
+    for heading, commands in ({"commands": " ".join(summaries)} if name else SECTIONS).items():
+        lines += ("", f"{heading}:")
+        lines += (f"  {each:<{width}}{summaries[each]}" for each in commands.split())
+    parser = Parser(name, "\n".join(lines))
     parser.add_argument(
         "words", metavar="COMMAND", nargs=argparse.REMAINDER, default=[], help=argparse.SUPPRESS
     )

@@ -6,11 +6,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum, unique
 from statistics import mode
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.ids import NodeId
 from kvstore.dashboard.security import security_of
+
+if TYPE_CHECKING:
+    from kvstore.client.admin.status import ClusterStatus
 
 _NAMED_MAX: Final = 3
 _BEHIND_FROM_ENTRIES: Final = 2_000

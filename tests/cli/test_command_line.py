@@ -72,7 +72,7 @@ def test_ctrl_c_while_modules_load_ends_like_any_other(tmp_path: Path) -> None:
     [
         (("frobnicate",), "no such command 'frobnicate'"),
         (("get",), "missing argument 'KEY…'"),
-        (("delete", "a", "b"), "unexpected argument 'b'; write one command for each key"),
+        (("delete", "a", "b", "--previous"), "--previous take one key"),
         (("put", "a", "b", "--ttl", "soon"), "ttl is 'soon'; it must be a time above 0"),
         (("put", "a", "two", "words"), "write a value of several words in quotes"),
         (("put", "a", "b", "--if-absent", "--if-value", "x"), "--if-absent goes with neither"),

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import sys
 from argparse import Namespace
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.admin.hot import spot_line, spot_record
 from kvstore.cli.admin.nodes import waiting_reasons
-from kvstore.cli.exits import ExitCode
+from kvstore.cli.admin.status_summary import print_summary, problems, state_of
+from kvstore.cli.exits import ExitCode, complain
 from kvstore.cli.options import (
     DEFAULT_ENDPOINTS,
     Options,
@@ -28,14 +30,15 @@ from kvstore.spelling.values import checked_address, split_list
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient, GroupScrub, LeaderPlacement
-    from kvstore.client.admin.status import GroupStatus, NodeStatus
+    from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
 
 
 def add_status(parser: Parser) -> None:
     """Show nodes, partitions, leaders and lag.
 
     The command asks every node. It shows a node as down if it does not respond within a second, and
-    as full if its disk is too full for writes.
+    as full if its disk is too full for writes. On a terminal it prints a verdict and a short
+    table. In a pipe, or with --output, it prints all partitions and these figures:
 
       leads       partitions that the node leads, meta included
       write ms    the slowest write to its commit log in the last minute
@@ -51,68 +54,87 @@ def add_status(parser: Parser) -> None:
     the next one. Until then the command names the nodes with an older release.
 
     examples:
+      kvstore status --check > /dev/null || echo "the cluster needs attention"
       kvstore status --output table
       kvstore status --output json | jq '.partitions[] | select(.leader == null)'
     """
+    parser.switch("--check", "Exit with code 1 if anything is wrong, and say what.")
     parser.set_defaults(run=_status)
 
 
-def _status(options: Options, _typed: Namespace) -> None:
+def _status(options: Options, typed: Namespace) -> int:
     found = options.run(lambda client: client.status())
-    security = security_of(found)
     if options.output is Output.JSON:
-        write_json(
-            {
-                "cluster_id": found.cluster_id,
-                "epoch": found.epoch,
-                "level": found.level,
-                "healthy": found.is_healthy,
-                "lacks_majority": found.lacks_majority,
-                "security": as_record(security),
-                "waiting": waiting_reasons(found.shape),
-                "hot_spots": [spot_record(each) for each in found.hot_spots],
-                "nodes": [_node(node) for node in found.nodes],
-                "meta": _group(found.meta),
-                "partitions": [
-                    {"partition": number, **_group(group)}
-                    for number, group in enumerate(found.partitions)
-                ],
-            }
-        )
-        return
+        _print_status_json(found)
+    elif options.output is None and sys.stdout.isatty():
+        print_summary(found, _notes(found))
+    else:
+        _print_status(options, found)
+    if typed.check and (wrong := "; ".join(problems(found))):
+        complain(wrong)
+        return ExitCode.NO
+    return ExitCode.DONE
+
+
+def _print_status_json(found: ClusterStatus) -> None:
+    write_json(
+        {
+            "cluster_id": found.cluster_id,
+            "epoch": found.epoch,
+            "level": found.level,
+            "healthy": found.is_healthy,
+            "lacks_majority": found.lacks_majority,
+            "security": as_record(security_of(found)),
+            "waiting": waiting_reasons(found.shape),
+            "hot_spots": [spot_record(each) for each in found.hot_spots],
+            "nodes": [_node(node) for node in found.nodes],
+            "meta": _group(found.meta),
+            "partitions": [
+                {"partition": number, **_group(group)}
+                for number, group in enumerate(found.partitions)
+            ],
+        }
+    )
+
+
+def _print_status(options: Options, found: ClusterStatus) -> None:
     health = "healthy" if found.is_healthy else "not all nodes answer or not all partitions serve"
     write_line(
         f"cluster {found.cluster_id}, map epoch {found.epoch}, level {found.level}: {health}"
     )
     nodes = [[cell(node) for cell in _NODE_CELLS.values()] for node in found.nodes]
     write_rows(options.output, "node", tuple(_NODE_CELLS), nodes, names=3)
-    if security.tls != "off":
-        write_line(f"security: {security.summary}")
-    for sentence in security.warnings:
-        write_line(f"note: {sentence}")
-    for node in found.nodes:
-        if node.problem:
-            write_line(f"note: node {node.node_id} did not answer: {node.problem}")
-        if node.unfit_reason:
-            write_line(f"note: node {node.node_id} should not lead: {node.unfit_reason}")
-        for sentence in node.warnings or ():
-            if sentence not in security.warnings:
-                write_line(f"note: node {node.node_id}: {sentence}")
-        if node.open_transactions:
-            count = node.open_transactions
-            write_line(
-                f"note: node {node.node_id}: {count} transactions hold keys (kvstore explain KEY)"
-            )
-    if found.older_nodes:
-        older = ", ".join(found.older_nodes)
-        write_line(f"note: the upgrade is not complete, for these run an older release: {older}")
-    majority = [f"a majority is missing: {NO_MAJORITY_ADVICE}"] if found.lacks_majority else []
-    for reason in (*majority, *waiting_reasons(found.shape)):
-        write_line(f"note: waiting: {reason}")
-    for spot in found.hot_spots:
-        write_line(f"note: {spot_line(spot, len(found.partitions))}")
+    for line in _notes(found):
+        write_line(line)
     groups = map(_group_cells, (found.meta, *found.partitions))
     write_rows(options.output, "partition", _GROUP_COLUMNS, groups)
+
+
+def _notes(found: ClusterStatus) -> Iterator[str]:
+    security = security_of(found)
+    if security.tls != "off":
+        yield f"security: {security.summary}"
+    for sentence in security.warnings:
+        yield f"note: {sentence}"
+    for node in found.nodes:
+        if node.problem:
+            yield f"note: node {node.node_id} did not answer: {node.problem}"
+        if node.unfit_reason:
+            yield f"note: node {node.node_id} should not lead: {node.unfit_reason}"
+        for sentence in node.warnings or ():
+            if sentence not in security.warnings:
+                yield f"note: node {node.node_id}: {sentence}"
+        if node.open_transactions:
+            count = node.open_transactions
+            yield f"note: node {node.node_id}: {count} transactions hold keys (kvstore explain KEY)"
+    if found.older_nodes:
+        older = ", ".join(found.older_nodes)
+        yield f"note: the upgrade is not complete, for these run an older release: {older}"
+    majority = [f"a majority is missing: {NO_MAJORITY_ADVICE}"] if found.lacks_majority else []
+    for reason in (*majority, *waiting_reasons(found.shape)):
+        yield f"note: waiting: {reason}"
+    for spot in found.hot_spots:
+        yield f"note: {spot_line(spot, len(found.partitions))}"
 
 
 def add_health(parser: Parser) -> None:
@@ -212,7 +234,7 @@ def _mib(size: int | None) -> int | None:
 _NODE_CELLS: Final[dict[str, Callable[[NodeStatus], object]]] = {
     "node": lambda node: node.node_id,
     "address": lambda node: node.address,
-    "state": lambda node: "down" if node.problem else "full" if node.short_of_space else "up",
+    "state": state_of,
     "leads": lambda node: node.leads,
     "uptime": lambda node: _rounded(node.uptime_s, "s"),
     "log MiB": lambda node: _mib(node.log_bytes),

@@ -1,4 +1,4 @@
-"""Runs `kvstore get`, `put`, `delete` and `health` without loading the client.
+"""Runs `kvstore get`, `exists`, `put`, `delete` and `health` without loading the client.
 
 This takes a fifth of the time. Anything unusual falls back to the full CLI: other options, tables,
 large values, an error, or a node that does not respond at once.
@@ -30,12 +30,13 @@ if TYPE_CHECKING:
 _KEYS_MAX: Final = 64
 _COMMANDS: Final = {
     "get": (range(1, _KEYS_MAX + 1), ()),
+    "exists": (range(1, _KEYS_MAX + 1), ("quiet",)),
     "put": (range(2, 3), ("ttl", "if-absent", "if-revision", "if-value", "previous")),
     "delete": (range(1, 2), ("if-revision", "if-value", "previous")),
     "health": (range(2), ()),
 }
 """For each command: how many arguments it takes, and its own options."""
-_SWITCHES: Final = ("if-absent", "previous")
+_SWITCHES: Final = ("if-absent", "previous", "quiet")
 _UNITS_MS: Final = {"": 1000, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _KEY_BYTES_MAX: Final = 4096
 _VALUE_BYTES_MAX: Final = 1 << 20
@@ -52,12 +53,14 @@ def run_at_once(argv: Sequence[str]) -> int:
     if command == "health":
         address = arguments[0] if arguments else shared["endpoints"].split(",")[0].strip()
         return _health(door_of(shared | {"endpoints": address}), address)
-    keys = [os.fsencode(each) for each in (arguments if command == "get" else arguments[:1])]
+    keys = [os.fsencode(each) for each in (arguments[:1] if command == "put" else arguments)]
     if not all(1 <= len(key) <= _KEY_BYTES_MAX for key in keys):
         raise NotDone("it may be refused")
     door, in_json = door_of(shared), shared["output"] == "json"
     if command == "get":
         return _get(door, keys, in_json=in_json)
+    if command == "exists":
+        return _exists(door, keys, in_json=in_json, is_quiet="quiet" in options)
     change = _change(PUT if command == "put" else DELETE, options)
     if command == "put":
         change.value = _standard_input() if arguments[1] == "-" else os.fsencode(arguments[1])
@@ -113,6 +116,16 @@ def _get(door: Door, keys: Sequence[bytes], *, in_json: bool) -> int:
             write(b"%b\t%b\n" % (key, found[0]))
     missing = [no_such_key(key) for key in wanted if key not in records]
     return ExitCode.NO if missing else ExitCode.DONE
+
+
+def _exists(door: Door, keys: Sequence[bytes], *, in_json: bool, is_quiet: bool) -> int:
+    records = short_call.get(door, list(dict.fromkeys(keys)))
+    for key in () if is_quiet else keys:
+        if in_json:
+            write_json({"key": to_json(key), "exists": key in records})
+        else:
+            write_line("yes" if key in records else "no")
+    return ExitCode.DONE if records.keys() >= set(keys) else ExitCode.NO
 
 
 def _write(door: Door, key: bytes, change: Change, *, in_json: bool) -> int:

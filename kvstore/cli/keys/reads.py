@@ -1,4 +1,4 @@
-"""The commands `get` and `ttl`."""
+"""The commands `get`, `exists` and `ttl`."""
 
 from __future__ import annotations
 
@@ -70,6 +70,32 @@ def _get(options: Options, typed: Namespace) -> int:
     for key in missing:
         no_such_key(key)
     return ExitCode.NO if missing else ExitCode.DONE
+
+
+def add_exists(parser: Parser) -> None:
+    """Test whether keys exist.
+
+    Prints yes or no for each key. The exit code is 0 if all keys exist, and 1 if one does not. Any
+    other code means that the answer is not known.
+
+    examples:
+      kvstore exists user/1 user/2
+      kvstore exists maintenance --quiet && echo "closed for maintenance"
+    """
+    parser.add_argument("keys", metavar="KEY…", nargs="+", type=from_argument, help="Which keys.")
+    parser.switch("--quiet", "Print nothing; only set the exit code.")
+    parser.set_defaults(run=_exists)
+
+
+def _exists(options: Options, typed: Namespace) -> int:
+    found = options.run(lambda client: client.get_many(typed.keys))
+    answers = [] if typed.quiet else [(key, key in found) for key in typed.keys]
+    if options.output is Output.TABLE and answers:
+        write_table(("key", "exists"), answers)
+    else:
+        for key, exists in answers:
+            options.show({"key": key, "exists": exists}, "yes" if exists else "no")
+    return ExitCode.DONE if found.keys() >= set(typed.keys) else ExitCode.NO
 
 
 def add_ttl(parser: Parser) -> None:

@@ -1,4 +1,4 @@
-"""Commands that write one key: put, delete, increment, append and touch."""
+"""Commands that write keys: put, delete, increment, append and touch."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvstore.cli.keys.reads import record_to_json
 from kvstore.cli.keys.receipts import Receipts, add_receipt_option
 from kvstore.cli.options import Options, need_standard_input
 from kvstore.cli.parser import Parser, duration, from_argument, whole
-from kvstore.cli.printing import reporting_change
+from kvstore.cli.printing import reporting_change, say
 from kvstore.errors import ConfigurationError, InvalidArgument
 from kvstore.operations import (
     Append,
@@ -64,22 +64,41 @@ def add_put(parser: Parser) -> None:
 
 
 def add_delete(parser: Parser) -> None:
-    """Delete a key.
+    """Delete a key, or several.
 
-    The exit code is 1 if the key did not exist. If a condition does not hold, nothing is deleted
-    and the exit code is 6.
+    The exit code is 1 if a key did not exist. If a condition does not hold, nothing is deleted and
+    the exit code is 6. Conditions and --previous take one key. Several keys are deleted
+    independently: use kvstore txn for all or nothing.
 
     examples:
       kvstore delete greeting
+      kvstore delete user/1 user/2 user/3
       kvstore delete price --if-revision 381
       kvstore delete job --previous
     """
-    _add_key(parser)
+    parser.add_argument("keys", metavar="KEY…", nargs="+", type=from_argument, help="Which keys.")
     _add_conditions(parser)
     _add_previous(parser)
     add_receipt_option(parser)
-    parser.surplus = "one command for each key, or kvstore delete-range --prefix P"
-    parser.set_defaults(run=_write, operation=Delete)
+    parser.set_defaults(run=_delete, operation=Delete)
+
+
+def _delete(options: Options, typed: Namespace) -> int:
+    if len(typed.keys) == 1:
+        return _write(options, typed)
+    if typed.return_previous or (typed.if_revision, typed.if_value) != (None, None):
+        raise ConfigurationError("--if-revision, --if-value and --previous take one key")
+    keys = list(dict.fromkeys(typed.keys))
+    receipts = Receipts(typed.receipt)
+    deleted = receipts.run(
+        options, lambda client: client.delete_many(keys, receipts=receipts.taken), in_json=False
+    )
+    with reporting_change():
+        options.show({"keys": len(keys), "deleted": deleted})
+    if deleted == len(keys):
+        return ExitCode.DONE
+    say(f"deleted {deleted} of {len(keys)} keys; the rest did not exist")
+    return ExitCode.NO
 
 
 def add_increment(parser: Parser) -> None:
@@ -168,6 +187,10 @@ def operation_of(typed: Namespace) -> Any:
         raise ConfigurationError("--if-absent goes with neither --if-revision nor --if-value")
     if typed.operation is Touch and typed.no_ttl is (typed.ttl is not None):
         raise ConfigurationError("a touch needs one of --ttl TIME and --no-ttl")
+    if typed.operation is Delete:
+        if len(typed.keys) > 1:
+            raise ConfigurationError("delete takes one key here")
+        typed.key = typed.keys[0]
     names = [each.name for each in fields(typed.operation)]
     return typed.operation(**{name: getattr(typed, name) for name in names})
 

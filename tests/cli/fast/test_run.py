@@ -35,6 +35,8 @@ SCRIPT = (
     ("put K/d 4 --if-revision 1", 6),
     ("get K/c K/d K/a K/b K/c K/e", 1),
     ("get K/c K/c", 0),
+    ("exists K/c K/d K/c", 1),
+    ("exists K/c K/a --quiet", 0),
     ("delete K/b --if-revision 0", 6),
     ("delete K/b --if-value 3", 0),
     ("delete K/c --previous", 0),

@@ -1,0 +1,66 @@
+"""The short form of `kvstore status` for terminals, and the judgement of `status --check`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Final
+
+from kvstore.cli.printing import write_line, write_table
+from kvstore.dashboard.verdict import Mood, verdict_on
+
+if TYPE_CHECKING:
+    from kvstore.client.admin.status import ClusterStatus, NodeStatus
+
+_COLUMNS: Final = ("node", "address", "state", "leads", "data", "disk free", "uptime")
+_SIZES: Final = ((1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB"))
+_TIMES: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
+
+
+def print_summary(status: ClusterStatus, notes: Iterable[str]) -> None:
+    """Prints the dashboard's verdict, a table of the nodes that fits 80 columns, and `notes`."""
+    verdict = verdict_on(status)
+    for line in (verdict.sentence, *verdict.more):
+        write_line(line)
+    write_table(_COLUMNS, map(_cells, status.nodes))
+    for line in notes:
+        write_line(line)
+    write_line("For all figures and partitions: kvstore status --output table")
+
+
+def problems(status: ClusterStatus) -> Iterator[str]:
+    """Yields what is wrong with the cluster. Uneven load and work in progress do not count."""
+    verdict = verdict_on(status)
+    if verdict.mood.is_worse_than(Mood.NOTICE):
+        yield verdict.sentence
+    if status.meta.leader is None:
+        yield "the meta group has no leader"
+    for node in status.nodes:
+        for sentence in node.warnings or ():
+            yield f"{node.node_id}: {sentence}"
+        if node.rebuilds:
+            yield f"{node.node_id} has replaced damaged data"
+
+
+def state_of(node: NodeStatus) -> str:
+    """Returns "down", "full" or "up"."""
+    return "down" if node.problem else "full" if node.short_of_space else "up"
+
+
+def _cells(node: NodeStatus) -> tuple[object, ...]:
+    return (
+        node.node_id,
+        node.address,
+        state_of(node),
+        "-" if node.leads is None else node.leads,
+        _in_units(node.data_bytes, _SIZES),
+        _in_units(node.free_bytes, _SIZES),
+        _in_units(node.uptime_s, _TIMES),
+    )
+
+
+def _in_units(value: float | None, units: tuple[tuple[int, str], ...]) -> str:
+    """Formats `value` in the largest of `units` that it fills ten times; a dash for None."""
+    if value is None:
+        return "-"
+    size, name = next((unit for unit in units if value >= 10 * unit[0]), units[-1])
+    return f"{value / size:.0f} {name}"

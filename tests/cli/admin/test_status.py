@@ -1,0 +1,81 @@
+"""`kvstore status` on a terminal and in scripts, and `status --check`."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+
+from kvstore.cli.options import Options
+from kvstore.client.admin.status import ClusterStatus
+from tests.conftest import Command, Finished
+from tests.dashboard.clusters import cluster_of
+
+Status = Callable[..., Finished]
+WELL = cluster_of()
+
+
+@pytest.fixture
+def status(command: Command, monkeypatch: pytest.MonkeyPatch) -> Status:
+    """Runs the command on a cluster in the given state."""
+
+    def run(found: ClusterStatus, *arguments: str, terminal: bool = False) -> Finished:
+        with monkeypatch.context() as patch:
+            patch.setattr(Options, "run", lambda _self, _work: found)
+            patch.setattr(type(sys.stdout), "isatty", lambda _self: terminal)
+            patch.setenv("COLUMNS", "80")
+            patch.setenv("TERM", "dumb")
+            return command("status", *arguments)
+
+    return run
+
+
+def test_a_terminal_gets_the_verdict_and_a_line_for_each_node(status: Status) -> None:
+    finished = status(cluster_of(down="n2"), terminal=True)
+    lines = [" ".join(line.split()) for line in finished.out.decode().splitlines()]
+    assert finished.code == 0
+    assert lines[0].startswith("n2 is down; nothing was lost")
+    assert "n1 10.0.0.1:7001 up - 3088 MiB 80 GiB 221 h" in lines
+    assert "n2 10.0.0.2:7001 down - - - -" in lines
+    assert "note: node n2 did not answer: cannot connect" in lines
+    assert not any(line.startswith("partition") for line in lines)
+
+
+def test_scripts_get_a_line_for_each_node_and_partition(status: Status) -> None:
+    found = cluster_of(partitions=1, down="n2")
+    piped = status(found).out
+    first, *lines = piped.decode().splitlines()
+    assert first.startswith("cluster a-cluster, map epoch 1, level 1: not all nodes answer")
+    assert [line.split()[0] for line in lines] == [*["node"] * 3, "note:", *["partition"] * 2]
+    assert status(found, "--check").out == piped
+    assert status(found, "--output", "simple", terminal=True).out == piped
+
+
+@pytest.mark.parametrize(
+    ("found", "reason"),
+    [
+        (cluster_of(down="n2"), "n2 is down"),
+        (cluster_of(down="n2 n3"), "no partition can be used"),
+        (cluster_of(leaderless=1), "1 partition chooses a new leader"),
+        (replace(WELL, meta=replace(WELL.meta, leader=None)), "the meta group has no leader"),
+        (cluster_of(about={"n3": {"short_of_space": True}}), "The disk of n3 is full"),
+        (cluster_of(about={"n3": {"warnings": ("a certificate expires",)}}), "n3: a certificate"),
+        (cluster_of(about={"n1": {"rebuilds": 1}}), "n1 has replaced damaged data"),
+    ],
+)
+def test_check_fails_and_says_what_is_wrong(
+    status: Status, found: ClusterStatus, reason: str
+) -> None:
+    finished = status(found, "--check", "--output", "json")
+    assert finished.code == 1
+    assert reason in finished.err
+    assert json.loads(finished.out)["cluster_id"] == "a-cluster"
+    assert status(found).code == 0
+
+
+def test_check_passes_in_silence_if_all_is_well(status: Status) -> None:
+    finished = status(WELL, "--check")
+    assert (finished.code, finished.err) == (0, "")

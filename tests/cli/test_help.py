@@ -1,0 +1,19 @@
+"""`kvstore --help` groups the commands."""
+
+from __future__ import annotations
+
+import re
+
+from kvstore.cli.commands import SECTIONS, inside
+from tests.conftest import Command
+
+
+def test_every_command_is_listed_once_under_a_heading(command: Command) -> None:
+    blocks = re.findall(r"^(.+):\n((?:  .*\n)+)", command("--help").out.decode(), re.MULTILINE)
+    listed = [
+        line.split()[0]
+        for heading, lines in blocks
+        if heading in SECTIONS
+        for line in lines.splitlines()
+    ]
+    assert sorted(listed) == sorted(inside())
