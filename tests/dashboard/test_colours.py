@@ -1,4 +1,5 @@
-"""People who see no red, no green or no blue can tell the nodes apart."""
+"""People who see no red, no green or no blue can tell the nodes apart, and no node looks like
+a warning."""
 
 from __future__ import annotations
 
@@ -13,6 +14,7 @@ import pytest
 STYLE = Path(__file__).parents[2] / "kvstore" / "dashboard" / "page" / "base.css"
 DISTANCE_MIN = 0.08
 """In OKLab, where 0.02 can just be told apart side by side."""
+HUE_DEGREES_MIN = 40
 
 # Machado, Oliveira and Fernandes 2009, severity 1; in linear RGB.
 EYES = {
@@ -57,11 +59,31 @@ def seen(colour: str, eyes: str) -> list[float]:
     return times(TO_LAB, [max(0.0, c) ** (1 / 3) for c in times(TO_CONE, left)])
 
 
+def hue(colour: str) -> float:
+    _lightness, a, b = seen(colour, "all colours")
+    return math.degrees(math.atan2(b, a))
+
+
+def colours(name: str, theme: int) -> list[str]:
+    """The values of the variables that match the pattern `name`."""
+    pairs = re.findall(rf"--{name}: light-dark\((#\w{{6}}), (#\w{{6}})\)", STYLE.read_text())
+    return [pair[theme] for pair in pairs]
+
+
 @pytest.mark.parametrize("eyes", EYES)
 @pytest.mark.parametrize("theme", [0, 1], ids=["light", "dark"])
 def test_nodes_have_colours_of_their_own(theme: int, eyes: str) -> None:
-    pairs = re.findall(r"--node-\d: light-dark\((#\w{6}), (#\w{6})\)", STYLE.read_text())
-    assert len(pairs) == 8
-    for one, other in combinations([pair[theme] for pair in pairs], 2):
+    nodes = colours(r"node-\d", theme)
+    assert len(nodes) == 8
+    for one, other in combinations(nodes, 2):
         distance = math.dist(seen(one, eyes), seen(other, eyes))
         assert distance >= DISTANCE_MIN, f"{one} and {other} look alike: {distance:.3f}"
+
+
+@pytest.mark.parametrize("alarm", ["warning", "trouble"])
+@pytest.mark.parametrize("theme", [0, 1], ids=["light", "dark"])
+def test_no_node_has_the_hue_of_an_alarm(theme: int, alarm: str) -> None:
+    (reserved,) = colours(alarm, theme)
+    for colour in colours(r"node-\d", theme):
+        apart = abs(math.remainder(hue(colour) - hue(reserved), 360))
+        assert apart >= HUE_DEGREES_MIN, f"{colour} looks like {alarm}"
