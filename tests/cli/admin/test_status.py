@@ -49,7 +49,8 @@ def test_scripts_get_a_line_for_each_node_and_partition(status: Status) -> None:
     piped = status(found).out
     first, *lines = piped.decode().splitlines()
     assert first.startswith("cluster a-cluster, map epoch 1, level 1: not all nodes answer")
-    assert [line.split()[0] for line in lines] == [*["node"] * 3, "note:", *["partition"] * 2]
+    kinds = [line.split()[0] for line in lines]
+    assert kinds == [*["node"] * 3, "security:", "note:", *["partition"] * 2]
     assert status(found, "--check").out == piped
     assert status(found, "--output", "simple", terminal=True).out == piped
 
