@@ -180,7 +180,7 @@ def test_who_reads_the_output_may_go_away() -> None:
     [
         ("", "de", ["delete", "delete-range"]),
         ("", "se", []),
-        ("", "ex", ["exit", "explain", "export"]),
+        ("", "ex", ["exists", "exit", "explain", "export"]),
         ("help", "loc", ["local", "locate"]),
         ("help", "ti", []),
         ("local", "st", ["start", "status", "stop"]),
