@@ -15,7 +15,7 @@ from django.test import Client
 
 from kvstore import LocalCluster
 
-PATIENCE_S = 120
+TIMEOUT_S = 120
 """How long to wait for one invoice."""
 
 
@@ -52,7 +52,7 @@ def place_orders(customer: Client, numbers: range) -> list[str]:
 
 def wait_for_invoice(customer: Client, number: int, task: str) -> None:
     """Exits if the invoice is wrong or does not come."""
-    deadline_s = time.monotonic() + PATIENCE_S
+    deadline_s = time.monotonic() + TIMEOUT_S
     while not (invoice := customer.get(f"/orders/{task}").json()["invoice"]):
         if time.monotonic() > deadline_s:
             sys.exit(f"order {number} has no invoice")

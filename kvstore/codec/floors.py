@@ -10,6 +10,8 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final, NamedTuple
 
+from kvstore.codec.byteslist import CodecError
+
 ALL_LOCKS: Final = b""
 """The name under which a partition stores the lowest fencing token that it accepts for any lock.
 No lock has this name."""
@@ -32,6 +34,8 @@ def encode_floors(floors: Floors) -> bytes:
 
 
 def decode_floors(data: bytes) -> Floors:
-    """Decodes the argument of an operation that a leader has proposed."""
+    """Decodes the argument of an operation that a leader has proposed. Raises CodecError."""
+    if len(data) != _FLOORS.size:
+        raise CodecError(f"floors have {len(data)} bytes, not {_FLOORS.size}")
     revision, token = _FLOORS.unpack(data)
     return Floors(revision, token)
