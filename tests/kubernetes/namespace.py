@@ -41,9 +41,15 @@ def image_values(image: str) -> dict[str, Any]:
 
 
 def until(condition: Callable[[], object], what: str) -> None:
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline_s, f"timed out waiting until {what}"
+    """Polls `condition`. A command may fail meanwhile, as `kvstore nodes` does in an election."""
+    deadline_s, failure = time.monotonic() + TIMEOUT_S, ""
+    while True:
+        try:
+            if condition():
+                return
+        except RuntimeError as problem:
+            failure = f"; last failure: {problem}"
+        assert time.monotonic() < deadline_s, f"timed out waiting until {what}{failure}"
         time.sleep(1)
 
 

@@ -77,9 +77,9 @@ def test_a_deleted_volume_of_the_pod_that_the_certificate_names(release: Namespa
 def test_scaling_with_the_shared_certificate(release: Namespace) -> None:
     release.helm("upgrade", replicaCount=4)
     release.wait_for_rollout()
-    assert "kvstore-3 " in release.kvstore("nodes")
+    until(lambda: "kvstore-3 " in release.kvstore("nodes"), "kvstore-3 has joined")
     release.helm("upgrade", replicaCount=3)
-    assert "kvstore-3 " not in release.kvstore("nodes")
+    until(lambda: "kvstore-3 " not in release.kvstore("nodes"), "kvstore-3 is removed")
     release.check_writes()
 
 
