@@ -3,6 +3,8 @@
 Changes are applied in batches, and the cursor is saved only after them. Applying a change again is
 harmless, because all later changes of its key follow. So every failure has the same remedy: claim
 the target anew (target.py), and continue from the cursor.
+
+A recovery of the source ends the mirror, because the target may then have the last copy of writes.
 """
 
 from __future__ import annotations
@@ -104,21 +106,21 @@ class Mirror:
     async def start(self, *, overwrite: bool = False) -> None:
         """Claims the target, which ends any other mirror of the same prefix there.
 
-        Raises InvalidArgument if the target has keys that no mirror of this source has put.
-        `overwrite` accepts those, and copies everything again.
+        Raises InvalidArgument if the target has keys that no mirror of this source has put, or if
+        the source was recovered since. `overwrite` accepts both, and copies everything again.
         """
         source_id = await require_distinct(self._source, self._target_client)
         with naming("source"):  # change nothing in the target if the keys cannot be read
             async with self._source.watch(prefix=self._prefix, keys_only=True):
                 pass
-        fresh = State(source_id, owner=secrets.token_hex(16))
+        fresh = State(source_id, secrets.token_hex(16), recovery_index=await self._recovery_index())
         self._state = await self._target.take_over(fresh, overwrite=overwrite)
 
     async def run(self) -> NoReturn:
         """Mirrors until cancelled, and waits out any outage of either cluster.
 
-        Raises Fenced if another mirror takes over, ClusterReplaced, and errors of permissions or
-        limits.
+        Raises Fenced if another mirror takes over, InvalidArgument if the source is recovered,
+        ClusterReplaced, and errors of permissions or limits.
         """
         sampling = asyncio.create_task(self._sample_source())
         try:
@@ -127,7 +129,7 @@ class Mirror:
                 try:
                     if has_failed:
                         await self._target.reclaim(self._state)
-                    await self._follow()
+                    await self._follow_unless_recovered()
                 except ClusterReplaced:
                     raise
                 except HistoryGone as problem:
@@ -141,6 +143,14 @@ class Mirror:
             sampling.cancel()
             await asyncio.wait((sampling,))
 
+    async def _follow_unless_recovered(self) -> NoReturn:
+        """Like `_follow`, but raises HistoryGone only if the source still has all its writes."""
+        try:
+            await self._follow()
+        except HistoryGone:
+            await self._require_same_history()
+            raise
+
     async def _follow(self) -> NoReturn:
         """Applies changes from the state's cursor on, until something fails."""
         cursor = self._state.cursor
@@ -151,6 +161,7 @@ class Mirror:
                     if cursor is None
                     else self._source.watch(cursor=cursor)
                 )
+            await self._require_same_history()  # a new copy has no cursor that could fail
             sweep_from, saved_s = b"", self._now_s()
             while True:
                 await self._apply_batch(watch)
@@ -206,7 +217,17 @@ class Mirror:
 
     async def _ttls(self, keys: Sequence[bytes]) -> dict[bytes, float | None]:
         with naming("source"):
-            return dict(zip(keys, await gather_all(map(self._source.ttl, keys)), strict=True))
+            ttls = await gather_all(map(self._source.ttl, keys))
+        if _ABSENT in ttls:  # the key may be lost rather than deleted, before the watch notices
+            await self._require_same_history()
+        return dict(zip(keys, ttls, strict=True))
+
+    async def _require_same_history(self) -> None:
+        self._state.require_same_history(await self._recovery_index())
+
+    async def _recovery_index(self) -> int:
+        with naming("source"):
+            return (await self._source.cluster_map()).recovery_index
 
     async def _sample_source(self) -> NoReturn:
         while True:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final, Literal, TypeVar, cast
@@ -13,11 +14,13 @@ T = TypeVar("T")
 
 STATE_NAME: Final = b".kvstore-mirror"
 """Appended to the prefix, this is the key of a mirror's state in the target."""
+_RESERVED: Final = re.compile(re.escape(STATE_NAME) + rb"(/\d+)?\Z")
+"""Matches state keys, and the numbered keys that a mirror deletes to fence out an earlier one."""
 
 
 def is_state_key(key: bytes) -> bool:
     """Returns whether `key` is reserved for the state of any mirror, and so is not mirrored."""
-    return STATE_NAME in key
+    return _RESERVED.search(key) is not None
 
 
 @contextmanager

@@ -42,6 +42,16 @@ class State:
     """The target has all changes up to this watch cursor. None if the copy has yet to begin."""
     has_stale_keys: bool = True
     """Whether the target may have keys whose deletion no change will report."""
+    recovery_index: int = 0
+    """Identifies the source's latest recovery before the first copy; 0 if there was none."""
+
+    def require_same_history(self, recovery_index: int) -> None:
+        """Raises InvalidArgument if the source, now at `recovery_index`, may have lost writes."""
+        if recovery_index > self.recovery_index:
+            raise InvalidArgument(
+                "the source was recovered, so the target may have the last copy of some writes:"
+                f" back up the target first. Then {_OVERWRITE}"
+            )
 
 
 class Target:
@@ -59,7 +69,8 @@ class Target:
     async def take_over(self, fresh: State, *, overwrite: bool) -> State:
         """Claims the target from any earlier mirror, and returns the state to continue from.
 
-        Unless `overwrite` is set, raises InvalidArgument if the target has keys of another origin.
+        Unless `overwrite` is set, raises InvalidArgument if the target has keys of another origin,
+        or from before a recovery of the source.
         """
         while True:
             with naming("target"):
@@ -121,12 +132,15 @@ class Target:
         found = await self._load()
         if found is None:
             async for key in self._client.scan_keys(prefix=self._prefix, limit=1):
-                raise InvalidArgument(f"it has key {key[:100]!r}, and is no mirror; {_OVERWRITE}")
+                raise InvalidArgument(
+                    f"it has key {key[:100]!r}, and is no mirror with this prefix; {_OVERWRITE}"
+                )
             return fresh
         if found.source != fresh.source:
             raise InvalidArgument(
                 f"it mirrors cluster {found.source}, not {fresh.source}; {_OVERWRITE}"
             )
+        found.require_same_history(fresh.recovery_index)
         return replace(found, owner=fresh.owner)
 
     async def _load(self) -> State | None:
@@ -172,6 +186,7 @@ def _decode(value: bytes) -> State | None:
             "owner": str(owner),
             "cursor": str() | None as cursor,
             "has_stale_keys": bool(has_stale_keys),
+            "recovery_index": int(recovery_index),
         } if number == _FORMAT:
-            return State(source, owner, cursor, has_stale_keys)
+            return State(source, owner, cursor, has_stale_keys, recovery_index)
     return None

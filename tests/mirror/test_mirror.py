@@ -6,12 +6,13 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import pytest
 
 from kvstore import (
     AsyncClient,
+    AsyncWatch,
     Delete,
     Fenced,
     HistoryGone,
@@ -177,6 +178,58 @@ async def test_after_a_trimmed_history_it_copies_again_and_removes_stale_keys(pa
     assert "copying all keys again" in pair.warnings[0]
 
 
+def pretend_recovery(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes the source's map tell of a recovery, which its watches have not noticed yet."""
+    cluster_map = pair.source.cluster_map
+
+    async def recovered() -> object:
+        return replace(await cluster_map(), recovery_index=1)
+
+    monkeypatch.setattr(pair.source, "cluster_map", recovered)
+
+
+async def test_after_a_recovery_of_the_source_it_starts_only_on_request(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await pair.original.put("key", "v")
+    async with pair.mirroring():
+        await pair.saved()
+    pretend_recovery(pair, monkeypatch)
+    with pytest.raises(InvalidArgument, match=r"source was recovered.*--overwrite"):
+        await pair.mirror().start()
+    for overwrite in (True, False):
+        async with pair.mirroring(overwrite=overwrite) as running:
+            await running.caught_up()
+
+
+@pytest.mark.parametrize("moment", ["before-the-copy", "while-following", "while-reading-ttls"])
+async def test_a_recovery_of_the_source_ends_it_before_it_deletes_the_last_copy(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, moment: str
+) -> None:
+    async def lost_history(*_arguments: object, **_options: object) -> None:
+        pretend_recovery(pair, monkeypatch)
+        raise HistoryGone("recovered")
+
+    async def lost_key(_key: bytes) -> float:
+        pretend_recovery(pair, monkeypatch)
+        return 0.0
+
+    await pair.copy.put("key", "last copy")
+    await pair.original.put("key", "older")
+    mirror = pair.mirror()
+    await mirror.start(overwrite=True)
+    if moment == "before-the-copy":
+        pretend_recovery(pair, monkeypatch)
+    elif moment == "while-following":
+        monkeypatch.setattr(AsyncWatch, "take", lost_history)
+    else:
+        monkeypatch.setattr(pair.source, "ttl", lost_key)
+    with pytest.raises(InvalidArgument, match="source was recovered"):
+        await mirror.run()
+    assert await pair.copied() == {b"key": b"last copy"}
+    assert not pair.warnings
+
+
 async def test_a_write_with_an_unknown_outcome_cannot_land_after_newer_ones(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -260,6 +313,15 @@ async def test_the_state_of_a_mirror_into_the_source_is_not_passed_on(pair: Pair
     async with pair.mirroring() as running:
         await running.caught_up()
         assert (await pair.saved())["format"] == 1
+
+
+async def test_keys_that_only_resemble_a_state_are_mirrored(pair: Pair) -> None:
+    similar = {b"docs/" + STATE_NAME + b".md": b"1", STATE_NAME + b"/notes": b"2"}
+    await pair.original.put_many(similar)
+    assert (await pair.differences()).keys() == similar.keys()
+    async with pair.mirroring() as running:
+        await running.caught_up()
+    assert await pair.copied() == similar
 
 
 async def test_a_value_that_the_target_refuses_ends_the_mirror_and_is_named(pair: Pair) -> None:

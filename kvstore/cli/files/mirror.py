@@ -19,6 +19,9 @@ def add_mirror(parser: Parser) -> None:
     source no longer has the changes since then, it copies again and removes stale keys. A second
     mirror of the same prefix takes over, and the first exits with code 6.
 
+    After a recovery of the source, the target may have the last copy of some writes. The mirror
+    then exits with code 5, and starts again only with --overwrite.
+
     The lag is an upper bound: the target has every write that is older. Keys arrive independently,
     so the target may show half of a transaction until the mirror has caught up.
 
@@ -36,9 +39,9 @@ def add_mirror(parser: Parser) -> None:
     add("--to HOST:PORT,…", "Nodes of the target cluster. Required.")
     add("--prefix P", "Only keys with the prefix P.", from_argument)
     parser.switch("--verify", "Compare both clusters, and change nothing.")
-    add("--wait TIME", "How long --verify waits for a key. [default: 5]", duration(or_zero=True))
+    add("--wait TIME", "How long --verify waits for a key.", duration(or_zero=True))
     parser.switch("--overwrite", "Copy everything anew, and delete what only the target has.")
-    add("--interval TIME", "How often to print the lag. [default: 10]", duration())
+    add("--interval TIME", "How often to print the lag.", duration())
     add("--to-tls-ca FILE", "As --tls-ca, for the target.")
     add("--to-tls-cert FILE", "As --tls-cert, for the target.")
     add("--to-tls-key FILE", "As --tls-key, for the target.")

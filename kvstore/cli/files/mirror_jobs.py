@@ -92,8 +92,9 @@ async def verify(source: AsyncClient, to: Options, options: Options, typed: Name
     different = len(found.differences) + found.unlisted
     shown = list(islice(found.differences.items(), _DIFFERENCES_SHOWN))
     lines = [f"{shortened(key)}: {difference}" for key, difference in shown]
+    keys = "key" if different == 1 else "keys"
     lines.append(
-        f"the clusters differ in {different} keys; the source has {found.keys}"
+        f"the clusters differ in {different} {keys}; the source has {found.keys}"
         if different
         else f"both clusters are equal: {found.keys} keys"
     )
