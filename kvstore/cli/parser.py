@@ -239,7 +239,9 @@ class _Help(argparse.HelpFormatter):
 
     def _get_help_string(self, action: argparse.Action) -> str | None:
         default = action.default
-        if isinstance(default, bool) or default in (None, [], argparse.SUPPRESS):
+        if "default: " in (action.help or ""):
+            return action.help
+        if isinstance(default, bool) or default in (None, [], b"", argparse.SUPPRESS):
             return action.help
         shown = f"{default:g}" if isinstance(default, float) else default
         return f"{action.help} [default: {shown}]"

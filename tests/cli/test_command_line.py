@@ -212,6 +212,7 @@ def test_a_misspelt_variable_is_named_before_the_command_goes_elsewhere(
 @pytest.mark.parametrize("name", NAMES)
 def test_every_command_has_help_and_examples(command: Command, name: str) -> None:
     finished = command(*name.split(), "--help")
+    assert not re.search(rb"\]\s+\[default:|default:\s+b'", finished.out)
     text = finished.out.decode()
     assert finished.code == 0
     assert re.search(rf"usage: kvstore {name}", text, re.IGNORECASE)
