@@ -172,6 +172,11 @@ class _Report:
                     f"next: {wanted} replicas need {wanted} nodes; start {wanted - len(nodes)} more"
                     f" with empty data directories and --join {nodes[0].address}"
                 )
+            if plan.empty:
+                write_line(
+                    "next: bring back the lost keys with kvstore restore FILE --missing-in"
+                    f" {_ranges(plan.empty).replace(' ', '')}"
+                )
 
     def _line(self, text: str) -> None:
         (say if self._is_json else write_line)(text)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from argparse import Namespace
 from pathlib import Path
 
@@ -59,12 +60,16 @@ def add_restore(parser: Parser) -> None:
     No other client should write meanwhile. If a restore is interrupted, --resume continues it,
     after checking that the cluster holds nothing but a part of FILE.
 
+    --missing-in repairs a cluster in use, after a recovery has left partitions empty. It adds the
+    keys of those partitions that the cluster lacks, and changes no other keys, users or fences.
+
     With --check, the exit code is 1 if FILE is damaged.
 
     examples:
       kvstore restore --check monday.backup
       kvstore restore monday.backup --verify
       kvstore restore monday.backup --resume
+      kvstore restore monday.backup --missing-in 0-3,7
       kvstore restore monday.backup --users-only --tls-cert n1.pem --tls-key n1.key
       ssh archive 'cat monday.backup' | kvstore restore -
     """
@@ -74,7 +79,21 @@ def add_restore(parser: Parser) -> None:
     parser.switch("--verify", "Read everything back at the end and compare.")
     parser.switch("--users-only", "Only add users and roles. The cluster need not be empty.")
     parser.switch("--accept-old-fences", "For programs that count their own fencing tokens.")
+    text = "Only add absent keys, in these partitions of the cluster. It need not be empty."
+    parser.option("--missing-in PARTITION,…", text, _partitions)
     parser.set_defaults(run=_restore)
+
+
+def _partitions(text: str) -> frozenset[int]:
+    """Parses numbers and ranges of them, such as 0-3,7."""
+    numbers: set[int] = set()
+    for part in text.split(","):
+        found = re.fullmatch(r"(\d{1,4})(?:-(\d{1,4}))?", part.strip())
+        run = range(int(found[1]), int(found[2] or found[1]) + 1) if found else ()
+        if not run:
+            raise ValueError("a list of partitions, such as 0-3,7")
+        numbers.update(run)
+    return frozenset(numbers)
 
 
 def _restore(options: Options, typed: Namespace) -> int:
@@ -85,6 +104,8 @@ def _restore(options: Options, typed: Namespace) -> int:
         raise ConfigurationError("--check writes nothing: it goes with none of the others")
     if typed.users_only and is_for_keys:
         raise ConfigurationError("--users-only writes no keys: it goes with none of the others")
+    if typed.missing_in and (is_for_keys or typed.users_only or typed.check):
+        raise ConfigurationError("--missing-in only adds keys: it goes with none of the others")
     if typed.file == STANDARD:
         need_standard_input(options)
     return restore(options, typed)

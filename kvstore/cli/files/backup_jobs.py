@@ -98,8 +98,8 @@ async def _snapshot(client: AsyncClient) -> _Events:
                 yield event
     except Unavailable as problem:
         raise type(problem)(
-            f"{problem}. If the cluster is never calm for long enough, --per-partition backs up"
-            " each partition at its own moment"
+            f"{problem}. If all partitions serve, but the cluster is never calm for long enough,"
+            " --per-partition backs up each partition at its own moment"
         ) from problem
 
 

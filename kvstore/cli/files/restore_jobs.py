@@ -9,13 +9,14 @@ from pathlib import Path
 from typing import BinaryIO
 
 from kvstore.backup.contents import Contents
-from kvstore.backup.file_format import Footer, Header
+from kvstore.backup.file_format import Header
 from kvstore.backup.reader import BackupReader, Chunk
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.files.backup_summary import describe, hex_hash, mib, scope
 from kvstore.cli.files.importer import Importer, Row, speed
 from kvstore.cli.files.packed_file import rereadable
 from kvstore.cli.files.restore_cluster import continue_revisions, restore_users, try_restore_users
+from kvstore.cli.files.restore_missing import put_missing
 from kvstore.cli.options import Options
 from kvstore.cli.printing import reporting_change, say, shortened
 from kvstore.cli.progress import progress
@@ -29,6 +30,8 @@ def restore(options: Options, typed: Namespace) -> int:
     """Runs `kvstore restore`."""
     try:
         with rereadable(typed.file, _read_backup) as file:
+            if typed.missing_in:
+                return _restore_missing(options, file, typed)
             job = _check if typed.check else _restore_users if typed.users_only else _restore
             return job(options, file, typed)
     except CorruptionError as problem:
@@ -73,13 +76,39 @@ def _restore_users(options: Options, file: Path, typed: Namespace) -> int:
     return ExitCode.DONE
 
 
+def _restore_missing(options: Options, file: Path, typed: Namespace) -> int:
+    settings = options.run(lambda client: client.cluster_map()).settings
+    if max(typed.missing_in) >= settings.partitions:
+        raise ConfigurationError(
+            f"the cluster has no partition {max(typed.missing_in)}: its last one is"
+            f" {settings.partitions - 1}"
+        )
+    check(file, settings)
+    with (
+        BackupReader.open(file) as reader,
+        progress(reader.size_bytes, lines="restoring") as advance,
+    ):
+        put, kept = options.run(
+            lambda client: put_missing(
+                client,
+                backup_rows(reader),
+                typed.missing_in,
+                lambda done: advance(reader.position_bytes, done),
+            )
+        )
+    line = f"restored {put} missing records, and kept {kept} that the cluster has"
+    with reporting_change():
+        options.show({"put": put, "kept": kept}, line)
+    return ExitCode.DONE
+
+
 def _restore(options: Options, file: Path, typed: Namespace) -> int:
     """Restores `file`, which may be a copy of `typed.file`."""
     started_s = time.monotonic()
     with BackupReader.open(file) as reader:  # refuse a foreign file before asking the cluster
         settings = options.run(lambda client: _prepare(client, reader.header, typed))
     reader, contents = check(file, settings)
-    put, found = options.run(lambda client: _load(client, file, reader.footer, typed))
+    put, found = options.run(lambda client: _load(client, file, reader, typed))
     # Users come last, so that their programs cannot see a part of the keys.
     added = options.run(lambda client: try_restore_users(client, reader.users))
     records, contents_hash = contents.records, hex_hash(contents.hash)
@@ -117,7 +146,7 @@ async def _prepare(client: AsyncClient, header: Header, typed: Namespace) -> Clu
 
 
 async def _load(
-    client: AsyncClient, file: Path, footer: Footer, typed: Namespace
+    client: AsyncClient, file: Path, checked: BackupReader, typed: Namespace
 ) -> tuple[int, Contents | None]:
     """Puts the rows that the cluster lacks. Returns their number and, with --verify, a summary of
     the cluster's contents afterwards."""
@@ -127,7 +156,9 @@ async def _load(
     else:
         # Checking the file may have taken long, so ask once more.
         await refuse_non_empty(client)
-    await continue_revisions(client, footer, refuse_older_tokens=not typed.accept_old_fences)
+    if not await _is_origin_in_use(client, checked.header):
+        refuse = not typed.accept_old_fences
+        await continue_revisions(client, checked.footer, refuse_older_tokens=refuse)
     with (
         BackupReader.open(file) as reader,
         progress(reader.size_bytes, lines="restoring") as advance,
@@ -143,6 +174,16 @@ async def _load(
             )
             raise
     return importer.done, await read_back(client) if typed.verify else None
+
+
+async def _is_origin_in_use(client: AsyncClient, header: Header) -> bool:
+    """Returns whether the backup was taken from this cluster, and the cluster has keys.
+
+    Its locks may then be held, and must stay valid. If an interrupted restore has put those keys,
+    that restore has raised the revisions already.
+    """
+    is_origin = (await client.cluster_map()).cluster_id == header.cluster_id
+    return is_origin and bool([key async for key in client.scan_keys(limit=1)])
 
 
 def check(path: Path, settings: ClusterSettings | None = None) -> tuple[BackupReader, Contents]:

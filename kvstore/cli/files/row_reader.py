@@ -9,6 +9,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from kvstore.backup.file_format import MAGIC
 from kvstore.cli.files import row_cells
 from kvstore.cli.files.importer import Row
 from kvstore.cli.files.packed_file import DAMAGED, PackedFile
@@ -88,6 +89,8 @@ def _sound(pieces: Iterator[str], encoding: str) -> Iterator[str]:
         for piece in pieces:
             wrong = None if piece.isascii() else _UNDECODED.search(piece)
             if wrong is not None:
+                if line == 1 and piece.startswith(MAGIC.decode()):
+                    raise LineError(line, "this is a backup; load it with kvstore restore")
                 whole = piece[: piece.rfind("\n", 0, wrong.start()) + 1]
                 if whole:  # an empty line stands for the end of the file
                     yield whole

@@ -36,6 +36,11 @@ def test_a_loss_that_shows_only_after_the_freeze_is_added(
     ]
 
 
+def test_the_result_says_how_to_refill_empty_partitions(capsys: pytest.CaptureFixture[str]) -> None:
+    report().show_result(Survey({}, MAP), replace(PLAN, empty=PLAN.empty[1:4] + PLAN.empty[5:]))
+    assert capsys.readouterr().out.endswith("kvstore restore FILE --missing-in 1-3,5\n")
+
+
 def test_partial_transactions_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
     broken = (
         BrokenTransaction(b"\1", PartitionId(2), b"account/7", is_certain=True),

@@ -229,6 +229,12 @@ def test_a_cluster_that_is_not_empty_is_left_as_it_is(
     assert data_of(empty) == {b"mine": b"1"}
 
 
+def test_an_import_of_a_backup_points_to_restore(
+    command: Command, empty: LocalCluster, some_backup: Path
+) -> None:
+    assert "load it with kvstore restore" in command("import", str(some_backup), *at(empty)).err
+
+
 def test_an_interrupted_restore_is_resumed(
     command: Command, empty: LocalCluster, some_backup: Path
 ) -> None:

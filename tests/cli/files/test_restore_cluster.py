@@ -117,6 +117,40 @@ def test_programs_with_their_own_tokens_can_keep_them(command: Command, tmp_path
         assert kv.put("a", "2", fence=Fence(b"external", 7)) > 1 << 50
 
 
+def test_resuming_in_the_cluster_of_the_backup_leaves_its_locks_valid(
+    command: Command, tmp_path: Path
+) -> None:
+    path = tmp_path / "a.backup"
+    with (
+        LocalCluster(nodes=1, partitions=1) as live,
+        Client(live.endpoints, timeout_s=30) as kv,
+        kv.lock("lock", ttl=3600) as lock,
+    ):
+        assert command("backup", str(path), "--endpoints", live.endpoints, "--timeout=30").code == 0
+        restore(command, live, path, "--resume")
+        kv.put("state", "done", fence=lock.fence)
+
+
+def test_only_absent_keys_of_the_named_partitions_are_added_to_a_cluster_in_use(
+    command: Command, tmp_path: Path
+) -> None:
+    path, saved = tmp_path / "a.backup", {b"%d" % number: b"old" for number in range(30)}
+    write_file(path, {**saved, b"{0}.kvstore-mirror": b"state"}, partitions=2)
+    with LocalCluster(nodes=1, partitions=3) as live, Client(live.endpoints, timeout_s=30) as kv:
+        lost = kv.locate("0").partition
+        expected = {key: b"old" for key in saved if kv.locate(key).partition == lost}
+        kv.put("0", "new")
+        at = (str(path), "--endpoints", live.endpoints, "--timeout", "30", "--missing-in")
+        assert "has no partition 3" in command("restore", *at, "0,2-3").err
+        assert "must be a list of partitions" in command("restore", *at, "2-1").err
+        assert "none of the others" in command("restore", *at, "0", "--verify").err
+        with kv.lock("lock", ttl=3600) as lock:
+            said = command("restore", *at, str(lost)).out.decode()
+            kv.put("0", "newer", if_value="new", fence=lock.fence)
+        assert f"restored {len(expected) - 1} missing records, and kept 1 " in said
+        assert dict(kv.scan()) == {**expected, b"0": b"newer"}
+
+
 def test_an_admin_restores_users_and_the_cluster_keeps_its_own(secure: Secure) -> None:
     path = secure.folder / "a.backup"
     secure.done("put", "app/a", "1")

@@ -1,0 +1,60 @@
+"""Adds keys of a backup to a cluster that is in use, for `kvstore restore --missing-in`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import islice
+from typing import Final
+
+from kvstore.cli.files.importer import Row
+from kvstore.client import AsyncClient
+from kvstore.cluster.partition.ranges import partition_of_hash
+from kvstore.codec.routing import key_hash
+from kvstore.errors import ConditionFailed
+from kvstore.mirror.sides import gather_all, is_state_key
+
+_AT_ONCE_ROWS: Final = 1024
+_AT_ONCE_BYTES: Final = 1 << 20
+
+
+async def put_missing(
+    client: AsyncClient,
+    rows: Iterator[Row],
+    partitions: frozenset[int],
+    advance: Callable[[int], None],
+) -> tuple[int, int]:
+    """Puts the absent keys of the cluster's `partitions`. Returns how many were put, and kept.
+
+    A backup of a standby also has the state of its mirror, which is left out.
+    """
+    count = (await client.cluster_map()).settings.partitions
+    put = done = 0
+    while batch := _next_batch(rows):
+        outcomes = await gather_all(
+            _put_if_absent(client, row)
+            for row in batch
+            if partition_of_hash(key_hash(row.key), count) in partitions
+            and not is_state_key(row.key)
+        )
+        put += sum(outcomes)
+        done += len(outcomes)
+        advance(done)
+    return put, done - put
+
+
+def _next_batch(rows: Iterator[Row]) -> list[Row]:
+    batch, size = [], 0
+    for row in islice(rows, _AT_ONCE_ROWS):
+        batch.append(row)
+        size += len(row.key) + len(row.value)
+        if size >= _AT_ONCE_BYTES:
+            break
+    return batch
+
+
+async def _put_if_absent(client: AsyncClient, row: Row) -> bool:
+    try:
+        await client.put(row.key, row.value, ttl=row.ttl_ms / 1000 or None, if_absent=True)
+    except ConditionFailed:
+        return False
+    return True
