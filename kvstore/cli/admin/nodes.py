@@ -127,7 +127,7 @@ def _status(options: Options, _typed: Namespace) -> int:
         write_json(_balance(shape))
     else:
         state = "settled" if shape.is_settled else f"moves under way: {shape.moves}"
-        write_line(f"{state}{'; rebalancing is paused' if shape.is_paused else ''}")
+        write_line(f"{state}{'; balance is paused' if shape.is_paused else ''}")
         for reason in waiting_reasons(shape):
             write_line(f"waiting: {reason}")
     return ExitCode.DONE if shape.is_settled else ExitCode.NO

@@ -31,7 +31,10 @@ class RecoveryMark:
 
 def is_frozen(files: FileSystem, path: str) -> bool:
     """Returns whether the directory at `path` has a mark."""
-    return files.exists(posixpath.join(path, RECOVERY_NAME))
+    try:
+        return files.exists(posixpath.join(path, RECOVERY_NAME))
+    except (NotADirectoryError, PermissionError):
+        return False  # opening the directory fails next, with a message that says what to do
 
 
 def read_mark(files: FileSystem, path: str) -> RecoveryMark:
