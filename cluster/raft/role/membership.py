@@ -94,7 +94,7 @@ class Membership:
         if change.voters != current.voters and not is_majority(
             Configuration(change.voters), is_active
         ):
-            raise VotersNotHeard(f"no majority of {sorted(change.voters)} was heard of lately")
+            raise VotersNotHeard(f"no majority of {sorted(change.voters)} has responded lately")
         return current.changed_by(change)
 
     def _require_caught_up(self, replica: MemberId, progress: Progress | None) -> None:
