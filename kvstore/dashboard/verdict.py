@@ -241,7 +241,7 @@ def _under_way(status: ClusterStatus) -> Iterator[str]:
         return
     draining = [name for name, own in status.shape.nodes.items() if own.is_draining]
     if draining:
-        yield f"{_names(draining)} {'is' if len(draining) == 1 else 'are'} being emptied"
+        yield f"{_names(draining)} {'is' if len(draining) == 1 else 'are'} draining"
     if status.shape.moves:
         yield "partitions move between nodes"
 

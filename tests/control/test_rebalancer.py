@@ -132,7 +132,7 @@ def test_what_waits_is_logged_once_and_kept() -> None:
     (line,) = [line for line in lines if line["event"] == "waiting"]
     assert (line["node"], line["log_level"]) == ("n3", "warning")
     assert line["reason"] == leader.planning.last.waiting[ReplicaId(3)]
-    assert "silent" in line["reason"]
+    assert "unreachable" in line["reason"]
     leader.is_leader = False
     leader.wait()
     assert leader.planning.last.waiting == {}, "another leader knows better"
