@@ -27,8 +27,8 @@ class AddressBook:
     def __init__(
         self, me: ReplicaId, first: Mapping[ReplicaId, str], named: Mapping[str, str]
     ) -> None:
-        """`first` has the addresses of all nodes, including this one, for use until there is a map.
-        `named` has the addresses from the settings, by node name."""
+        """`first` has the addresses of all nodes, including this one, for use until there is a
+        cluster map. `named` has the addresses from the settings, by node name."""
         self._me = me
         self._first = dict(first)
         self._named = dict(named)
@@ -40,8 +40,9 @@ class AddressBook:
 
     @property
     def announced(self) -> str:
-        """The address that this node announces. From level 1 on it is empty until the node has
-        determined it: the local map may be stale, and peers would trust a wrong address."""
+        """The address that this node announces to its peers. From feature level 1 on, the address
+        is empty until the node has determined it: the local map may be stale, and peers would trust
+        a wrong address."""
         has_levels = self._map is not None and self._map.level >= ELASTIC
         return self._heard.get(self._me, "") if has_levels else self.own
 

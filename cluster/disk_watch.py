@@ -50,7 +50,8 @@ class DiskTimeout:
 
     @classmethod
     def of_elections(cls, election_ticks_max: int) -> DiskTimeout:
-        """Returns timeouts of 2, 4 and 8 times the maximum election timeout."""
+        """Returns timeouts of 2 (stuck), 4 (step down) and 8 (recovery) maximum
+        election timeouts."""
         return cls(2 * election_ticks_max, 4 * election_ticks_max, 8 * election_ticks_max)
 
 
@@ -114,9 +115,9 @@ def way_out(
     `writing_ticks` is the age of the leader's current log write. `heirs` are the voters that are
     nearly caught up, recently active and fit to lead; each `attempt` picks the next, since a
     transfer may fail. `others_can_elect` says whether the other voters are believed to form a
-    majority that can persist its votes. If they do not, and the local disk cannot persist a vote
-    either, no other node can be elected. Stepping down would then only stop reads, which need no
-    disk.
+    majority that can persist its votes. If there is no such majority, and the local disk cannot
+    persist a vote either, no other node can be elected. Stepping down would then only stop reads,
+    which need no disk.
     """
     if writing_ticks >= timeout.stuck_ticks and not others_can_elect:
         return None

@@ -19,8 +19,8 @@ class InvariantViolation(Exception):
 
 
 class MemoryLost(InvariantViolation):
-    """The disk lost entries that this replica had acknowledged, as its peers' state shows. The
-    replica must not continue under the same id."""
+    """The disk lost entries that this replica had acknowledged, as the state of its peers shows.
+    The replica must not continue under the same id."""
 
 
 class ProposalRefused(Exception):

@@ -13,7 +13,7 @@ meta group assigns it and never reuses it, so a node that lost its data cannot b
 incarnation that voted before."""
 
 MemberId = NewType("MemberId", int)
-"""Identifies one period of a node's membership in a group: `stay * 2**32 + replica id`.
+"""Identifies one period of a node's membership in a group: `member epoch * 2**32 + replica id`.
 
 The member epoch is the epoch of the map that added the member; it is 0 for all
 members known to release 0.1.0. A node that leaves a group and returns is a new member, so its old

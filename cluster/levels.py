@@ -21,7 +21,8 @@ from kvstore.cluster.ids import ReplicaId
 ELASTIC: Final = 1
 """From this level on, nodes may join and leave, and partitions may move."""
 VERSIONED_RULES: Final = 2
-"""From this level on leaders mark the commands of clients with `RULES` (codec/command.py)."""
+"""From this level on, leaders tag client commands with the version of the apply rules (`RULES` in
+codec/command.py)."""
 LEVEL: Final = VERSIONED_RULES
 """The highest level that this release supports."""
 

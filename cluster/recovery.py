@@ -33,22 +33,24 @@ _EPOCHS_SKIPPED: Final = 100_000
 _EPOCH_ZERO_S: Final = 1_600_000_000
 """Recovered epochs are at least the seconds since this Unix time. Epochs must fit in 32 bits."""
 _REPLICAS_SKIPPED: Final = 100
-"""Lost nodes may have admitted nodes that no survivor knows. Their ids count as removed."""
+"""The number of replica ids that a recovery skips, because lost nodes may have admitted nodes that
+no survivor knows. The skipped ids count as removed."""
 _META_VOTERS_MAX: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
 class TransactionPart:
-    """Links the two partitions that know of one intent: its own, and the primary partition."""
+    """One prepared part of a transaction. Links the partition that has the intent with the primary
+    partition, which decides the transaction."""
 
     name: bytes
     """The transaction's public name."""
     other: PartitionId
-    """The partition at the other end of the link."""
+    """The primary partition or, as seen from the primary, the partition with the intent."""
     index: int
     """The log index of the intent."""
     key: bytes = b""
-    """A key of the part, for the operator."""
+    """One key of this part of the transaction, to show to the operator."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,19 +64,20 @@ class Copy:
     """The latest configuration in the log, committed or not."""
     revision: int = 0
     intents: tuple[TransactionPart, ...] = ()
-    """The transactions that hold keys here."""
+    """The transactions that have intents in this partition."""
     commits: tuple[TransactionPart, ...] = ()
-    """The parts in other partitions of the transactions that committed here."""
+    """For the transactions that committed in this partition: their parts in other partitions."""
 
     @property
     def end(self) -> tuple[int, int]:
-        """Orders logs as an election does. Logs with the same end are identical."""
+        """The position of the log's end, for comparing logs as an election does. Logs with the same
+        end are identical."""
         return self.last_term, self.last_index
 
 
 @dataclass(frozen=True, slots=True)
 class Survivor:
-    """A node that is left, and what it holds."""
+    """A surviving node, and the replicas that it holds."""
 
     node: NodeInfo
     map: ClusterMap | None
@@ -89,18 +92,18 @@ class BrokenTransaction:
     partition: PartitionId
     key: bytes
     is_certain: bool
-    """Whether other parts are known to be applied. If not, its outcome was lost."""
+    """Whether other parts are known to be applied. If False, the transaction's outcome was lost."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPlan:
-    """The recovered cluster, and what it may lack."""
+    """The layout of the recovered cluster, and the data that may be lost."""
 
     map: ClusterMap
     term: Term
     """The term in which all groups continue."""
     meta_source: ReplicaId
-    """The survivor whose users and roles count."""
+    """The survivor whose users and roles the recovered cluster keeps."""
     is_meta_at_risk: bool
     """Whether acknowledged changes of the map or of users may be lost."""
     at_risk: tuple[PartitionId, ...]
@@ -152,15 +155,16 @@ def plan_recovery(
 
 
 def has_missed_recovery(own_epoch: int, known_epoch: int) -> bool:
-    """Whether a node at `own_epoch` is from before a recovery that a client at `known_epoch` saw.
+    """Returns whether a node at map epoch `own_epoch` has missed a recovery that a client at
+    `known_epoch` has seen.
 
-    The node's epoch may be somewhat above the last one that the survivors knew.
+    The node's epoch may be somewhat above the last epoch that the survivors knew.
     """
     return known_epoch - own_epoch > _EPOCHS_SKIPPED // 2
 
 
 def _newest(survivors: Sequence[Survivor], group: GroupId) -> dict[ReplicaId, Copy]:
-    """Returns the copies of `group` that have its newest log. An empty log is no copy."""
+    """Returns the replicas of `group` that have its newest log. Empty logs do not count."""
     copies = {each.node.replica: each.copies[group] for each in survivors if group in each.copies}
     end = max([copy.end for copy in copies.values()], default=(0, 0))
     return {each: copies[each] for each in sorted(copies) if copies[each].end == end > (0, 0)}
@@ -169,7 +173,8 @@ def _newest(survivors: Sequence[Survivor], group: GroupId) -> dict[ReplicaId, Co
 def _can_elect(survivors: Sequence[Survivor], group: GroupId) -> bool:
     """Whether the survivors could elect the newest copy, which then has all committed entries.
 
-    A surviving node counts only if it still holds the voter: it may have left the group since.
+    A surviving node counts only if it is still the same member: the node may have left the group
+    since.
     """
     present = {each.copies[group].member for each in survivors if group in each.copies}
     return any(
@@ -184,7 +189,8 @@ def _recovered_map(
     newest: Mapping[PartitionId, Mapping[ReplicaId, Copy]],
     now_us: int,
 ) -> ClusterMap:
-    """Returns `old` with only the survivors, and with numbers above any that were lost."""
+    """Returns the map `old` with only the survivors, and with its counters above any
+    lost values."""
     maps = [each.map for each in survivors if each.map is not None]
     alive = sorted([each.node.replica for each in survivors])
     copies = [copy for each in survivors for copy in each.copies.values()]
@@ -204,7 +210,8 @@ def _recovered_map(
 
 
 def _nodes(old: ClusterMap, survivors: Sequence[Survivor]) -> tuple[NodeInfo, ...]:
-    """Returns the survivors as `old` describes them. It may be too old to know some of them."""
+    """Returns the survivors as the map `old` lists them, or as they describe themselves if that map
+    is too old to list them."""
     nodes = [
         replace(old.replica(node.replica) or node, incarnation=node.incarnation, is_draining=False)
         for node in [each.node for each in survivors]
@@ -215,7 +222,7 @@ def _nodes(old: ClusterMap, survivors: Sequence[Survivor]) -> tuple[NodeInfo, ..
 def _partitions(
     newest: Mapping[PartitionId, Mapping[ReplicaId, Copy]], alive: list[ReplicaId], most: int
 ) -> tuple[PartitionInfo, ...]:
-    """Founds each partition anew on up to `most` of its newest copies, and spreads the leaders."""
+    """Recreates each partition on up to `most` of its newest replicas, and spreads the leaders."""
     led: Counter[ReplicaId] = Counter()
     partitions: list[PartitionInfo] = []
     for partition, copies in newest.items():
@@ -230,7 +237,7 @@ def _partitions(
 def _broken(
     chosen: Mapping[PartitionId, Copy], complete: set[PartitionId], committed: set[bytes]
 ) -> Iterator[BrokenTransaction]:
-    """Yields the transactions of which the survivors show that a part is, or may be, missing."""
+    """Yields the transactions that have, or may have, lost a part, judging by the survivors."""
     for partition, copy in chosen.items():
         for part in copy.commits:
             there = chosen.get(part.other)

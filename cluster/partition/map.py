@@ -84,7 +84,7 @@ class PartitionInfo:
     leaving: tuple[MemberId, ...] = ()
     """The members that still hold the partition, but are being removed from its group."""
     coming: MemberId = MemberId(0)
-    """The one of `members` that a move is adding and that may not have all data yet, or 0."""
+    """The new member that a move is adding, or 0. It is in `members`, but may still lack data."""
     cancelled_at: int = 0
     """The epoch of the last map that cancelled a move of this partition, or 0."""
     replicas: tuple[ReplicaId, ...] = field(init=False, repr=False, compare=False)
@@ -130,7 +130,7 @@ class PartitionInfo:
 
     @property
     def settled(self) -> tuple[ReplicaId, ...]:
-        """The replicas that stay and are known to have all data."""
+        """The replicas that are not leaving the partition and are known to have all its data."""
         return tuple(replica_of(member) for member in self.members if member != self.coming)
 
 

@@ -64,8 +64,8 @@ class EndMove:
     old: MemberId
     new: MemberId
     cancelled_at: int = 0
-    """Must match `PartitionInfo.cancelled_at`. A move that was cancelled twice names the same
-    members again, but the group may have made `old` a voter again in between."""
+    """Must match `PartitionInfo.cancelled_at`. After a cancellation is itself cancelled, the move
+    names the same members as before, but the group may have made `old` a voter again in between."""
 
 
 def begin_move(state: ClusterMap, command: Move) -> MetaResult:
@@ -175,7 +175,8 @@ def _those(member: MemberId) -> tuple[MemberId, ...]:
 
 
 def _least_burdened(state: ClusterMap, info: PartitionInfo) -> MemberId:
-    """Returns the member to prefer as leader. It changes only if that evens out leader loads."""
+    """Returns the member to prefer as leader, keeping the current choice unless a change evens out
+    leader loads."""
     led = Counter(each.preferred_leader for each in state.partitions if each is not info)
     weights = {node.replica: node.weight for node in state.nodes}
 

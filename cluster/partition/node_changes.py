@@ -12,7 +12,7 @@ from kvstore.cluster.partition.map import ClusterMap, NodeInfo, PartitionInfo
 
 @dataclass(frozen=True, slots=True)
 class RecordIncarnations:
-    """Permanently records the incarnation of each given replica."""
+    """Permanently records each given replica's incarnation: the random id of its data directory."""
 
     incarnations: Mapping[ReplicaId, int]
     """The incarnation of each replica. Never 0."""
@@ -240,10 +240,10 @@ def replace_replica(state: ClusterMap, command: ReplaceReplica) -> MetaResult:
 
 
 def last_copy(state: ClusterMap, replica: ReplicaId) -> str:
-    """Returns why too few other replicas have the data of `replica`, or "" if it can be spared.
+    """Returns why too few other replicas have the data of `replica`, or "" if enough do.
 
     During a move, a group may have either its old or its new membership, so each membership that
-    includes the replica must be able to spare it.
+    includes the replica must be able to do without it.
     """
     voters = len(state.voters)
     if replica in state.voters and not _outvote(voters):

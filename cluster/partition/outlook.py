@@ -18,7 +18,7 @@ SILENT_AFTER_S: Final = 20.0
 Zone = str | ReplicaId
 """A failure domain. A node without a zone is a zone of its own, named by its replica id."""
 WHOLE_CLUSTER: Final = replica_of(NOBODY)
-"""Stands in for a replica id where no particular node is concerned, as when a group grows."""
+"""A placeholder replica id for matters that concern no particular node, such as growing a group."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,8 +87,8 @@ class Outlook:
             if self._silence_s(node) > settings.replace_after_s
             and (node not in self.missed or len(self.missed) == 1)
         ]
-        """The silent nodes whose replicas are moved to other nodes. If several nodes are `missed`
-        at once, they are excluded: that suggests a network partition rather than a dead disk."""
+        """The silent nodes whose replicas are moved to other nodes. `missed` nodes are left out if
+        there are several at once, which suggests a network partition rather than a dead disk."""
         self.suited = [node.replica for node in cluster_map.nodes if self._is_suited(node)]
         """The nodes that may receive replicas."""
         self.zones: dict[ReplicaId, Zone] = {
@@ -162,7 +162,7 @@ class Outlook:
         )
 
     def can_move(self, info: PartitionInfo, old: MemberId) -> bool:
-        """Returns whether both `is_free` and `can_send` hold, and records any reason to wait.
+        """Returns whether both `is_free` and `can_send` are true, and records any reason to wait.
 
         Used for urgent moves. If such a move is blocked, load balancing waits for it.
         """

@@ -87,8 +87,8 @@ class _Room:
 
     With m points left and capacity r for each node, the rest can be placed if and only if Σ min(r,
     m) ≥ m · count: no point uses a node twice, and by the Gale-Ryser theorem there is no other
-    constraint. A node with r ≥ m is *scarce*: skipping it now wastes a slot for good. So the number
-    of scarce nodes skipped must not exceed the slack in that inequality.
+    constraint. A node with r ≥ m is *scarce*: skipping it now wastes a slot permanently. So the
+    number of scarce nodes skipped must not exceed the slack in that inequality.
     """
 
     __slots__ = ("_count", "_left", "_others_allowed", "_room")
@@ -102,7 +102,7 @@ class _Room:
             raise ValueError(f"capacities {room} are too small for {count} × {points} replicas")
 
     def next_point(self) -> None:
-        """Advances to the next of the points whose number was passed to the constructor."""
+        """Advances to the next ring point. The constructor was given the total number of points."""
         self._left -= 1
         left = self._left
         scarce = sum(free >= left for free in self._room)

@@ -70,8 +70,8 @@ def _swap(
 
 
 def _from(outlook: Outlook, info: PartitionInfo, to: PartitionInfo, zone: Zone) -> ReplicaId:
-    """Returns the replica in `zone` that `info` gives to `to`: one that `to` does not have yet and,
-    if possible, not the preferred leader."""
+    """Returns the replica in `zone` to move from partition `info` to partition `to`. The replica is
+    not yet in `to` and, if possible, is not the preferred leader."""
     return next(
         replica
         for replica in reversed(info.replicas)

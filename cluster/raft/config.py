@@ -18,8 +18,8 @@ class RaftConfig:
     heartbeat_ticks: int = 2
     """The interval between a leader's heartbeats."""
     election_ticks_min: int = 12
-    """The minimum election timeout. Also how long a follower stays loyal to a leader that it heard
-    from, how long a leader continues without a quorum, and how long a leadership transfer may
+    """The minimum election timeout. Also how long a follower rejects candidates after hearing from
+    its leader, how long a leader continues without a quorum, and how long a leadership transfer may
     take."""
     election_ticks_max: int = 24
     """The maximum election timeout. Each timeout is chosen randomly between minimum and maximum."""
@@ -33,8 +33,8 @@ class RaftConfig:
     """The limit on this term's uncommitted payload. Proposals beyond it raise
     TooManyUncommitted."""
     committed_bytes_max: int = 256 * _KIB
-    """The limit on the payload of `Ready.committed`. A larger entry is handed out alone. The host
-    applies the entries of all its groups in one go, so a small limit keeps replay after a restart
+    """The limit on the payload of `Ready.committed`. A larger entry is returned alone. The host
+    applies the entries of all its groups together, so a small limit keeps replay after a restart
     from holding much of the log in memory or starving the host's other work."""
     reads_waiting_max: int = 16 * _KIB
     """The limit on reads awaiting confirmation. Reads beyond it raise TooManyReads."""

@@ -23,8 +23,8 @@ _MEMBERSHIP: Final = EntryKind.MEMBERSHIP
 class Configurations:
     """The configurations in a log, from that of the applied state to the latest.
 
-    `current` is in effect and was appended at `current_index`. If that is the applied index at
-    startup, the entry may be at any index up to it.
+    `current` is in effect and was appended at `current_index`. At startup, `current_index` may be
+    the applied index although the entry was appended earlier.
     """
 
     __slots__ = ("_held", "current", "current_index", "has_older")
@@ -33,7 +33,8 @@ class Configurations:
         self.current = configuration
         self.current_index = index
         self.has_older = False
-        """Whether older configurations are held, which can be released as more is applied."""
+        """Whether superseded configurations are still held, to be released as entries
+        are applied."""
         self._held: list[tuple[Index, Configuration]] = []
         self.restart(index, configuration)
 

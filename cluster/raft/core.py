@@ -2,10 +2,11 @@
 
 The algorithm follows Ongaro, "Consensus: Bridging Theory and Practice" (2014), with pre-vote and
 check-quorum (9.6, 6.2) always on. The host calls the core, which never calls back. After any call
-the host may check `has_ready`, take a bundle from `ready()`, and do the work in it. The host
-reports persisted and applied entries later, while further bundles are already in progress.
+the host may check `has_ready`, take a `Ready` (a *bundle* of work) from `ready()`, and do that
+work. The host reports persisted and applied entries later, while further bundles are already in
+progress.
 
-Roles and their transitions are in roles.py.
+Roles and their transitions are in role/transitions.py.
 
 A group whose replicas all hold the same committed log becomes *quiet* (quiescent): `tick()` does
 nothing until the group wakes. The leader announces this in a final heartbeat, which gets no
@@ -112,9 +113,9 @@ class Raft(ReplicaView):
         return leader.propose_membership(change)
 
     def report_snapshot_failed(self, request: SnapshotRequest) -> None:
-        """Reports that the snapshot of the outgoing `request` will not arrive. Another is sent once
-        the follower is heard from. Ignored if this replica no longer leads or awaits that
-        snapshot."""
+        """Reports that the snapshot of the outgoing `request` will not arrive. The leader sends
+        another snapshot once it hears from the follower. Ignored if this replica no longer leads,
+        or no longer waits for that snapshot to be acknowledged."""
         leader = self._roles.leader
         if leader is not None and request.term == self._state.term:
             leader.on_snapshot_failed(request.to, request.snapshot.index)
@@ -130,10 +131,10 @@ class Raft(ReplicaView):
             self.wake()
 
     def begin_read_round(self) -> int:
-        """Starts a round for the waiting reads, for which the caller asks each peer to `confirm`.
+        """Starts a ReadIndex round for the waiting reads. The caller asks each peer to `confirm`.
 
-        Returns the round's number, or 0 if there is nothing to ask or heartbeats will do the
-        asking. Heartbeats also retry a round whose responses were lost.
+        Returns the round's number, or 0 if no peer needs to be asked or heartbeats will carry the
+        round. Heartbeats also retry a round whose responses were lost.
         """
         leader = self._roles.leader
         return 0 if leader is None else leader.reads.begin_unsent_round()
@@ -216,8 +217,8 @@ class Raft(ReplicaView):
             self._roles.become_follower(state.term, None)
 
     def wake(self, silent_ticks: int = 0) -> None:
-        """Wakes a quiet replica. `silent_ticks` is how long the host has not heard from the
-        leader's node; a follower advances its election timer to at least that."""
+        """Wakes a quiescent replica. `silent_ticks` is how long the host has not heard from the
+        leader's node; a follower advances its election timer to at least that value."""
         state = self._state
         timer = state.timer
         leader = self._roles.leader
@@ -272,15 +273,15 @@ class Raft(ReplicaView):
 
     @property
     def has_ready(self) -> bool:
-        """Whether `ready()` has work to hand out. This is the most frequent call into the core."""
+        """Whether `ready()` has work for the host. This is the most frequent call into the core."""
         leader = self._roles.leader
         return (
             self._state.has_news or self._log.has_news or (leader is not None and leader.has_work)
         )
 
     def ready(self, now_us: int | None = None, with_committed: bool = True) -> Ready:
-        """Returns all pending work as the next bundle. `now_us` is the current time, for leases. If
-        `with_committed` is False, committed entries are left for a later bundle."""
+        """Returns all pending work as the next `Ready`. `now_us` is the current time, for leases.
+        If `with_committed` is False, committed entries are left for a later `Ready`."""
         state, log, leader = self._state, self._log, self._roles.leader
         if leader is not None:
             leader.collect(now_us)
@@ -315,7 +316,7 @@ class Raft(ReplicaView):
         return bundle
 
     def on_persisted(self, number: int) -> None:
-        """Records that all bundles up to `number` are persisted and their snapshots installed."""
+        """Records that each `Ready` up to `number` is persisted and its snapshot installed."""
         state = self._state
         if not state.persisted_number < number <= state.number:
             raise InvariantViolation(

@@ -90,7 +90,7 @@ class Protection:
         self._until_us = None
 
     def tick(self, now_us: int) -> None:
-        """Records the current time, and starts a pending protection period."""
+        """Records the current time, and starts the protection period if its start is pending."""
         if now_us < self._now_us:
             raise InvariantViolation(f"the clock went back from {self._now_us} to {now_us} us")
         self._now_us = now_us
@@ -98,7 +98,7 @@ class Protection:
             self._until_us = now_us + self.duration_us
 
     def holds_against(self, candidate: MemberId) -> bool:
-        """Returns whether the promise forbids helping to elect `candidate`."""
+        """Returns whether this voter's lease promise forbids helping to elect `candidate`."""
         until_us = self._until_us
         return candidate != self._leader and (until_us is None or self._now_us < until_us)
 
@@ -113,10 +113,10 @@ class Lease:
         self._now_us = 0
         self._until_us = 0
         self._rounds: deque[tuple[int, int]] = deque()
-        """Unconfirmed rounds, as (round, time at which its heartbeats were handed out)."""
+        """Unconfirmed heartbeat rounds, as (round, time at which it was passed to the host)."""
 
     def begin_round(self, number: int, now_us: int) -> None:
-        """Records the time at which the heartbeats of round `number` are handed out."""
+        """Records the time at which the heartbeats of round `number` are passed to the host."""
         self._observe(now_us)
         if len(self._rounds) < _ROUNDS_MAX:
             self._rounds.append((number, now_us))

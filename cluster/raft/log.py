@@ -1,5 +1,5 @@
 """The core's view of the log: the entries in the host's storage, followed by the unstable entries
-that have not been handed out yet.
+that no `Ready` has passed to the host yet.
 
 ```
    first_index …             persisted …          _offset …        last_index
@@ -10,9 +10,10 @@ that have not been handed out yet.
 A snapshot (dissertation 5.3) replaces the whole log. The log then starts after the snapshot's
 index, and counts as persisted up to that index once the snapshot is installed.
 
-Entries that were handed out may be overwritten while the disk is still writing them. The index that
-each bundle confirms is therefore recorded, and lowered when the log is truncated. Otherwise the
-completion of an old write would confirm the entries that have since replaced those it wrote.
+Entries that were passed to the host may be overwritten while the disk is still writing them. The
+index that each `Ready` confirms is therefore recorded, and lowered when the log is truncated.
+Otherwise the completion of an old write would confirm the entries that have since replaced the
+written ones.
 """
 
 from __future__ import annotations
@@ -67,18 +68,18 @@ class RaftLog:
         self._offset = last + 1
         """The index of the first unstable entry, or of the next entry if there is none."""
         self._in_flight: deque[list[int]] = deque()
-        """Bundles whose entries are being persisted: [number, last index that it confirms]."""
+        """For each `Ready` still being persisted: [its number, the last index that it confirms]."""
         self.snapshot: SnapshotMeta | None = None
-        """An accepted snapshot that has not been handed out yet."""
+        """An accepted snapshot that has not been passed to the host yet."""
         self._installs: deque[tuple[int, Index]] = deque()
-        """Bundles whose snapshots are being installed: (number, snapshot index)."""
+        """For each `Ready` whose snapshot is being installed: (its number, the snapshot index)."""
         self._installed = Index(0)
         """The index of the last snapshot installed since startup."""
         self.last_index = last
         self.last_term = storage.term(last)
         self.commit = Index(max(commit, applied))
         self.handed_out = applied
-        """The last index that was handed out as committed."""
+        """The index of the last committed entry that was passed to the host to apply."""
         self.applied = applied
         self.persisted = last
         """The last index up to which the current log matches stable storage."""
@@ -180,7 +181,7 @@ class RaftLog:
         self.configurations.note(entries)
 
     def _cut(self, first: int) -> None:
-        """Truncates the log from `first` on. The next bundle overwrites any stored entries."""
+        """Truncates the log from `first` on. The next `Ready` overwrites any stored entries."""
         if first <= self.commit:
             raise InvariantViolation(f"cut at {first}, but all up to {self.commit} is committed")
         keep = first - 1
@@ -222,12 +223,12 @@ class RaftLog:
 
     @property
     def has_committed(self) -> bool:
-        """Whether there are committed entries to hand out."""
+        """Whether there are committed entries to pass to the host."""
         return self.handed_out < self.commit and self.handed_out < self.persisted
 
     @property
     def has_news(self) -> bool:
-        """Whether there are unstable entries, committed entries or a snapshot to hand out."""
+        """Whether there are unstable entries, committed entries or a snapshot for the host."""
         return bool(self._unstable) or self.snapshot is not None or self.has_committed
 
     @property
@@ -236,7 +237,7 @@ class RaftLog:
         return self.snapshot is not None or bool(self._installs)
 
     def hand_out_snapshot(self, number: int) -> SnapshotMeta | None:
-        """Hands out the pending snapshot as part of bundle `number`. From then on, the host's log
+        """Returns the pending snapshot for the `Ready` with `number`. From then on, the host's log
         starts after the snapshot. Must be called before `hand_out`."""
         snapshot = self.snapshot
         if snapshot is not None:
@@ -246,7 +247,7 @@ class RaftLog:
         return snapshot
 
     def hand_out(self, number: int) -> tuple[Entry, ...]:
-        """Hands the unstable entries over to the host as part of bundle `number`."""
+        """Passes the unstable entries to the host, as part of the `Ready` with `number`."""
         if not self._unstable:
             return ()
         entries = tuple(self._unstable)
@@ -267,7 +268,7 @@ class RaftLog:
         return entries
 
     def on_persisted(self, number: int) -> None:
-        """Records that all bundles up to `number` are persisted and their snapshots installed."""
+        """Records that each `Ready` up to `number` is persisted and its snapshot installed."""
         in_flight = self._in_flight
         while in_flight and in_flight[0][0] <= number:
             self.persisted = Index(max(self.persisted, in_flight.popleft()[1]))

@@ -58,7 +58,7 @@ class VoteRequest:
     last_term: Term
     pre_vote: bool = False
     handover: bool = False
-    """Set in a leadership transfer (3.10), so that voters do not protect the current leader."""
+    """Set in a leadership transfer (3.10), so that voters may vote despite a live leader."""
 
 
 @dataclass(slots=True, unsafe_hash=True)
@@ -209,10 +209,10 @@ class TimeoutNow:
 class SnapshotRequest:
     """Carries the applied state to a follower that needs compacted entries (5.3).
 
-    The sending host attaches the state at exactly `snapshot`, which is its applied state when it
-    gets this message. It may attach a later state and update `snapshot` to match, unless that
-    state's last entry has a later term than the message, which the receiver would drop. If the host
-    gives up, it calls `report_snapshot_failed`.
+    The sending host attaches the state at exactly `snapshot`, which is its applied state when the
+    core emits this message. The host may attach a later state and update `snapshot` to match,
+    unless that state's last entry has a later term than the message, which the receiver would drop.
+    If the host gives up, it calls `report_snapshot_failed`.
 
     The receiving host passes the message to the core once the whole state has arrived. It keeps the
     state until it is asked to install it (`Ready.snapshot`), receives another, or restarts. The

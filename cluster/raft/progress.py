@@ -77,7 +77,8 @@ class Progress:
         self.read_round = 0
         """The highest ReadIndex round that the follower has confirmed."""
         self.protected_round = 0
-        """The highest round that the follower confirmed with a lease promise (lease.py)."""
+        """The highest heartbeat round that the follower confirmed with a lease promise
+        (lease.py)."""
         self.snapshot_index = 0
         """The index of the snapshot in flight, or 0 if there is none."""
         self.snapshot_at = 0
@@ -86,8 +87,9 @@ class Progress:
         """The number of ticks in which a request was sent, since heartbeats were last due."""
         self._spoke_at = -1
         self.has_taken_request = False
-        """Whether the follower accepted or rejected a request since heartbeats were last due. No
-        other response shows that requests reach it and keep it from campaigning."""
+        """Whether the follower accepted or rejected an AppendRequest since heartbeats were last
+        due. No other response proves that these requests reach the follower and keep it from
+        campaigning."""
         self.messages_max = messages_max
         self.bytes_max = bytes_max
         self._window: deque[tuple[int, int]] = deque()
@@ -116,7 +118,7 @@ class Progress:
         return self.bytes_max - self._window_bytes
 
     def wants(self, last_index: int) -> bool:
-        """Returns whether a request should be sent now."""
+        """Returns whether the leader should send this follower an AppendRequest now."""
         return self.owes_request or (self.next <= last_index and self.room() > 0)
 
     def fits(self, size: int) -> bool:

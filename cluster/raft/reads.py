@@ -1,9 +1,10 @@
 """ReadIndex (dissertation 6.4): linearizable reads without a log entry.
 
 A read waits until the leader has confirmed that it was still the leader after the read arrived. All
-reads that are waiting when a bundle is assembled share one *round*: a heartbeat to each peer, whose
-response repeats the round number. Round numbers are never reused within a term, so even a very late
-response confirms only rounds that started before it was sent. Read contexts play no part in this.
+reads that are waiting when a `Ready` is assembled share one *round*: a heartbeat to each peer,
+whose response repeats the round number. Round numbers are never reused within a term, so even a
+very late response confirms only rounds that started before it was sent. Read contexts play no part
+in this.
 
 A host with many groups asks the peers directly, for all groups at once and without heartbeats
 (`Raft.begin_read_round`). If such a request is lost, the next heartbeat repeats it.
@@ -35,7 +36,7 @@ class Reads:
         self._rounds: deque[tuple[int, Index, list[int]]] = deque()
         """Unconfirmed rounds, as (round, commit index at its start, contexts)."""
         self.confirmed: list[ReadState] = []
-        """Confirmed reads that have not been handed out yet."""
+        """Confirmed reads that have not been passed to the host yet."""
         self.round = 0
         """The number of the latest round."""
 
@@ -62,7 +63,8 @@ class Reads:
         self.confirmed.append(ReadState(context, commit))
 
     def next_round(self) -> int:
-        """Starts a round without reads and returns its number. It confirms earlier rounds too."""
+        """Starts a round without reads, and returns its number. Confirming this round also confirms
+        earlier rounds."""
         self.round += 1
         return self.round
 

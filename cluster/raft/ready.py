@@ -53,7 +53,7 @@ class Ready:
     """A bundle of work for the host. The order of the fields is the order in which they take
     effect.
 
-    Several bundles may be in progress at once. They are numbered consecutively.
+    Several `Ready` bundles may be in progress at once. They are numbered consecutively.
     """
 
     number: int

@@ -104,7 +104,7 @@ class ReplicaState:
         """The other members of `configuration`."""
         self.follow_log()
         self.protection: Protection | None = None
-        """This replica's promise to protect the leader (6.4.1), or None if leases are off."""
+        """This replica's lease promise to elect no other leader (6.4.1); None if leases are off."""
         if config.lease is not None:
             self.protection = Protection(
                 config.lease.protection_us(config.election_ticks_min),
@@ -117,15 +117,16 @@ class ReplicaState:
         self.leader: MemberId | None = None
         self.quiet = False
         self.changed = False
-        """Whether the role, term or leader changed since the last bundle."""
+        """Whether the role, term or leader changed since the last `Ready`."""
         self.messages: list[Message] = []
         self.messages_after_persist: list[Message] = []
         self.number = 0
-        """The number of the last bundle that was handed out."""
+        """The number of the last `Ready` that was passed to the host."""
         self.persisted_number = 0
-        """The number of the last bundle that was persisted."""
+        """The number of the last `Ready` that was persisted."""
         self._hard_state_number = 0
-        """The bundle that carries, or will carry, the last change of term or vote."""
+        """The number of the `Ready` that carries, or will carry, the last change of
+        term or vote."""
         self._handed_out_commit = hard_state.commit
 
     @property
@@ -157,13 +158,13 @@ class ReplicaState:
             self.timer.redraw()
 
     def set_vote(self, term: Term, vote: MemberId | None) -> None:
-        """Sets the term and vote, which the next bundle persists together."""
+        """Sets the term and vote, which the next `Ready` persists together."""
         self.term = term
         self.vote = vote
         self._hard_state_number = self.number + 1
 
     def set_leader(self, role: Role, leader: MemberId | None) -> None:
-        """Sets the role and leader, which the next bundle reports to the host."""
+        """Sets the role and leader, which the next `Ready` reports to the host."""
         self.role = role
         self.leader = leader
         self.changed = True
@@ -174,7 +175,8 @@ class ReplicaState:
         return self._hard_state_number > self.persisted_number
 
     def send(self, message: Message) -> None:
-        """Queues a message that claims no entries. It is held until term and vote are persisted."""
+        """Queues a message that does not acknowledge entries. The message is held until the term
+        and vote are persisted."""
         if self.owes_vote:
             self.messages_after_persist.append(message)
         else:
@@ -182,8 +184,8 @@ class ReplicaState:
 
     @property
     def has_news(self) -> bool:
-        """Whether there are messages, or term, vote, commit, role or leader changed, since the
-        last bundle."""
+        """Whether there are messages to send, or the term, vote, commit index, role or leader has
+        changed since the last `Ready`."""
         return (
             bool(self.messages)
             or self._handed_out_commit != self.log.commit
@@ -193,8 +195,8 @@ class ReplicaState:
         )
 
     def hand_out_hard_state(self) -> tuple[HardState | None, bool]:
-        """Returns the hard state for bundle `number` (None if unchanged), and whether to sync
-        it."""
+        """Returns the hard state for the `Ready` with `number` (None if unchanged), and whether it
+        must be synced."""
         commit = self.log.commit
         must_sync = self._hard_state_number == self.number
         if not must_sync and self._handed_out_commit == commit:

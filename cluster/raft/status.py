@@ -22,7 +22,8 @@ class PeerStatus:
     lag: int
     """The number of entries that the follower has not acknowledged."""
     active: bool
-    """Whether it was heard from within the minimum election timeout. Not updated while quiet."""
+    """Whether the follower was heard from within the minimum election timeout. Not updated while
+    the group is quiescent."""
     state: ProgressState
     """The mode in which entries are sent to the follower."""
     inflight_messages: int

@@ -10,7 +10,7 @@ from kvstore.cluster.raft.messages import Entry
 
 
 class LogStorage(Protocol):
-    """The host's copy of the log, including the entries of every bundle handed out so far.
+    """The host's copy of the log, including the entries of every `Ready` returned so far.
 
     An index outside [first_index - 1, last_index] raises IndexError. Calls never fail otherwise: a
     host that cannot read its log must stop.

@@ -79,7 +79,7 @@ class ReplicaView:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether the replica is quiet, so that `tick()` does nothing."""
+        """Whether the replica is quiescent (its group is idle), so that `tick()` does nothing."""
         return self._state.quiet
 
     def glance(self) -> tuple[Role, Term, MemberId | None, Index, Index]:

@@ -38,5 +38,6 @@ class Contents:
             self._lasting = (records + 1, (before + digest) % _MODULUS)
 
     def is_left_of(self, earlier: Contents) -> bool:
-        """Returns whether the pairs without a TTL match `earlier`, and the total has not grown."""
+        """Returns whether these contents could be `earlier` after some keys expired: the pairs
+        without a TTL match, and the number of pairs has not grown."""
         return self._lasting == earlier._lasting and self.records <= earlier.records

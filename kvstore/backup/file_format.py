@@ -23,13 +23,15 @@ from kvstore.codec.byteslist import CodecError, decode_list, encode_list
 
 MAGIC: Final = b"kvbackup"
 FORMAT_VERSION: Final = 2
-"""The newest format. Files that need nothing of it have format 1, which all releases read."""
+"""The newest format. A file that needs none of its features gets format 1, which all
+releases read."""
 PROLOGUE_BYTES: Final = 16
 FRAME_HEADER_BYTES: Final = 12
 PAYLOAD_BYTES_MAX: Final = ROWS_BYTES_MAX
 """The maximum payload size of a frame, both compressed and uncompressed."""
 USERS_BYTES_MAX: Final = 32 << 20
-"""The maximum size of the encoded users and roles. A byte of a prefix may take six."""
+"""The maximum size of the encoded users and roles. One byte of a key prefix may take six bytes in
+JSON."""
 USERS_FRAME_BYTES: Final = 1 << 20
 
 _PROLOGUE: Final = Struct("<8sII")
@@ -37,7 +39,7 @@ _FRAME: Final = Struct("<IBBH")
 """The frame header without its checksum."""
 _HEADER: Final = Struct("<QIIII")
 _FLAGS: Final = Struct("<I")
-"""Precedes the header in format 2."""
+"""The flags that precede the header in format 2."""
 _SNAPSHOT: Final = 1
 _USERS: Final = 2
 _START: Final = Struct("<IQQQ")

@@ -78,8 +78,8 @@ def replacing(path: Path) -> Iterator[BinaryIO]:
 def complete(file: BinaryIO, scratch: Path, path: Path) -> None:
     """Syncs and closes `file`, which is at `scratch` and will replace the file at `path`.
 
-    Until now only its owner could read the file. It now gets the mode and, if permitted, the owner
-    of the file that it replaces.
+    Before this call, only its owner can read the file. The file then gets the mode and, if
+    permitted, the owner of the file that it replaces.
     """
     file.flush()
     try:

@@ -1,7 +1,7 @@
 """Writes backup files. A file gets its final name only when it is complete and synced.
 
 A stream cannot be rewound, so data wait in a temporary file while they may still be discarded: each
-section until it is complete, and a snapshot until all of it is.
+section until that section is complete, or all sections if the backup is a snapshot.
 """
 
 from __future__ import annotations
@@ -81,7 +81,8 @@ class BackupWriter:
             self._closing.close()
 
     def header(self, header: Header, users: Access | None = None) -> None:
-        """Writes the header, and `users` if it announces them. Call this once, before all else."""
+        """Writes the header, and `users` if `header.has_users` is set. Call this once, before any
+        other write."""
         if header.has_users != (users is not None):
             raise InvariantViolation("a header does not say whether users follow")
         self._put(file_format.encode_prologue(header.format_version))
@@ -103,7 +104,8 @@ class BackupWriter:
         self._frame(FrameKind.USERS, b"")
 
     def start_over(self) -> None:
-        """Discards all sections of a snapshot. The first partition must follow."""
+        """Discards all sections of a snapshot backup. The caller must then restart at the first
+        partition."""
         if self._snapshot is None:
             raise InvariantViolation("a backup starts over that is no snapshot")
         self._return_to(self._snapshot)

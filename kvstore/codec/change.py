@@ -51,7 +51,7 @@ _ANSWER: Final = Struct("<BqB")
 
 @unique
 class Action(IntEnum):
-    """What a change does to its key. The values are stored in logs: never renumber them."""
+    """What a `Mutation` does to its key. The values are stored in logs: never renumber them."""
 
     PUT = 1
     DELETE = 2
@@ -77,7 +77,7 @@ _OPTIONS: Final = 127
 
 @unique
 class ChangeStatus(IntEnum):
-    """The outcome of a change. Any status other than DONE means that nothing changed."""
+    """The outcome of a `Mutation`. Any status other than DONE means that nothing changed."""
 
     DONE = 0
     """`number` is the new value after an increment, or the new length after an append."""
@@ -150,7 +150,7 @@ class Mutation:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class ChangeAnswer:
-    """The result of a change. The meaning of `number` depends on `status`."""
+    """The result of a `Mutation`. The meaning of `number` depends on `status`."""
 
     status: ChangeStatus
     number: int = 0
@@ -199,12 +199,12 @@ def encode_change(change: Mutation) -> bytes:
 
 
 def needs_clock(argument: bytes) -> bool:
-    """Returns whether the valid encoded change in `argument` sets a TTL."""
+    """Returns whether the valid encoded `Mutation` in `argument` sets a TTL."""
     return bool(argument[1] & _Option.TTL)
 
 
 def decode_change(data: bytes) -> Mutation:
-    """Decodes a change. Raises CodecError if `data` is malformed."""
+    """Decodes a `Mutation`. Raises CodecError if `data` is malformed."""
     try:
         return _decode(data)
     except (error, ValueError) as problem:
@@ -338,14 +338,14 @@ def _integer_in(value: bytes) -> int | None:
 
 
 def encode_answer(answer: ChangeAnswer) -> bytes:
-    """Encodes `answer` as the extra of a result (codec/results.py)."""
+    """Encodes `answer` as an operation's detailed result (an *extra* in codec/results.py)."""
     record = answer.record
     head = _ANSWER.pack(answer.status, answer.number, record is not None)
     return head if record is None else head + record
 
 
 def decode_answer(data: bytes) -> ChangeAnswer:
-    """Decodes the result of a change. Raises CodecError."""
+    """Decodes the result of a `Mutation`. Raises CodecError."""
     try:
         number, value, has_record = _ANSWER.unpack_from(data)
         status = ChangeStatus(number)

@@ -56,7 +56,7 @@ class OperationKind(IntEnum):
     DELETE = 2
     """argument: empty."""
     CHANGE = 3
-    """argument: a change with its conditions (codec/change.py)."""
+    """argument: a `Mutation` with its conditions (codec/change.py)."""
     TRANSACTION = 4
     """argument: comparisons and operations (codec/transaction.py). The key is any of their keys."""
     GET = 5
@@ -67,25 +67,26 @@ class OperationKind(IntEnum):
     """argument: what history the partition keeps for watches (codec/watch/history.py); the key is
     empty. Must be the only operation of its command. Leaders only."""
     PREPARE = 8
-    """This and the next four are the steps of a cross-partition transaction (codec/steps.py). The
-    key is any key of the partition."""
+    """PREPARE, COMMIT, RESOLVE, ABORT and FORGET are the steps of a cross-partition transaction
+    (codec/steps.py). The key is any key of the partition."""
     COMMIT = 9
     RESOLVE = 10
     ABORT = 11
     FORGET = 12
     YIELD = 13
     """argument: a key or the name of a lock. Replaces a prepare that has to yield to a waiting
-    write, and gets the same response as if that key were held. Leaders only, from rules 1 on."""
+    write, and gets the same response as if an intent held that key. Leaders only, from rules
+    version 1 on."""
     DROP_RESULTS = 14
     """argument: u64 index; the key is empty. Drops the large results of the sessions that have not
-    written after that entry (storage/state/sessions.py). Leaders only, from rules 1 on."""
+    written after that entry (storage/state/sessions.py). Leaders only, from rules version 1 on."""
     POSTPONE = 15
     """argument: the kind of a change, transaction, prepare or commit; the key is empty. Replaces
-    that operation in a command that is too heavy, and does nothing. Leaders only, from rules 1 on.
-    """
+    that operation in a command that exceeds the weight limit, and does nothing. Leaders only, from
+    rules version 1 on."""
     RAISE_FLOORS = 20
     """argument: a revision and a fencing token (codec/floors.py); the key is empty. Skips to that
-    revision, and refuses lower tokens from now on. Leaders only, from rules 1 on."""
+    revision, and refuses lower tokens from now on. Leaders only, from rules version 1 on."""
 
 
 CLIENT_KINDS: Final = bytes(
@@ -135,7 +136,8 @@ class RequestId:
     lowest: int
     """The lowest sequence whose result the client may still ask for; at most `sequence`."""
     opened_after: int
-    """An index that the partition had applied before the client built its first command for it."""
+    """A log index that the partition had applied before the client built its first command for that
+    partition."""
 
     def __init__(self, client: bytes, sequence: int, lowest: int, opened_after: int) -> None:
         self.client = client
@@ -192,8 +194,8 @@ def encode_command(
 ) -> bytes:
     """Encodes a command from the parallel sequences `kinds`, `keys` and `arguments`.
 
-    `request_id` is the request id. Set `timed` if any operation needs the leader's clock. Nodes of
-    feature level 0 cannot read a command with `knows_intents`.
+    `request_id` identifies retries of the command. Set `timed` if any operation needs the leader's
+    clock. Nodes of feature level 0 cannot read a command with `knows_intents`.
     """
     flags = _TIMED * timed | _KNOWS_INTENTS * knows_intents
     if request_id is None:
@@ -232,17 +234,19 @@ def looks_at_keys(command: bytes) -> bool:
 
 
 def with_clock(command: bytes, clock_ms: int) -> bytes:
-    """Returns the timed `command` with the partition's clock set to `clock_ms`."""
+    """Returns `command`, which needs the leader's clock, with its time set to `clock_ms`."""
     return command[:_CLOCK_AT] + _CLOCK.pack(clock_ms) + command[_HEADER.size :]
 
 
 def with_rules(command: bytes) -> bytes:
-    """Returns `command` marked with RULES. Nodes below feature level 2 cannot read the result."""
+    """Returns `command` tagged with the current version of the apply rules (RULES). Nodes below
+    feature level 2 cannot read the result."""
     return command[:_RULES_AT] + _RULES.pack(RULES) + command[_COUNT_AT:]
 
 
 def with_operations(command: bytes, changed: Command) -> bytes:
-    """Returns `command` with its operations replaced by the equally many of `changed`."""
+    """Returns `command` with the operations of `changed`, which must have the same
+    number of them."""
     lists = encode_list(changed.keys), encode_list(changed.arguments)
     return b"".join((command[:BODY_AT], changed.kinds, *lists))
 

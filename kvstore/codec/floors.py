@@ -13,14 +13,14 @@ from typing import Final, NamedTuple
 from kvstore.codec.byteslist import CodecError
 
 ALL_LOCKS: Final = b""
-"""The name under which a partition stores the lowest fencing token that it accepts for any lock.
-No lock has this name."""
+"""The reserved lock name under which a partition stores the lowest fencing token that it accepts
+for any lock. No real lock has this name."""
 
 _FLOORS: Final = Struct("<QQ")
 
 
 class Floors(NamedTuple):
-    """Lower bounds for a partition. Neither ever decreases."""
+    """Lower bounds for a partition's revisions and fencing tokens. Neither bound ever decreases."""
 
     revision: int
     """Later writes get higher revisions."""

@@ -37,7 +37,8 @@ def check_versioned_rules(level: int, feature: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Size limits in bytes. The cluster's settings give `value_bytes_max`; the others follow."""
+    """Size limits in bytes. The cluster's settings give `value_bytes_max`, from which the other
+    limits are derived."""
 
     value_bytes_max: int = VALUE_BYTES_MAX_DEFAULT
     key_bytes_max: int = KEY_BYTES_MAX

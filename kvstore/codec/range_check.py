@@ -23,16 +23,17 @@ KEYS_END: Final = b"\xff" * (KEY_BYTES_MAX + 1)
 RANGES_MAX: Final = 256
 """The limit on the range checks of one transaction in one partition."""
 RANGE_KEYS_MAX: Final = 10_000
-"""The limit on the keys that these checks cover together."""
+"""The limit on the keys that a transaction's range checks cover together in one partition."""
 RANGE_BYTES_MAX: Final = 20 << 20
-"""The limit on the size of these keys and their records."""
+"""The limit on the total size of the keys and records that range checks cover in one partition."""
 
 _HEAD: Final = Struct("<QI")
 
 
 @dataclass(frozen=True, slots=True)
 class RangeCheck:
-    """Holds if the partition has `count` keys in start ≤ key < end, last written at `revision`."""
+    """The condition that start ≤ key < end has `count` keys, whose highest mod revision is
+    `revision`."""
 
     start: bytes
     end: bytes

@@ -36,7 +36,8 @@ def decode_level_read(body: bytes) -> tuple[int, list[bytes]]:
 
 
 def split_bound(body: bytes) -> tuple[int, bytes]:
-    """Splits `body` into its leading bound or age and the rest. Raises CodecError."""
+    """Splits `body` into its leading number (minimum index or age) and the rest. Raises
+    CodecError."""
     try:
         return _U64.unpack_from(body)[0], body[_U64.size :]
     except error as problem:
@@ -44,5 +45,6 @@ def split_bound(body: bytes) -> tuple[int, bytes]:
 
 
 def with_bound(bound: int, encoded: bytes) -> bytes:
-    """Prefixes an encoded scan with its bound, or a stale read's result with its age."""
+    """Prefixes an encoded scan with its minimum index or maximum age, or a stale read's result with
+    its age."""
     return _U64.pack(bound) + encoded

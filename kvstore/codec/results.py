@@ -24,7 +24,8 @@ from kvstore.codec.byteslist import CodecError, decode_optional_list, encode_opt
 
 RESULTS_FORMAT: Final = 2
 LARGE_BYTES: Final = 1024
-"""The size from which results with extras count as large. Apply depends on it: never change it."""
+"""The size from which results with detailed per-operation data (extras) count as large. The state
+machine depends on this value: never change it."""
 _EXTRAS: Final = 1
 _HEAD: Final = Struct("<BBBI")
 _REFUSED: Final = Struct("<BBQ")
@@ -52,7 +53,7 @@ class Results:
 
     revisions: Sequence[int]
     extras: Sequence[bytes | None] | None = None
-    """The extra of each operation, or None if no operation has one."""
+    """The detailed result of each operation, or None if no operation has one."""
 
     def __init__(
         self, revisions: Sequence[int], extras: Sequence[bytes | None] | None = None
@@ -80,7 +81,7 @@ def encode_results(revisions: Sequence[int], extras: Sequence[bytes | None] | No
 
 
 def has_extras(results: bytes) -> bool:
-    """Returns whether any operation in the encoded `results` has an extra."""
+    """Returns whether any operation in the encoded `results` has a detailed result (an extra)."""
     return results[_FLAGS_AT] == _EXTRAS
 
 

@@ -16,8 +16,9 @@ hash64: Final[Callable[[bytes], int]] = xxh3_64_intdigest
 
 
 ANCHOR_PREFIX: Final = b"\0partition/"
-"""A transaction names a partition by a key. Where it has only read ranges, it makes up an *anchor*
-key with this prefix, which it neither reads nor writes."""
+"""The prefix of *anchor* keys. A transaction names each partition by a key. For a partition in
+which it has only read ranges, the transaction makes up an anchor key, which it never reads or
+writes."""
 
 _OPENING: Final = ord("{")
 

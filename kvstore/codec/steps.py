@@ -83,11 +83,11 @@ class Commit:
 
     id: bytes
     ticket: int
-    """An index that the primary partition had applied before anything was prepared."""
+    """A log index that the primary partition had applied before any partition prepared."""
     writes: int
     """The number of writes in the other partitions."""
     intents: Sequence[int]
-    """The intent of each prepared partition."""
+    """The log index of the intent in each prepared partition."""
     keys: Sequence[bytes]
     """A key in each prepared partition, parallel to `intents`."""
     transaction: Transaction
@@ -116,7 +116,7 @@ class Resolve:
     id: bytes
     intent: int
     writes: int
-    """The number of writes of the whole transaction. This and `intent` are 0 if it aborted."""
+    """The number of writes of the whole transaction. `writes` and `intent` are 0 after an abort."""
 
     def __init__(
         self,
@@ -134,17 +134,20 @@ class StepStatus(IntEnum):
     """The outcome of a step."""
 
     DONE = 0
-    """`rest` has the results (codec/results.py). For a prepare, `number` is the intent."""
+    """`rest` has the results (codec/results.py). For a prepare, `number` is the
+    intent's log index."""
     HELD = 1
     """Another transaction holds a key; `rest` is that key."""
     CHANGED = 2
-    """The comparison at `number` does not hold. Range checks count after the comparisons."""
+    """The comparison at position `number` is false. Range checks are numbered after the
+    comparisons."""
     FAILED = 3
     """The operation at `number` was refused; `rest` is its result (codec/change.py)."""
     ABORTED = 4
     """The transaction has been aborted."""
     STALE = 5
-    """The ticket is older than the partition's record of aborts; `number` is a newer ticket."""
+    """The commit's `ticket` index is older than the aborts that the partition remembers. `number`
+    is a newer ticket."""
     FULL = 6
     """The partition has no capacity for the step now, as when it has too many intents."""
     COMMITTED = 7
@@ -178,7 +181,8 @@ class StepAnswer:
 
 
 def shown_name(name: bytes) -> bytes:
-    """Returns a transaction's public name: a hash of its id, since the id suffices to end it."""
+    """Returns a transaction's public name: a hash of its id, because anyone with the id could end
+    the transaction."""
     return blake2b(name, digest_size=ID_BYTES).digest()
 
 
@@ -198,7 +202,8 @@ class TxnStatus:
 
     kind: TxnStatusKind
     index: int
-    """The index of the entry that decided the transaction, or the intent if `kind` is HELD."""
+    """The log index of the entry that decided the transaction, or of the intent if
+    `kind` is HELD."""
     writes: int = 0
     intents: Sequence[int] = ()
     keys: Sequence[bytes] = ()
@@ -223,7 +228,7 @@ class Holder:
     """Describes the transaction that holds a key, for diagnostics."""
 
     name: bytes
-    """The transaction's public name (`shown_name`), which cannot be used to end it."""
+    """The transaction's public name (`shown_name`), which cannot be used to end the transaction."""
     since_ms: int
     primary: int
     """The primary partition. Not a key, since the reader may lack access to its
@@ -326,7 +331,7 @@ def transaction_in(kind: int, argument: bytes) -> Transaction | None:
 
 
 def encode_step_answer(answer: StepAnswer) -> bytes:
-    """Encodes `answer` as the extra of a result (codec/results.py)."""
+    """Encodes `answer` as an operation's detailed result (an *extra* in codec/results.py)."""
     return _ANSWER.pack(answer.status, answer.number, answer.writes, answer.id) + answer.rest
 
 

@@ -43,7 +43,7 @@ WATCH_CURSOR_FORMAT: Final = 3
 CURSOR_CHARACTERS_MAX: Final = 64 << 10
 TOKEN_FORMAT: Final = 1
 TOKEN_CHARS_MAX: Final = 1 << 20
-"""Enough for the partitions of any cluster."""
+"""The length limit of a token, which is enough for the partitions of any cluster."""
 _REVERSE: Final = 1
 _HEADER: Final = Struct("<BB")
 _U32: Final = Struct("<I")

@@ -160,7 +160,7 @@ class Transaction:
     then: Operations
     otherwise: Operations
     ranges: Sequence[RangeCheck] = ()
-    """Further conditions, which must hold like the comparisons."""
+    """The range checks, which must be true just like the comparisons."""
 
     def __init__(
         self,
@@ -326,18 +326,18 @@ def _check_count(count: int) -> None:
 
 
 def encode_transaction_answer(answer: TransactionAnswer) -> bytes:
-    """Encodes `answer` as the extra of a result (codec/results.py)."""
+    """Encodes `answer` as an operation's detailed result (an *extra* in codec/results.py)."""
     return _ANSWER.pack(answer.branch, answer.position) + answer.body
 
 
 _FAILED: Final = bytes((Branch.FAILED,))
 _TO_REPEAT: Final = {bytes((each,)): each for each in (ChangeStatus.BUSY, ChangeStatus.HELD)}
 MAY_REPEAT: Final = frozenset((_FAILED, *_TO_REPEAT))
-"""The first bytes of the extras for which `why_repeat` can return a reason."""
+"""The possible first bytes of a detailed result for which `why_repeat` can return a reason."""
 
 
 def why_repeat(kind: int, extra: bytes) -> ChangeStatus | None:
-    """Returns why an operation did nothing and should be retried, or None if it should not be.
+    """Returns why an operation did nothing and should be retried, or None if no retry is needed.
 
     The reason is BUSY (its command exceeded the budget of bytes to rewrite or return) or HELD. Does
     not apply to the steps in codec/steps.py.

@@ -2,7 +2,8 @@
 
 Replicas apply a command without a pause, and the time grows with its weight rather than its size.
 So clients fill commands up to `weight_max`. Clients before release 0.3.0 count only the operations.
-Nodes postpone their changes and transactions beyond the limit, and the client sends these again.
+For such clients, nodes postpone the changes and transactions that exceed the limit, and the client
+resends the postponed operations.
 """
 
 from __future__ import annotations
@@ -81,8 +82,9 @@ def count_that_fits(kinds: bytes, arguments: Sequence[bytes]) -> int:
 
 
 def postpone_complex(command: Command, first: int) -> list[int]:
-    """Replaces each change, and each operation with a transaction, by a POSTPONE, from index
-    `first` of `command` on. Returns the indexes of the operations that were not replaced."""
+    """Replaces each CHANGE operation, and each operation that contains a transaction, with a
+    POSTPONE, starting at index `first` of `command`. Returns the indexes of the unchanged
+    operations."""
     kinds = bytearray(command.kinds)
     staying = list(range(first))
     for place in range(first, len(kinds)):

@@ -91,10 +91,10 @@ class CommitLog:
     ) -> CommitLog:
         """Opens or creates the log in `folder`, and passes all its records to `visit`.
 
-        Records are visited in write order, and only those of complete batches. The sticky records
-        repeated at the start of each segment are visited too, so `visit` must tolerate seeing the
-        latest record of a group and kind again. If segments were released, a group's records start
-        wherever the oldest remaining segment does.
+        Records are visited in write order, and only those of complete batches. The sticky records,
+        which each segment repeats at its start, are visited too, so `visit` must tolerate seeing
+        the latest record of a group and kind again. If segments were released, a group's records
+        start wherever the oldest remaining segment does.
 
         A torn tail is truncated and reported in `recovery`. On return, every visited record is on
         stable storage.
@@ -220,10 +220,10 @@ class CommitLog:
     def release(self, before: int) -> None:
         """Marks the segments numbered below `before` as no longer needed.
 
-        Their latest sticky records survive, because later segments repeat them. This call writes
-        nothing: the segments are dropped when the next segment is created, but must not be read
-        from now on. Whatever makes them obsolete, such as a record of a group's compaction, must
-        already be appended and synced.
+        The latest sticky records in those segments survive, because later segments repeat them.
+        This call writes nothing: the segments are dropped when the next segment is created, but
+        must not be read from now on. Whatever makes the segments obsolete, such as a record of a
+        group's compaction, must already be appended and synced.
 
         Raises InvariantViolation if `before` is above the active segment. A lower number than in an
         earlier call has no effect.

@@ -113,7 +113,8 @@ class FrameHeader:
     remaining: int
     """The number of frames that follow in the same batch; 0 in the last frame."""
     is_seal: bool = False
-    """Whether the frame is a seal: it has no record, and says that the next segment has `batch`."""
+    """Whether the frame is a seal, which ends a segment. A seal has no record, and says that the
+    next segment starts with batch number `batch`."""
 
     def __init__(
         self,
@@ -236,7 +237,8 @@ def encode_seal(header: SegmentHeader, offset: int, next_batch: int) -> bytes:
 def decode_frame_header(seed: int, data: bytes, at: int, offset: int) -> FrameHeader | None:
     """Decodes the frame header at `data[at:]`, which was read from `offset` of its file.
 
-    Returns None unless the checksum matches, which shows that this log wrote it at that offset.
+    Returns None unless the checksum matches, which shows that this log wrote the header at that
+    offset.
     """
     if len(data) < at + FRAME_HEADER_BYTES:
         return None

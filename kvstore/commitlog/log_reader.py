@@ -48,7 +48,7 @@ class Walk:
     """The number of the batch that was expected at `end`."""
     records: int
     last_begins: int
-    """The offset of the last complete batch. No later batch proves that it was synced."""
+    """The offset of the last complete batch, for which no later batch proves that it was synced."""
     is_sealed: bool
     """Whether there is a seal at `end`, which means that the log continues in the next segment."""
 

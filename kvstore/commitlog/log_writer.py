@@ -61,8 +61,8 @@ class SegmentWriter:
 
         Raises ResourceExhausted if the disk is full anyway, as on file systems that do not
         preallocate. The partial batch is then not part of the log, and the segment ends before it.
-        Its remains could be mistaken for parts of a batch written over it, so the next batch starts
-        a new segment, as after a torn tail (docs/format-commit-log.md).
+        The partial batch could be mistaken for parts of a batch written over it, so the next batch
+        starts a new segment, as after a torn tail (docs/format-commit-log.md).
         """
         parts, positions, end = encode_batch(self.header, self.end, batch, records)
         if end - self.end <= _JOIN_BYTES_MAX:
@@ -103,8 +103,9 @@ class SegmentWriter:
         self.capacity = self.end
 
     def seal(self, next_batch: int) -> None:
-        """Writes a seal, so that recovery notices if the next segment, which is already durable,
-        goes missing. The seal is not synced, since losing it only loses that check."""
+        """Writes a seal (an end-of-segment frame), so that recovery notices if the next segment,
+        which is already durable, goes missing. The seal is not synced, since losing it only loses
+        that check."""
         if self.end + _SEAL_BYTES <= self.size:
             self._file.pwritev((encode_seal(self.header, self.end, next_batch),), self.end)
 
@@ -121,7 +122,8 @@ def segment_capacity(checkpoint: Sequence[LogRecord], batch_bytes: int) -> int:
 
 
 def make_spare(files: FileSystem, path: str, size: int) -> Spare:
-    """Creates a file and preallocates `size` bytes. Raises OSError, and may then leave the file."""
+    """Creates a file and preallocates `size` bytes. Raises OSError, and may then leave the file
+    behind."""
     if files.exists(path):
         files.remove(path)
     with closing(files.open(path, create=True)) as file:

@@ -36,7 +36,7 @@ class RecoveryReport:
 
     segments: int
     records: int
-    """The number of records visited, including those in checkpoints."""
+    """The number of records visited, including the sticky records that each segment repeats."""
     cut: Cut | None
 
 
@@ -151,7 +151,7 @@ def _headers(files: FileSystem, folder: str) -> dict[int, SegmentHeader]:
 
 
 def _missing_segment(folder: str, segment: int, witness: int) -> CorruptionError:
-    """Returns the error for a missing segment that segment `witness` shows to have existed."""
+    """Returns the error for a missing segment whose existence segment `witness` proves."""
     path = posixpath.join(folder, segment_name(segment))
     return CorruptionError(
         f"{path}: the file is missing from byte 0 on, though segment {witness} says that it is"

@@ -26,7 +26,7 @@ def size_of(files: FileSystem, path: str) -> int:
 
 
 class SegmentFiles:
-    """Opens segments on first read, and closes the least recently used beyond `open_max`.
+    """Opens segments on first read, and closes the least recently used files beyond `open_max`.
 
     Shares no file handles with the writer. Thread-safe: reads are serialized, so that a file is
     never closed during a read.

@@ -82,7 +82,8 @@ class SegmentStore:
 
     @property
     def can_release(self) -> bool:
-        """Whether the log still has unneeded segments, which creating the next one would drop."""
+        """Whether the log has unneeded segments, which would be dropped when the next segment is
+        created."""
         return min(self.headers, default=self.oldest_needed) < self.oldest_needed
 
     def may_be_short(self, checkpoint: Sequence[LogRecord], batch_bytes: int) -> bool:
@@ -153,7 +154,8 @@ class SegmentStore:
             self._add_spare(self._reserve(self._plain_bytes))
 
     def released(self) -> list[int]:
-        """Returns the segments that the newest header excludes from the log."""
+        """Returns the segments that are no longer part of the log, according to the newest segment
+        header."""
         oldest = self.headers[self.last].oldest_segment
         return [number for number in self.headers if number < oldest]
 
@@ -249,8 +251,8 @@ class SegmentStore:
             return make_spare(self._files, path, size)
 
     def _recycle(self, path: str, size: int) -> None:
-        """Turns a dropped segment's file into a spare if one of its size is needed, or removes
-        it."""
+        """Turns a dropped segment's file into a spare if a spare of that size is needed, or removes
+        the file."""
         if size != self._plain_bytes or not self._wants_spare():
             self._files.remove(path)
             return

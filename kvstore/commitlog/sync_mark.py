@@ -8,8 +8,9 @@
 
 The mark is written after each sync and before the write is acknowledged, but is never synced
 itself. It survives a killed process, and after a power loss it can only be too low. So an
-unreadable batch at or below the mark is corruption rather than a torn write, which the last batch
-alone could not show. A missing or damaged mark proves nothing, and is recreated.
+unreadable batch at or below the mark is corruption rather than a torn write, a distinction that the
+log alone cannot make for its last batch. A missing or damaged mark proves nothing, and is
+recreated.
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ class SyncMark:
     """Writes the number of the last synced batch to the mark file. For one thread at a time."""
 
     def __init__(self, files: FileSystem, folder: str) -> None:
-        """Opens or creates the file, or does without it if space is short. Raises OSError."""
+        """Opens or creates the mark file, or continues without one if space is short. Raises
+        OSError."""
         path = posixpath.join(folder, MARK_NAME)
         self._file: File | None = None
         try:

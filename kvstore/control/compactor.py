@@ -7,8 +7,8 @@
 ```
 
 Each step starts when the previous one has finished. After the flush, everything that was applied
-before it is durable. The new log bounds are persisted before any segment is released, so a crash
-in between only leaves more log than is needed.
+before it is durable. The new compaction points (bounds) are persisted before any segment is
+released, so a crash in between only leaves more log than is needed.
 
 ```
  segment      released │    kept_segments    │ active
@@ -18,9 +18,9 @@ in between only leaves more log than is needed.
                          the followers of a group that is led here have it, too
 ```
 
-Retention is counted in segments, because only whole segments are released: a group keeps its
-entries in the last few, however many or few they are. An idle group drops its last entry once
-other groups have moved the log on. A follower does not know what its peers have, but keeps the same
+Retention is counted in segments, because only whole segments are released: a group keeps all its
+entries in the last few segments, whatever their number. An idle group drops its last entry once
+other groups have advanced the log. A follower does not know what its peers have, but keeps the same
 few segments in case it becomes leader (Raft dissertation, 5.1, 5.3).
 
 A restart after a crash replays every entry that the engine had not flushed. A segment may hold
@@ -48,25 +48,23 @@ class CompactionPolicy:
     """When to compact, and how much log to keep. Raises ValueError if a value is too low."""
 
     kept_segments: int = 1
-    """The number of segments kept before the active one. There are at most two more, unless a group
-    needs older ones, or a segment fills before the engine's flush ends.
-    """
+    """The number of segments kept before the active segment. At most two further segments exist,
+    unless a group needs older segments, or a segment fills before the engine's flush ends."""
     lagging_segments: int = 8
     """The number of segments that a leader keeps for lagging followers, unless disk space is short.
     A follower that needs older entries gets a snapshot.
     """
     retry_ticks: int = 200
-    """Ticks between retries while something holds segments back. A new segment triggers one at
-    once.
-    """
+    """Ticks between retries while old segments cannot be released. A new segment triggers a retry
+    at once."""
     replay_entries: int = 10_000
     """This many entries since the last flush justify an early flush."""
     pause_ticks: int = 20
     """An early flush starts once the node has applied nothing for this many ticks."""
     busy_ticks: int = 1200
-    """Without such a pause, an early flush starts this long after the last flush. Each flush leaves
-    a table that the engine must merge, so a busy node must not write many small ones.
-    """
+    """On a node that is never idle for `pause_ticks`, an early flush starts this long after the
+    last flush. Each flush leaves a table that the engine must merge, so a busy node must not write
+    many small tables."""
 
     def __post_init__(self) -> None:
         if self.kept_segments < 0 or self.retry_ticks < 1:
@@ -108,8 +106,9 @@ def compact_through(
     """Returns the index through which one group's log can be compacted.
 
     The state is durable up to `durable`. `last_old` is the last entry before the kept segments, and
-    `last_lost` the last before those that a leader keeps for lagging followers. On a leader, the
-    log keeps the entries that each of `peers` lacks, or those after its snapshot.
+    `last_lost` the last entry before the segments that a leader keeps for lagging followers. On a
+    leader, the log keeps the entries that each of `peers` lacks, or the entries after that peer's
+    snapshot.
     """
     through = min(durable, last_old)
     for peer in peers:
@@ -236,7 +235,8 @@ class Compactor:
         pipeline.flush()
 
     def _release(self) -> None:
-        """Releases the segments that no log needs, now that the new bounds are persisted."""
+        """Releases the segments that no log needs, now that the new compaction points are
+        persisted."""
         if self._host.is_stopped:
             return
         if self._host.installer.installing:
@@ -264,7 +264,8 @@ class Compactor:
     def _is_short(self) -> bool:
         """Whether disk space is short.
 
-        Puts are then refused, so a new segment, which would remove old ones, may never come.
+        Puts are then refused, so the log may never start the new segment that would remove the old
+        segments.
         """
         return self._host.space.space is not Space.ENOUGH
 

@@ -1,10 +1,10 @@
 """Monitors the disk for lack of space and for hangs, and gives up leadership if either occurs.
 
 A node that is short of space refuses puts, and a node with a hung disk cannot persist them. In both
-cases other nodes should lead its groups. So it transfers them to healthy voters
-(cluster/disk_watch.py), and tells its peers not to transfer any to it. While its disk hangs it wins
-no election, because it requests no votes before its own is persisted. Free space is measured in the
-log thread, so that a hung disk does not block the event loop.
+cases other nodes should lead its groups. So the node transfers leadership to healthy voters
+(cluster/disk_watch.py), and tells its peers not to transfer any group back. While its disk hangs,
+the node wins no election, because it requests no votes before its own vote is persisted. Free space
+is measured in the log thread, so that a hung disk does not block the event loop.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ _HASTEN_TICKS: Final = 100
 lets the engine ask to be reopened.
 """
 _DECLARE_TICKS: Final = 5
-"""Ticks between announcements that this node is unfit to lead. Each stays valid for longer."""
+"""Ticks between announcements that this node is unfit to lead. Each outlasts this interval."""
 _ENGINE_REFUSED_TICKS: Final = 20
-"""An engine that refuses entries for this long is out of space. Until then, it may only be slow."""
+"""An engine that refuses entries for this long counts as out of space, rather than just slow."""
 
 _log = structlog.get_logger("kvstore.node")
 

@@ -98,8 +98,8 @@ class IntentResolver:
     def ask(self, replica: Replica, intent: Intent) -> None:
         """Checks the transaction's status at its primary partition, and resolves `intent`.
 
-        If a check is already running, it is repeated for the reads that began to wait after it
-        started.
+        If a check is already running, another check follows for the reads that began to wait after
+        that check started.
         """
         place = replica.group, intent.step.id
         if place not in self._asked:

@@ -40,10 +40,10 @@ class LeaderBalancer:
         return bool(self._handing_over)
 
     def drain(self) -> None:
-        """Transfers each group that this node leads, but only once.
+        """Transfers the leadership of each group that this node leads, at most once per group.
 
-        A group that comes back comes from another draining node, and the two would pass it back and
-        forth.
+        If leadership comes back, it comes from another draining node, and the two nodes would pass
+        it back and forth.
         """
         self._draining = True
         self._handing_over = dict(self._host.replicas)
@@ -73,9 +73,9 @@ class LeaderBalancer:
     def _hasten_elections(self, cluster_map: ClusterMap | None) -> None:
         """Soon after a start, campaigns in leaderless groups that this node should lead.
 
-        After a start of the whole cluster, this saves an election timeout and later transfers. It
-        is not disruptive: replicas that hear from a leader, or have a longer log, refuse the
-        pre-vote. It repeats until the other nodes have created the new groups too.
+        After a start of the whole cluster, this saves an election timeout and later transfers. The
+        campaign is not disruptive: replicas that hear from a leader, or have a longer log, refuse
+        the pre-vote. The campaign repeats until the other nodes have created the new groups too.
         """
         for group, replica in self._host.replicas.items():
             if replica.core.leader is not None:
@@ -114,7 +114,7 @@ def applied_map(host: Host) -> ClusterMap | None:
     """Returns the cluster map if this node has applied its whole meta log; otherwise None.
 
     On a leader, that is the newest map, because the log has an entry of its own term, and none of
-    its earlier proposals is in flight.
+    the leader's earlier proposals is in flight.
     """
     core = host.replicas[META_GROUP].core
     return host.meta.map if core.applied >= core.last_index else None

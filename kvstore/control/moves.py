@@ -32,10 +32,11 @@ class Moves:
         self._tell = tell
         self._period_ticks = 2 * host.config.heartbeat_ticks
         self._led_since: dict[GroupId, tuple[Term, float]] = {}
-        """By group: the term in which this node leads, and a time after its first commit."""
+        """By group: the term in which this node leads, and a time after that term's
+        first commit."""
 
     def may_follow(self, replica: Replica) -> bool:
-        """Whether the leader `replica` may change its members to those in the local map."""
+        """Whether the leader `replica` may change its group's membership to match the local map."""
         cluster_map, core = self._host.meta.map, replica.core
         if cluster_map is None:
             return False
@@ -70,7 +71,7 @@ class Moves:
 
 
 def _has_followed(replica: Replica, info: PartitionInfo) -> bool:
-    """Whether the group's settled configuration is exactly the map's members, all voting."""
+    """Whether the group's membership change is complete: exactly the map's members, all voters."""
     configuration = replica.core.configuration
     return not replica.core.is_changing_members and (
         configuration.members == configuration.voters == frozenset(info.members)

@@ -30,10 +30,10 @@ _log: Final = structlog.get_logger(__name__)
 
 
 class NodeRecorder:
-    """Proposes the meta commands that bring the map up to date with the nodes' introductions."""
+    """Proposes the meta commands that bring the map up to date with the nodes' handshakes."""
 
     def __init__(self, host: Host, met: Mapping[ReplicaId, Introduction]) -> None:
-        """`met` holds the introductions of this node and of the peers that it has met."""
+        """`met` holds the handshakes of this node and of the peers that have connected to it."""
         self._host = host
         self._met = met
 

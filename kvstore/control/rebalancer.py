@@ -134,6 +134,6 @@ class Planning:
 
 
 def ready_members(host: Host, replica: Replica) -> set[MemberId]:
-    """Returns the members of the group that `replica` leads that are reachable and caught up."""
+    """Returns the reachable, caught-up members of the group that `replica` leads."""
     lag_max = host.config.promotion_lag_max
     return {member for member, lag in heard_lags(host, replica).items() if lag <= lag_max}

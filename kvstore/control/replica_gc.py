@@ -1,13 +1,13 @@
-"""Deletes a replica's data when this node's member epoch ends, even across
-crashes.
+"""Deletes a replica's data when this node leaves its group, even across crashes.
 
 ```
  replica closed ──▶ "left" in the log ──▶ keys deleted, engine flushed ──▶ a new epoch may begin
 ```
 
-After a crash before the record is written, the epoch continues and is ended again. After a later
-crash, the restart deletes the keys (node/replica_manager.py). A new epoch begins only when no crash
-can bring back a key of the old one.
+After a crash before the record is written, the member epoch (this node's period of membership)
+continues, and is ended again. After a later crash, the restart deletes the keys
+(node/replica_manager.py). A new epoch begins only when no crash can bring back a key of the old
+epoch.
 """
 
 from __future__ import annotations
@@ -39,16 +39,17 @@ class ReplicaGC:
 
     @property
     def first_segment(self) -> int | None:
-        """The first segment with an entry of a group whose "left" record is not yet persisted."""
+        """The first segment with an entry of a group whose departure record is not yet
+        persisted."""
         firsts = [log.first_segment for log in self._under_way.values() if log is not None]
         return min((first for first in firsts if first is not None), default=None)
 
     def is_under_way(self, group: GroupId) -> bool:
-        """Whether data of an earlier member epoch in `group` may still exist."""
+        """Whether data from this node's earlier membership in `group` may still exist."""
         return group in self._under_way
 
     def begin(self, replica: Replica) -> None:
-        """Closes `replica`, and logs that its member epoch has ended."""
+        """Closes `replica`, and records in the log that this node has left its group."""
         group = replica.group
         self._under_way[group] = replica.log
         self._host.remove_replica(replica)

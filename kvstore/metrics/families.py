@@ -20,7 +20,8 @@ class Family:
     read: Callable[[MetricSources], Figure | Mapping[Labels, Figure]]
     labels: tuple[str, ...] = ()
     worry: str = ""
-    """When an operator should worry; empty if the metric only gives context for others."""
+    """The condition under which an operator should worry; empty if the metric only gives context
+    for other metrics."""
 
     def lines(self, sources: MetricSources) -> Iterator[str]:
         """Reads the current values, and returns their lines in the Prometheus text format."""

@@ -1,4 +1,4 @@
-"""Renders all metrics of a node in short slices, so that rounds can run in between."""
+"""Renders all metrics of a node in short slices, so that Raft work can run in between."""
 
 from __future__ import annotations
 

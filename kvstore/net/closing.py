@@ -10,7 +10,7 @@ async def close_server(server: asyncio.Server) -> None:
     """Stops listening. Connections that were already accepted still reach their handler.
 
     asyncio accepts a connection in one turn of the loop, and builds its transport in the next. If
-    `Server.close` comes in between, nobody serves or closes that connection.
+    `Server.close` comes in between, that connection is neither served nor closed.
     """
     loop = asyncio.get_running_loop()
     try:

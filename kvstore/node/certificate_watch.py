@@ -27,7 +27,7 @@ _log = structlog.get_logger("kvstore.node")
 
 
 class CertificateWatch:
-    """Admits only usable certificates for a node, and reports on those in use."""
+    """Lets a node load only usable certificates, and reports on the certificates in use."""
 
     def __init__(self, files: Tls, version_min: VersionMin, node_id: str) -> None:
         """Raises ConfigurationError if the files are not usable."""
@@ -37,7 +37,7 @@ class CertificateWatch:
         """The node name in the certificate in use."""
         self._expiries: list[Expiry] = []
         self._told: dict[Expiry, int] = {}
-        """The last notice of each certificate, as an index of _NOTICE_DAYS."""
+        """The last expiry notice logged for each certificate, as an index into _NOTICE_DAYS."""
         self._looks_bad = 0
         self.credentials: Final = Credentials(files, version_min, self._admit)
         self._seen = self.credentials.loads

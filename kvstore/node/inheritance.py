@@ -1,7 +1,8 @@
 """Keeps a forgotten `--tls` or `--auth` from weakening a cluster.
 
-A node that lacks one of them asks the other nodes what they require before it serves, and reads
-what it required itself at its last start. It keeps asking the nodes that did not answer.
+If either flag is missing, the node asks the other nodes for their requirements before it serves,
+and reads its own requirements from its last start. The node keeps asking the nodes that did not
+answer.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from kvstore.security.requirements import Requirements, inherited
 _TIMEOUT_S: Final = 1.0
 _RETRY_S: Final = 0.25
 _TLS_ONLY: Final = "takes encrypted connections only"
-"""Part of the refusal of a plain connection, in 0.2.0 too."""
+"""Part of the error with which a node, even of release 0.2.0, refuses an unencrypted connection."""
 
 _log: Final = structlog.get_logger("kvstore.node")
 
@@ -65,14 +66,14 @@ class Inheritance:
         return self._seams.has_real_peers and not is_given and self.requirements.auth == "off"
 
     async def ask_known_nodes(self) -> None:
-        """Asks the nodes named in the settings and data directory. Raises ConfigurationError."""
+        """Asks the nodes named in the settings and the data directory for their requirements.
+        Raises ConfigurationError."""
         members = (self._identity.members or {}).values()
         await self._ask((*self._settings.other_addresses, *self._identity.peers, *members))
 
     async def ask_new_peers(self, addresses: Iterable[str]) -> None:
-        """Asks the nodes of a cluster that this node has just joined, until one responds. Raises
-        ConfigurationError.
-        """
+        """Asks the nodes of a newly joined cluster for their requirements, until one node responds.
+        Raises ConfigurationError."""
         addresses = list(addresses)
         await self._ask(addresses)
         while self._depends_on_peers and not self._answers:
@@ -104,7 +105,8 @@ class Inheritance:
         me: ReplicaId,
         fail: Callable[[BaseException], None],
     ) -> None:
-        """Polls the current `peers` until all have responded; calls `fail` if one is stricter."""
+        """Polls the current `peers` until all have responded. Calls `fail` if a peer has stricter
+        requirements."""
         silent = peers().keys() - {me}
         try:
             while self._depends_on_peers:
@@ -119,8 +121,8 @@ class Inheritance:
             fail(StricterPeer(str(problem)))
 
     async def _ask(self, addresses: Iterable[str]) -> None:
-        """Collects the peers' requirements. Raises ConfigurationError if the settings fall
-        short."""
+        """Collects the peers' requirements. Raises ConfigurationError if this node cannot meet
+        them."""
         known = {self._settings.advertised_address, *self._answers}
         if self._depends_on_peers:
             unasked = sorted(set(addresses) - known)

@@ -97,8 +97,8 @@ def record_cluster(
 ) -> None:
     """Records the cluster's feature level and the peers' addresses outside the engine.
 
-    A start needs both even if the map is damaged, and the nodes in the settings may all have moved
-    or left.
+    The node needs both to start even if its map is damaged, since the nodes in the settings may all
+    have moved or left.
     """
     peers: set[str] = set()
     if cluster_map.level >= ELASTIC:
@@ -107,7 +107,8 @@ def record_cluster(
 
 
 def incarnation_ended(reason: str, directory: DataDirectory, folder: Path) -> IncarnationEnded:
-    """Returns the error for a node that its peers know by another incarnation than `folder` has."""
+    """Returns the error for a node whose data in `folder` are not the incarnation that its peers
+    know."""
     if directory.cluster_id is None:
         advice = f"this node's data in {folder} were lost. Start it with --rejoin"
         advice += " to replace them"

@@ -211,7 +211,8 @@ class Node:
             self._on_map()
 
     def _inherit(self, inheritance: Inheritance) -> None:
-        """Determines and records what the node requires of callers. Raises ConfigurationError."""
+        """Determines and records the node's TLS and authentication requirements. Raises
+        ConfigurationError."""
         try:
             inheritance.check_unrecorded(self.host)
         except ConfigurationError:
@@ -275,9 +276,10 @@ class Node:
         self._tick()
 
     async def find_address(self) -> None:
-        """Checks that the peers' address for this node leads here, or else announces the new one.
+        """Checks that the address that peers have for this node still reaches it. If not, announces
+        the new address.
 
-        The node must already be serving. Raises ConfigurationError if it must not continue.
+        The node must already be serving. Raises ConfigurationError if the node must not continue.
         """
         address, known = self._settings.advertised_address, self._peers.own_address
         me, cluster_map, open_channel = self.me, self.host.meta.map, self._seams.open_channel
@@ -351,7 +353,7 @@ class Node:
     # Callbacks from the host
 
     def _on_incarnation_ended(self, reason: str) -> None:
-        """Fails the node, because its peers know this replica by another incarnation."""
+        """Fails the node, because its peers have recorded a different incarnation of its data."""
         self.host.fail(incarnation_ended(reason, self._directory, self._settings.data_dir))
 
     def _on_map(self) -> None:
@@ -377,7 +379,8 @@ class Node:
         )
 
     def _compare_settings(self, cluster_map: ClusterMap) -> None:
-        """Logs once, for the first map, which settings the cluster overrides."""
+        """Logs which of this node's settings the cluster overrides. Runs once, for the
+        first map."""
         if not self._has_compared:
             self._has_compared = True
             for reason in passed_over(self._settings, cluster_map):

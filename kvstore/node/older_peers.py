@@ -34,7 +34,8 @@ async def requires_users(seams: Seams, address: str) -> bool | None:
 
 
 class OlderPeers:
-    """Warns of peers of release 0.2.0 that run without authentication: they do not inherit it."""
+    """Warns of 0.2.0 peers that run without authentication, since they do not inherit
+    that setting."""
 
     def __init__(self, seams: Seams, peers: Peers) -> None:
         self._seams = seams
@@ -43,7 +44,7 @@ class OlderPeers:
         """For each peer that has responded: its process id, and whether it requires users."""
 
     async def run(self) -> None:
-        """Probes each older peer, once per process."""
+        """Probes each older peer once, and again whenever that peer restarts."""
         while True:
             await asyncio.sleep(_LOOK_S)
             for replica, (process, address) in self._older().items():

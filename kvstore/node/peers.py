@@ -41,8 +41,8 @@ class Peers:
         random: Random,
         on_incarnation_ended: Callable[[str], None],
     ) -> None:
-        """`on_incarnation_ended` gets the reason if peers know this replica by another
-        incarnation."""
+        """`on_incarnation_ended` is called with the reason if peers have recorded a different
+        incarnation of this node's data."""
         self._me = local_member.me
         self._contacts = contacts
         self._book = AddressBook(local_member.me, local_member.addresses, initial_nodes)
@@ -118,15 +118,13 @@ class Peers:
         self.follow()
 
     def follow(self) -> None:
-        """Monitors and links to exactly the peers that are now known."""
+        """Updates the failure detector and the links to cover exactly the currently known peers."""
         ways = self._book.ways()
         self._contacts.watch(ways)
         self._links.follow(ways)
 
     def follow_map(self, cluster_map: ClusterMap) -> str | None:
-        """Follows a new map. Returns why it rejects this node's incarnation, or None if it does
-        not.
-        """
+        """Adopts a new map. Returns why the map rejects this node's incarnation, or None."""
         self._book.follow(cluster_map)
         self._introductions.follow(cluster_map)
         self.follow()
@@ -140,8 +138,8 @@ class Peers:
 class KeptIncarnations:
     """Makes the incarnations in the cluster map durable as soon as they change.
 
-    After a crash, and until the node reaches a majority again, nothing else tells a wiped peer from
-    an intact one.
+    After a crash, and until the node reaches a majority again, only these incarnations distinguish
+    a peer with a wiped disk from an intact peer.
     """
 
     def __init__(

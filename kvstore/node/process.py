@@ -1,4 +1,4 @@
-"""A node as a process: the real seams, the event loop, signals and exit codes."""
+"""A node as a process: the real clock, disk and network, the event loop, signals and exit codes."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ async def serve(
 ) -> int:
     """Runs a node until SIGTERM, SIGINT or a fatal error, and returns the exit code.
 
-    Without `watch`, connections are not encrypted. Without `spans`, tracing is off.
+    Without the certificate `watch`, connections are not encrypted. Without `spans`, tracing is off.
     """
     loop = asyncio.get_running_loop()
     asked = asyncio.Event()
@@ -159,7 +159,8 @@ async def _live(
     """Runs the node once, until it fails or is `asked` to stop, and returns the exit code.
 
     Returns None if the node should restart: its data were marked as damaged, its engine must be
-    reopened, it has to require more of its callers, or a recovery has frozen it.
+    reopened, it must adopt stricter TLS or authentication requirements, or a recovery has frozen
+    it.
     """
     starting = asyncio.ensure_future(_start(settings, seams))
     await asyncio.wait((asked, starting), return_when=asyncio.FIRST_COMPLETED)

@@ -2,7 +2,7 @@
 
 A node holds a partition while it is a member of the group, or is leaving it. After that, the
 replica is closed and deleted (`control/replica_gc.py`). If the node returns to the group, its new
-member epoch starts empty, and only after all data of the previous one are gone.
+member epoch starts empty, and only after all data of the previous epoch are gone.
 
 After a restart, the map may be older than a group's state on disk. The disk then takes precedence
 until the meta group has caught up.
@@ -94,9 +94,8 @@ class ReplicaManager:
             self._followed = cluster_map.epoch
 
     def _to_open(self, cluster_map: ClusterMap) -> Iterator[tuple[GroupId, MemberId]]:
-        """Yields the replicas that must be open: those assigned to this node, and removed ones that
-        are still on disk, so that `tick` closes them in the usual way.
-        """
+        """Yields the replicas that must be open: the replicas assigned to this node, and removed
+        replicas that are still on disk, so that `tick` closes them in the usual way."""
         me = self._local_member.me
         if cluster_map.replica(me) is None:
             return  # the map predates this node
@@ -117,7 +116,8 @@ class ReplicaManager:
                 yield group, member
 
     def _is_clean(self, group: GroupId) -> bool:
-        """Returns whether a past member epoch's data are gone. If not, resumes deleting them."""
+        """Returns whether the data of an earlier membership are gone. If not, resumes deleting
+        them."""
         if group not in self._clean and not self._replica_gc.is_under_way(group):
             if has_state(self._engine, group):
                 self._replica_gc.go_on(group)

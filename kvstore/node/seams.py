@@ -1,6 +1,7 @@
 """The interfaces (seams) through which a node reaches the outside world.
 
-`process.py` supplies the real implementations and the simulation its own, for the same node code.
+`process.py` supplies the real implementations and the simulation supplies its own, so both run the
+same node code.
 """
 
 from __future__ import annotations
@@ -85,7 +86,8 @@ class Seams:
     clock: Clock
     files: FileSystem
     random: Random
-    """Must be unpredictable to clients, because it salts the checksums of the commit log."""
+    """The random source. Must be unpredictable to clients, because it salts the commit log's
+    checksums."""
     process_id: int
     bind: Callable[[str], Server]
     """Binds an address; raises ConfigurationError on failure."""

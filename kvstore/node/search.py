@@ -4,7 +4,8 @@ While a majority is unreachable, the node asks every address that it knows where
 are.
 
 The leader of the meta group also asks for the addresses of silent nodes. A returning node may not
-know this leader yet. It then announces its new address only to other nodes, which do not record it.
+know this leader yet. That node then announces its new address only to other nodes, which do not
+record addresses in the map.
 """
 
 from __future__ import annotations
@@ -26,7 +27,8 @@ from kvstore.replica.host import Host
 _REMIND_ROUNDS: Final = 20
 """The warning that no node responds is repeated after this many failed searches."""
 _SILENT_ROUNDS: Final = 4
-"""The leader asks for silent nodes once in this many election timeouts: most are simply down."""
+"""The election timeouts between the leader's searches for silent nodes, most of which are simply
+down."""
 
 _log: Final = structlog.get_logger("kvstore.node")
 
@@ -69,7 +71,8 @@ class AddressSearch:
             self._task.cancel()
 
     def _silent_if_leading(self, cluster_map: ClusterMap) -> dict[ReplicaId, str]:
-        """Returns the silent nodes that the leader should ask for now, with their map addresses."""
+        """Returns the silent nodes whose addresses the leader should look for now, with their
+        addresses in the map."""
         host = self._host
         is_time = host.ticks % (_SILENT_ROUNDS * host.config.election_ticks_max) == 0
         if not is_time or not host.replicas[META_GROUP].is_leader:

@@ -24,8 +24,8 @@ from kvstore.node.settings.settings_fields import too_many_replicas
 from kvstore.system.environment import FileSystem
 
 _PAUSES_S: Final = (0.0, 0.5, 1.0)
-"""The pauses before status requests to an address that may be this node, which is slow at
-startup."""
+"""The pauses before status requests to an address that may be this node's. A starting
+node is slow."""
 
 
 def passed_over(settings: NodeSettings, cluster_map: ClusterMap) -> Iterator[str]:
@@ -71,8 +71,8 @@ async def has_moved(
 ) -> bool:
     """Returns whether this node has moved from `known`, the address that its peers have for it.
 
-    `known` may still lead here, through an alias, a proxy or a forwarded port. Raises
-    ConfigurationError if it leads to another process with a copy of the data, recognized by a
+    `known` may still reach this node, through an alias, a proxy or a forwarded port. Raises
+    ConfigurationError if `known` reaches another process with a copy of the data, recognized by a
     different uptime. Also raises if the node has moved but the cluster's feature level does not
     allow address changes, unless this is the only node.
     """
@@ -165,11 +165,12 @@ def has_cluster(settings: NodeSettings, files: FileSystem) -> bool:
 
 
 async def check_newcomer(settings: NodeSettings, open_channel: OpenChannel) -> None:
-    """Raises ConfigurationError if another initial node is in a cluster without this empty node.
+    """Raises ConfigurationError if another initial node belongs to a cluster that does not list
+    this new node.
 
-    Two such new nodes would be a majority of the three in their settings, and found a second
-    cluster. Clients that know all three would then write to either. Nodes that are not up yet are
-    skipped.
+    Two such new nodes would be a majority of three initial nodes, and would create a second
+    cluster. Clients that know all three would then write to either cluster. Nodes that are not up
+    yet are skipped.
     """
     others = [name for name in settings.initial_nodes if name != settings.node_id]
     addresses = [settings.initial_nodes[name] for name in others]

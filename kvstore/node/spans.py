@@ -81,9 +81,8 @@ class ExportedSpans:
         )
 
     def _ns(self, monotonic_s: float) -> int:
-        """Converts a monotonic time to Unix nanoseconds, with a fixed offset until the clock is
-        set.
-        """
+        """Converts a monotonic time to Unix nanoseconds. The offset changes only if the wall clock
+        jumps."""
         offset_ns = time.time_ns() - int(self._monotonic_s() * 1e9)
         if abs(offset_ns - self._offset_ns) > _DRIFT_NS_MAX:
             self._offset_ns = offset_ns
@@ -131,7 +130,8 @@ class _Seldom(logging.Handler):
 
 
 def _otlp_variable(environ: Mapping[str, str], setting: str) -> tuple[str, str]:
-    """Returns the name and value of an exporter variable, preferring the one for traces."""
+    """Returns the name and value of an OTLP exporter variable, preferring its traces-specific
+    variant."""
     name = f"OTEL_EXPORTER_OTLP_TRACES_{setting}"
     if not environ.get(name):
         name = f"OTEL_EXPORTER_OTLP_{setting}"
@@ -161,7 +161,8 @@ def wants_export(environ: Mapping[str, str]) -> bool:
 
 
 def export_timeout_s(environ: Mapping[str, str]) -> float:
-    """Returns the export timeout. The specification uses milliseconds; Python's SDK, seconds."""
+    """Returns the export timeout. The OTLP specification uses milliseconds, but Python's SDK uses
+    seconds."""
     name, value = _otlp_variable(environ, "TIMEOUT")
     if re.fullmatch(r"[1-9][0-9]{0,9}", value):
         return int(value) / 1000

@@ -56,9 +56,8 @@ class Storage:
         self._ballast.give_up()
 
     def open(self, raft: RaftConfig, *, must_exist: bool) -> None:
-        """Opens the commit log and the engine. Raises CorruptionError if data are damaged, or
-        missing although they `must_exist`.
-        """
+        """Opens the commit log and the engine. Raises CorruptionError if data are damaged, or are
+        missing and `must_exist` is set."""
         seams, settings = self._seams, self._settings
         recovered = RecoveredLogs()
         options = CommitLogOptions(
@@ -106,7 +105,7 @@ class Storage:
             )
 
     def free_bytes(self) -> int:
-        """Returns the free disk space, and restores the ballast if it fits. Runs on the log
+        """Returns the free disk space, and recreates the ballast file if it fits. Runs on the log
         worker."""
         files, path = self._seams.files, self.directory.path
         free = files.free_bytes(path)

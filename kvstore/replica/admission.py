@@ -6,7 +6,7 @@ answered no later than its deadline, before the caller gives up.
 No caller can use up the whole capacity. A connection or a partition may have no more in flight than
 remains free for others (dynamic thresholds: Choudhury and Hahne, "Dynamic queue length thresholds
 for shared-memory packet switches", 1998). One greedy caller gets half of the capacity, three get a
-quarter each, and the next caller finds as much free.
+quarter each, and an equal share stays free for the next caller.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from kvstore.replica.requests import Request, SectionResult, Status, WriteReques
 DRAIN_TICKS_MAX: Final = 20
 """The longest retry delay that a refused caller is given."""
 PARTITION_REQUESTS_MIN: Final = 64
-"""A partition with fewer requests in flight is never refused as greedy."""
+"""A partition with fewer requests in flight is never refused for exceeding its share."""
 _PACE_SHARE: Final = 1 / 8
 """The weight of the last tick in the moving average of the completion rate."""
 
@@ -118,7 +118,8 @@ class Admission:
         self._left += requests
 
     def is_greedy(self, replica: Replica) -> bool:
-        """Whether the partition of `replica` has more requests in flight than it leaves to others.
+        """Whether the partition of `replica` has more requests in flight than the node has free
+        slots.
 
         This happens when a partition loses its majority, since its requests then wait to expire.
         """

@@ -3,8 +3,8 @@
 Entries that a request waits for are applied in the round that commits them. Otherwise a follower
 delays them until enough have accumulated or some ticks have passed. The entries of many rounds then
 share one engine write, which stores each partition's position and each session's last results only
-once. The oldest go first, a few partitions at a time. A follower avoids applying while it writes to
-its log, because the leader, and with it a whole round of callers, waits for that write.
+once. The oldest entries go first, a few partitions at a time. A follower avoids applying while it
+writes to its log, because the leader and all callers of that round wait for that write.
 
 One turn of the event loop applies about TURN_BYTES_MAX in total. If more is due, the queue is
 *behind*: the next rounds continue, oldest group first, until it is empty.
@@ -63,7 +63,8 @@ class ApplyQueue:
         on_map: Callable[[], None],
         schedule_round: Callable[[], None],
     ) -> None:
-        """`applied` is called with a replica's last applied entry, `on_map` after a map change."""
+        """`applied` is called with a replica's last applied entry. `on_map` is called after the
+        cluster map has changed."""
         self._replicas = replicas
         self._apply_round = apply_round
         self._meta = meta
@@ -92,15 +93,16 @@ class ApplyQueue:
 
     @property
     def has_surplus(self) -> bool:
-        """Whether the delayed entries have reached LEFT_BYTES_MAX."""
+        """Whether the committed entries whose apply was delayed have reached LEFT_BYTES_MAX."""
         return self._bytes >= LEFT_BYTES_MAX
 
     def has_backlog(self, group: GroupId) -> bool:
-        """Whether `group` has entries waiting for a later turn; new ones then stay in the log."""
+        """Whether `group` has entries waiting for a later turn of the event loop. If so, newly
+        committed entries stay in the log."""
         return self.is_behind and group in self._waiting
 
     def add(self, group: GroupId, entries: Sequence[Entry]) -> None:
-        """Queues one or more committed entries, which must follow those queued before.
+        """Queues one or more committed entries, which must follow the entries already queued.
 
         A scrub mark ends its bundle, so that the scrubber sees the state exactly at the mark.
         """
@@ -121,13 +123,15 @@ class ApplyQueue:
                 last.size += size
 
     def drop(self, group: GroupId) -> None:
-        """Discards the entries of `group`, after a snapshot or after this node has left it."""
+        """Discards the queued entries of `group`, after a snapshot or when this node leaves the
+        group."""
         self._new.pop(group, None)
         for bundle in self._waiting.pop(group, ()):
             self._bytes -= bundle.size
 
     def tick(self) -> None:
-        """Retries refused entries, or applies the entries whose delay is over."""
+        """Retries the entries that the engine refused, or applies the entries whose
+        delay is over."""
         self._ticks += 1
         if self.refused_ticks:
             self.refused_ticks += 1
@@ -136,7 +140,7 @@ class ApplyQueue:
             self._run(self._overdue)
 
     def run(self, write_under_way: int | None = None) -> None:
-        """Applies the entries that requests wait for, and others if too many are delayed.
+        """Applies the entries that requests wait for, and delayed entries if there are too many.
 
         Call this once per round. It does nothing while refused entries wait. `write_under_way` is
         the sequence number of the log write in progress, if any.
@@ -156,7 +160,8 @@ class ApplyQueue:
             self._run(self._surplus)
 
     def catch_up(self, group: GroupId) -> None:
-        """Applies the delayed entries of `group` for a reader, as far as the budget allows."""
+        """Applies the delayed entries of `group` for a reader, as far as this turn's
+        budget allows."""
         if group in self._waiting and not self.refused_ticks:
             self._run(lambda: [group] if group in self._waiting else [])
 
@@ -184,7 +189,8 @@ class ApplyQueue:
         return groups
 
     def _is_time(self, write_under_way: int | None) -> bool:
-        """Whether to apply the surplus now: it waits for at most one log write."""
+        """Whether to apply the excess of delayed entries now. They wait for at most one
+        log write."""
         if self._left_at is None:
             self._left_at = write_under_way
         return write_under_way is None or write_under_way != self._left_at
@@ -209,7 +215,8 @@ class ApplyQueue:
             self.is_behind = False  # ticks retry, not rounds
 
     def _apply_partitions(self, groups: list[GroupId]) -> None:
-        """Applies one bundle each of the first `groups`, as many as the budget allows."""
+        """Applies one batch of entries for each of the first `groups`, until the budget
+        is spent."""
         work: list[tuple[Replica, list[Entry]]] = []
         size = 0
         for group in groups:

@@ -172,7 +172,7 @@ class Scheduler:
 
     One round runs per turn of the event loop, however much arrives in that turn.
 
-    Quiet groups get no ticks and cost nothing. Their members therefore cannot notice that the
+    Quiescent groups get no ticks and cost nothing. Their members therefore cannot notice that the
     leader is down, or that a member does not know the leader. The host detects both per node, and
     wakes the affected groups.
     """
@@ -192,10 +192,10 @@ class Scheduler:
         # Ordered sets: the order of work must not depend on hashes.
         self._dirty: dict[GroupId, Replica] = {}
         self.awake: Final[dict[GroupId, Replica]] = {}
-        """The replicas that get ticks, because their groups are not quiet."""
+        """The replicas that get ticks, because their groups are not quiescent."""
 
     def touch(self, replica: Replica) -> None:
-        """Marks `replica` as having work, and schedules a round."""
+        """Marks `replica` as having work, and schedules a round of the host."""
         self._dirty[replica.group] = replica
         if not self._is_scheduled:
             self.schedule()
@@ -212,7 +212,8 @@ class Scheduler:
         return self._is_scheduled
 
     def take(self) -> dict[GroupId, Replica]:
-        """Returns and clears the replicas with work. A later `touch` is for the next round."""
+        """Returns and clears the set of replicas with work. A later `touch` counts for the next
+        round."""
         dirty, self._dirty = self._dirty, {}
         return dirty
 
@@ -230,7 +231,8 @@ class Scheduler:
     def on_met(self, peer: ReplicaId) -> None:
         """Wakes the groups that this node leads and shares with `peer`, which has just connected.
 
-        After a restart or a network partition, the peer may not know who leads the quiet groups.
+        After a restart or a network partition, the peer may not know the leaders of the quiescent
+        groups.
         """
         for replica in self._replicas.values():
             if replica.is_leader and replica.member_of(peer) is not None:
@@ -246,7 +248,8 @@ class Scheduler:
                 self.awake[replica.group] = replica
 
     def tick(self, now_us: int | None) -> None:
-        """Ticks each awake group, and drops the quiet ones. `now_us` is the lease clock."""
+        """Ticks each awake group, and stops ticking quiescent groups. `now_us` is the
+        lease clock."""
         for group, replica in list(self.awake.items()):
             replica.core.tick(now_us)
             if replica.core.has_ready:

@@ -41,9 +41,8 @@ Due = tuple[bytes, int]
 """A key and its expiry time."""
 
 ENDED_PER_TICK_MAX: Final = 256
-"""The number of keys that a node expires per tick. Partitions take turns, each with one such entry
-in flight, so client requests get through however many keys expire at once.
-"""
+"""The number of keys that a node expires per tick. Partitions take turns, each with one expiry
+entry in flight, so client requests are served no matter how many keys expire at once."""
 
 LATE_MS: Final = 30_000
 """If keys have waited this long for removal, a tick removes twice as many; after twice this time,
@@ -69,7 +68,8 @@ class _Reign:
     """The partition's clock when the node's clock was at `since_ms`."""
     since_ms: int
     places: dict[Due, Index] = field(default_factory=dict)
-    """The index of each proposed expiry that is not yet applied, to avoid proposing it twice."""
+    """The log index of each proposed expiry that is not yet applied, to avoid proposing
+    it twice."""
     entries: deque[tuple[Index, Sequence[Due]]] = field(default_factory=deque)
     """The contents of `places`, grouped by entry, in log order."""
     last_of_tick: Index = Index(0)
@@ -148,7 +148,7 @@ class KeyExpirer:
     # Client requests
 
     def prepared(self, replica: Replica, command: bytes) -> bytes:
-        """Returns `command` ready to be proposed next, with the time added if it needs one.
+        """Returns `command` ready to be proposed next, with the partition clock added if needed.
 
         First proposes the expiry of any overdue keys that the command depends on. Raises
         ProposalRefused.
@@ -203,7 +203,8 @@ class KeyExpirer:
         records: list[bytes | None],
         over_ms: int,
     ) -> list[bytes | None] | None:
-        """Returns `records`, found under the first keys of `request`, without the expired ones.
+        """Returns `records`, which belong to the first keys of `request`, with expired records
+        hidden.
 
         Returns None if keys have expired at `over_ms` and their expiry was proposed. The request
         then waits until that entry is applied, and reads again.
@@ -259,7 +260,8 @@ class KeyExpirer:
 def _due(
     keys: Sequence[bytes], records: Sequence[bytes | None], clock_ms: int, held: Container[bytes]
 ) -> list[Due]:
-    """Returns the expired keys, except `held` ones. `records` may cover only the first `keys`."""
+    """Returns the expired keys that no intent has `held`. `records` may cover only the first
+    `keys`."""
     return [
         (keys[at], record_expiry_ms(record))
         for at, record in enumerate(records)

@@ -1,8 +1,8 @@
-"""Keeps one command from making replicas apply many large prepared parts without a pause.
+"""Splits up commands that resolve many large intents, so that replicas can pause in between.
 
-A resolve has a few bytes, and applies a whole part. Its client cannot be told to send it again. But
-anybody may resolve an intent, and a second resolve does nothing. So the leader proposes the excess
-resolves ahead of their command, in entries of their own.
+A resolve step is only a few bytes long, but applies all the writes of an intent. Its client cannot
+be told to resend the step. However, anybody may resolve an intent, and a second resolve does
+nothing. So the leader proposes the excess resolves ahead of their command, in separate entries.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ _BYTES_PER_WEIGHT: Final = 4 << 10
 
 
 def resolves_ahead(state: PartitionState, data: bytes) -> list[bytes]:
-    """Returns the commands to propose before the valid command `data`. Usually there are none."""
+    """Returns commands with the excess resolve steps of the valid command `data`, to be proposed
+    before it. Usually there are none."""
     if kinds_of(data).count(_RESOLVE) < 2:
         return []
     command = decode_command(data)
@@ -40,7 +41,7 @@ def resolves_ahead(state: PartitionState, data: bytes) -> list[bytes]:
 
 
 def _weight_of(state: PartitionState, step: bytes) -> int:
-    """Returns the weight of the writes that a resolve applies."""
+    """Returns the weight (codec/weight.py) of the writes that a resolve step applies."""
     resolve = decode_resolve(step)
     intent = state.intents.get(resolve.id)
     if intent is None:

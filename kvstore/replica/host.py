@@ -103,7 +103,8 @@ class Host:
         self.replicas: Final[dict[GroupId, Replica]] = {}
         self.admission: Final = Admission(me, contacts, limits, config)
         self.guard: Final = Participation(self._close, hooks.on_failure)
-        """A context manager for work on the host from outside: an exception stops the node."""
+        """A context manager for outside code that works on the host. An exception stops
+        the node."""
         self._scheduler = Scheduler(
             self.replicas,
             self.guard,
@@ -137,7 +138,7 @@ class Host:
         self.scan_views: Final = rounds.scan_views
         self.cluster_snapshots: Final = ClusterSnapshots(shared)
         self.intent_reads: Final = rounds.intent_reads
-        """Handles reads of keys that a multi-partition transaction holds."""
+        """Handles reads of keys that a multi-partition transaction has locked."""
         self.follower_reads: Final = rounds.follower_reads
         """Serves session and stale reads."""
         self._histories = rounds.histories
@@ -282,7 +283,7 @@ class Host:
             request.settle(STOPPED)
 
     def read_snapshot(self, group: GroupId, request: SnapshotRead) -> None:
-        """Serves a read from a snapshot of the cluster, at once."""
+        """Immediately serves a read from a cluster-wide snapshot."""
         with self.guard:
             request.settle(self.cluster_snapshots.answer(group, request))
         if not request.is_settled:
@@ -293,7 +294,8 @@ class Host:
         self._intake.refuse_writes()
 
     def tick(self) -> None:
-        """Advances time by one tick for the host's parts and for every group that is not quiet."""
+        """Advances time by one tick for the host's parts and for every group that is
+        not quiescent."""
         self.ticks += 1
         self.admission.tick()
         if self.is_stopped:
@@ -343,7 +345,8 @@ class Host:
     def declare_unfit(self, *, takes_entries: bool = True) -> None:
         """Tells all peers that this node should not lead for now.
 
-        Also tells them whether to send entries: only if `takes_entries` and the disk is not full.
+        Also tells them whether this node can store entries, which is true only if `takes_entries`
+        and the disk is not full.
         """
         for peer in self.contacts.peers:
             self._say_unfit(peer, takes_entries=takes_entries)
@@ -356,11 +359,13 @@ class Host:
         )
 
     def propose_meta(self, command: MetaCommand) -> None:
-        """Proposes a command to the meta group; raises ProposalRefused unless it is led here."""
+        """Proposes a command to the meta group. Raises ProposalRefused unless this node
+        leads it."""
         self._propose_to_meta(encode_meta_command(command))
 
     def propose_access(self, change: AccessChange) -> None:
-        """Proposes a change of users or roles; raises ProposalRefused unless the meta leader."""
+        """Proposes a change of users or roles. Raises ProposalRefused unless this node leads the
+        meta group."""
         self._propose_to_meta(encode_access_change(change))
 
     def _propose_to_meta(self, command: bytes) -> None:
@@ -392,7 +397,8 @@ class Host:
             self._scheduler.touch(replica)  # refused or not, a quiet group was woken
 
     def hasten_election(self, group: GroupId) -> None:
-        """Lets the group campaign at the next tick, if others would vote for it."""
+        """Lets this node campaign in the group at the next tick, if other voters would
+        vote for it."""
         replica = self.replicas[group]
         replica.core.wake(self.config.election_ticks_max)
         self._scheduler.touch(replica)

@@ -52,7 +52,7 @@ class Intake:
 
     @property
     def marks_rules(self) -> bool:
-        """Whether all nodes can read commands that name the version of their rules."""
+        """Whether all nodes can read commands that are tagged with a version of the apply rules."""
         cluster_map = self._meta.map
         return cluster_map is not None and cluster_map.level >= VERSIONED_RULES
 
@@ -129,7 +129,8 @@ class Intake:
             self._admission.expire_in(request, self._open_write_ticks)
 
     def _led(self, group: GroupId, request: WriteRequest | ReadRequest) -> Replica | None:
-        """Returns the replica of `group` if it can take `request`; otherwise refuses it."""
+        """Returns the replica of `group` if it can take `request`; otherwise refuses
+        the request."""
         replica = self._replicas.get(group)
         if self._participation.is_over:
             request.settle(STOPPED)

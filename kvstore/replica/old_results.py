@@ -29,9 +29,9 @@ class OldResults:
         self._shared = shared
         self._marked_s = shared.monotonic_s()
         self._marks: dict[GroupId, Index] = {}
-        """The applied index of each replica at `_marked_s`."""
+        """The applied index that each replica had at the time `_marked_s`."""
         self._due: dict[GroupId, Index] = {}
-        """The previous marks of the partitions that have not been checked yet."""
+        """The previously recorded applied index of each partition that has not been checked yet."""
 
     def tick(self, *, may_propose: bool) -> None:
         """Records the applied indexes when due, and checks the next partition."""

@@ -79,7 +79,8 @@ class RecoveredLogs:
 
     @property
     def groups(self) -> list[GroupId]:
-        """The groups with records that `take` has not returned, including groups this node left."""
+        """The groups with records that `take` has not returned, including groups this node has
+        left."""
         return sorted(self._logs.keys() | self._hard_states.keys() | self._member_epochs.keys())
 
     def member_epoch(self, group: GroupId, me: ReplicaId) -> MemberEpoch | None:
@@ -105,7 +106,8 @@ class RecoveredLogs:
 
     @property
     def first_segment(self) -> int | None:
-        """The first segment with an entry of a group not yet taken; None if there is none."""
+        """The first segment with an entry of a group that `take` has not returned; None if there is
+        none."""
         firsts = [log.first_segment for log in self._logs.values()]
         return min((first for first in firsts if first is not None), default=None)
 

@@ -48,7 +48,8 @@ class Replica:
         self.state = state
         """None for the meta group."""
         self.completes_installation = completes_installation
-        """Whether a crash interrupted a snapshot install before the log's bounds were saved."""
+        """Whether a crash interrupted a snapshot install before the log's new compaction point was
+        saved."""
         self.is_watched = False
         """Whether watch calls are waiting for this replica to apply entries."""
         self.is_installing = False
@@ -56,7 +57,7 @@ class Replica:
         self.is_paused = False
         """Whether writes and expiries are paused for a scan (reads/write_pauses.py)."""
         self.snapshot_pauses = 0
-        """How many snapshots of the cluster keep this leader from changing what readers see
+        """The number of cluster-wide snapshots that currently pause this leader's visible writes
         (reads/cluster_snapshots.py)."""
         self.waiting_writes: deque[WriteRequest] = deque()
         self.waiting_reads: list[ReadRequest] = []
@@ -96,11 +97,11 @@ class Replica:
 
     @property
     def proposed(self) -> int:
-        """The number of writes that are proposed and not settled."""
+        """The number of proposed writes that have not been answered yet."""
         return len(self._proposed)
 
     def place_of(self, request: WriteRequest) -> tuple[Index, Term] | None:
-        """Returns the index and term of a proposed, unsettled write; otherwise None."""
+        """Returns the index and term of a write that is proposed but unanswered; otherwise None."""
         if request.is_proposed:
             for index in reversed(self._proposed):  # it was proposed just now
                 term, proposed = self._proposed[index]
@@ -158,8 +159,8 @@ class Replica:
     def on_ready(self, ready: Ready) -> list[WriteRequest]:
         """Records the reads that `ready` confirms, and handles a loss of leadership.
 
-        After a loss, refuses all requests that are not yet proposed or confirmed, and returns the
-        proposed writes, whose outcome is unknown.
+        After a loss of leadership, refuses all requests that are not yet proposed or confirmed, and
+        returns the proposed writes, whose outcome is unknown.
         """
         for state in ready.read_states:
             self._confirm(state)
@@ -192,7 +193,8 @@ class Replica:
         self._refuse(reads, answer)
 
     def close(self) -> None:
-        """Fails all requests because the node has left the group. Proposed writes end UNKNOWN."""
+        """Fails all requests because the node has left the group. Proposed writes get status
+        UNKNOWN."""
         self.refuse_waiting(GONE)
         for _index, reads in self.confirmed_reads:
             self._refuse(reads, GONE)
@@ -217,7 +219,8 @@ class Replica:
             request.settle(SectionResult(Status.NOT_LEADER, leader=self.leader))
 
     def on_state_replaced(self, index: Index) -> None:
-        """Reloads the state after a snapshot at `index`. Writes that it covers end UNKNOWN."""
+        """Reloads the state after a snapshot at `index`. Proposed writes that the snapshot covers
+        get status UNKNOWN."""
         if self.state is not None:
             self.state.reload()
         for covered in [each for each in self._proposed if each <= index]:

@@ -13,7 +13,10 @@ from kvstore.storage.state.partition_view import PartitionView
 
 @unique
 class Status(IntEnum):
-    """The outcome of one section of a batch. The numbers match SectionStatus in proto/."""
+    """The outcome of a request to one partition. The numbers match SectionStatus in proto/.
+
+    A *definite* status guarantees that the request had no effect.
+    """
 
     OK = 1
     NOT_LEADER = 2
@@ -25,13 +28,13 @@ class Status(IntEnum):
     INVALID = 5
     """Definite: the request is invalid."""
     UNKNOWN = 6
-    """A write that was proposed and not settled in time: it may have been applied."""
+    """A write was proposed, but its outcome was not known in time: it may have been applied."""
     BEHIND = 8
     """Definite: this replica did not catch up in time for a session or stale read."""
     EXPIRED = 7
     """Definite: the view that a scan reads from is gone."""
     NO_ROOM = 9
-    """The request succeeded, but its response did not fit in the message: send it again."""
+    """The request succeeded, but its response did not fit in the message. The client must retry."""
     DENIED = 10
     """Definite: the user lacks a permission, which the result names."""
 
@@ -79,7 +82,8 @@ class Reply(Protocol):
 
 
 class Request:
-    """One section of a batch. A request is settled exactly once, and then releases its payload."""
+    """The part of a batch that concerns one partition. A request is settled (answered or abandoned)
+    exactly once, and then releases its payload."""
 
     __slots__ = ("_reply", "_slot")
 
@@ -89,7 +93,7 @@ class Request:
 
     @property
     def slot(self) -> int:
-        """The position of the section in its batch."""
+        """The position of this request in its batch."""
         return self._slot
 
     @property
@@ -122,7 +126,8 @@ class WriteRequest(Request):
         super().__init__(reply, slot)
         self.command = command
         self.is_proposed = False
-        """Once proposed, the outcome is unknown until the entry is applied or replaced."""
+        """Whether the write was proposed. If so, its outcome is unknown until its entry is applied
+        or replaced."""
 
     def _release(self) -> None:
         self.command = b""
@@ -133,11 +138,12 @@ class Excuses:
     """The intents that a read may ignore, because their transactions had not committed."""
 
     index: int
-    """The applied index when the read began its checks. Later intents had not committed by then."""
+    """The applied index when the read began its status checks. The transactions of later intents
+    had not committed by then."""
     revision: int
     """The partition's revision at `index`."""
     intents: dict[bytes, int] = field(default_factory=dict)
-    """The number of each intent that was found uncommitted, by transaction id."""
+    """The log index of each intent whose transaction was found uncommitted, by transaction id."""
     unknown: int = 0
     """The number of transaction status checks still pending."""
 
@@ -152,7 +158,7 @@ class ReadRequest(Request):
         self.keys: list[bytes] = query if isinstance(query, list) else []
         self.scan: Scan | None = query if isinstance(query, Scan) else None
         self.is_atomic = self.scan is not None
-        """Whether all keys must be read at one point in time, rather than each at its own."""
+        """Whether all keys must be read at one point in time, rather than independently."""
         self.user = ""
         """The user who is charged for a view that the scan opens, or whose snapshot is read."""
         self.view: PartitionView | None = None
@@ -160,7 +166,7 @@ class ReadRequest(Request):
         self.wants_ttls = False
         """Whether the client wants only the remaining TTLs (SECTION_KIND_LIFETIMES)."""
         self.excuses: Excuses | None = None
-        """None until the read meets an intent."""
+        """The intents that the read may ignore; None until the read meets an intent."""
 
     @property
     def goes_on(self) -> bool:
@@ -225,9 +231,8 @@ class StaleRead(ReadRequest):
         self.came_s = 0.0
         """The arrival time, on this node's clock."""
         self.min_index: Index | None = None
-        """Set once the state is fresh enough: every entry committed up to `age_ms` before the read
-        arrived is at or below this index.
-        """
+        """The lowest applied index that is fresh enough, once known: every entry committed up to
+        `age_ms` before the read arrived is at or below this index."""
         self.age_ms = 0
 
 

@@ -1,4 +1,4 @@
-"""Keeps multi-partition transactions from starving a write to a key that they keep holding.
+"""Keeps multi-partition transactions from starving a write by locking its key again and again.
 
 Readers share a key's intent. With enough readers the key is never free, so it could neither be
 written nor expire. When a leader proposes a write or an expiry of a held key, it therefore
@@ -36,7 +36,7 @@ class _Reserved:
     from_writers: dict[bytes, float] = field(default_factory=dict)
     """Keys that prepares may not write either."""
     locks: dict[bytes, tuple[int, float]] = field(default_factory=dict)
-    """By lock: the fencing token that waits for the intents of older tokens."""
+    """By lock: the fencing token of a write that waits for intents with older tokens."""
     in_order: tuple[list[bytes], list[bytes]] | None = None
     """The sorted keys of `from_readers` and `from_writers`, once a command has needed them."""
 
@@ -62,7 +62,8 @@ class _Reserved:
         return first_in(from_writers if is_writer else from_readers, claims.ranges)
 
     def note_writes(self, keys: Iterable[bytes], intents: Intents, until_s: float) -> None:
-        """Reserves held `keys` against all prepares, for plain writes; releases the free ones."""
+        """For plain writes: reserves each of `keys` that an intent holds against all prepares, and
+        cancels the reservations of the other keys."""
         for key in keys:
             if key in intents:
                 self.from_readers[key] = self.from_writers[key] = until_s
@@ -71,7 +72,8 @@ class _Reserved:
                 self.from_writers.pop(key, None)
 
     def note_step(self, keys: Iterable[bytes], intents: Intents, until_s: float) -> None:
-        """Reserves held `keys` for a prepare or commit, against readers but not other writers."""
+        """For a prepare or commit: reserves each of `keys` that only read intents hold, against new
+        readers but not against other writers."""
         for key in keys:
             if key in intents and intents.writer(key) is None:
                 self.from_readers[key] = until_s
@@ -79,7 +81,7 @@ class _Reserved:
                 self.from_readers.pop(key, None)
 
     def note_fences(self, claims: Claims, intents: Intents, until_s: float) -> None:
-        """Reserves the locks of a fenced write against prepares with older tokens."""
+        """Reserves the locks that fence a write against prepares with older fencing tokens."""
         for lock, token in claims.fences:
             if intents.is_fenced(lock, token):
                 self.locks[lock] = token, until_s
@@ -100,7 +102,7 @@ class Reservations:
         self._groups: dict[GroupId, _Reserved] = {}
 
     def note_expiries(self, state: PartitionState, keys: Iterable[bytes]) -> None:
-        """Reserves the held keys among `keys`, whose expiry is being proposed."""
+        """Reserves each of `keys` that an intent holds. The expiry of `keys` is being proposed."""
         reserved = self._of(state)
         if reserved is not None:
             reserved.note_writes(keys, state.intents, self._monotonic_s() + RESERVED_S)
@@ -108,7 +110,8 @@ class Reservations:
     def admitted(self, state: PartitionState, data: bytes) -> bytes:
         """Returns the command `data` with a YIELD in place of each prepare that must yield.
 
-        Also reserves the held keys that the command writes, and releases the free ones.
+        Also reserves each key that the command writes if an intent holds it, and otherwise cancels
+        the key's reservation.
         """
         reserved = self._of(state)
         if reserved is None:
@@ -144,7 +147,7 @@ class Reservations:
             }
 
     def _of(self, state: PartitionState) -> _Reserved | None:
-        """Returns the partition's reservations; None if nothing is held or reserved."""
+        """Returns the partition's reservations; None if it has neither intents nor reservations."""
         reserved = self._groups.get(state.group)
         if reserved is None and len(state.intents):
             reserved = self._groups[state.group] = _Reserved()

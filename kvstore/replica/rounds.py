@@ -124,7 +124,7 @@ class Rounds:
             self._serve_what_waited()
 
     def _serve_what_waited(self) -> None:
-        """Schedules the reads that waited for refused or postponed entries.
+        """Schedules the reads that waited for entries whose apply was refused or postponed.
 
         In a group without peers, nothing else would trigger the next round.
         """
@@ -203,7 +203,8 @@ class Rounds:
                 self._outbox.add(replica.group, message)
 
     def _serve_all(self, replicas: Iterable[Replica]) -> None:
-        """Serves reads for _SERVING_S_MAX. The remaining replicas come first in the next round."""
+        """Serves reads for up to _SERVING_S_MAX. The remaining replicas go first in the
+        next round."""
         until_s = 0.0
         unfinished: list[Replica] = []
         for replica in replicas:

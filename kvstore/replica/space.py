@@ -45,7 +45,7 @@ class SpaceWatch:
         self.free_bytes: int | None = None
         """The last measurement; None before the first."""
         self.space = Space.ENOUGH
-        """The current verdict."""
+        """Which writes the free space currently allows."""
 
     def measured(self, free_bytes: int, *, log_has_room: bool) -> None:
         """Records a measurement. `log_has_room` means that the log's next segment will fit."""
@@ -54,7 +54,8 @@ class SpaceWatch:
         self._judge()
 
     def refused(self, by: str | None, shortage: str = "") -> None:
-        """Records that the component `by` waits to retry a refused write; None clears that.
+        """Records that the component `by` is waiting to retry a refused write; None clears the
+        record.
 
         `shortage` names the resource that the log lacks, if it is not disk space.
         """
@@ -69,7 +70,7 @@ class SpaceWatch:
 
     @property
     def is_short(self) -> bool:
-        """Whether the disk itself lacks space, unlike an engine that is only stalled."""
+        """Whether the disk itself lacks space, as opposed to the engine only being stalled."""
         is_below = self.free_bytes is not None and self.free_bytes < self._reserve_bytes
         return is_below or not self._log_has_room
 

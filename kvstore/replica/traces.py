@@ -23,7 +23,8 @@ from kvstore.storage.apply.applier import RoundWork
 OPEN_MAX: Final = 1024
 """The limit on requests that are traced at the same time."""
 UNWRITTEN_MAX: Final = 4096
-"""The limit on traced entries that await a log write. Some are replaced and never written."""
+"""The limit on traced entries that await a log write. Such an entry may be replaced and never
+written."""
 
 
 class OpenSpan(Protocol):
@@ -105,7 +106,7 @@ class Traces:
     def begin(
         self, under: bytes, name: str, group: GroupId, request: Request, came_s: float
     ) -> Traced | None:
-        """Starts tracing `request`; returns None if over the limit or not to be recorded."""
+        """Starts tracing `request`. Returns None at the limit, or if the trace is not recorded."""
         if self._open >= OPEN_MAX:
             self.dropped += 1
             return None
@@ -148,7 +149,8 @@ class Traces:
     def on_proposed(
         self, round_s: float, replicas: Mapping[GroupId, Replica]
     ) -> list[tuple[GroupId, TracedEntry]]:
-        """Records the proposals of the round begun at `round_s`; returns messages for peers."""
+        """Records the proposals of the round that began at `round_s`. Returns messages
+        for peers."""
         said: list[tuple[GroupId, TracedEntry]] = []
         waiting, self._waiting = self._waiting, []
         for traced in waiting:

@@ -1,8 +1,8 @@
 """Bounds one kind of work per turn of the event loop, over all groups of a node.
 
 A node that is silent for an election timeout loses its leaderships. So heavy work stops when the
-budget is spent, and a later round continues it. The budget counts bytes, not time: a simulation
-replays it exactly.
+budget is spent, and a later round continues it. The budget counts bytes, not time: that lets a
+simulation replay a run exactly.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Final
 
 PAUSE_ROUNDS: Final = 2
-"""Rounds that skip the work after its budget was spent. They take next to no time, and let the
-overdue ticks run, the heartbeats go out and the messages of peers come in."""
+"""The number of rounds that skip budgeted work once the budget is spent. These rounds take almost
+no time, and let the node run overdue ticks, send heartbeats and receive peer messages."""
 
 
 class TurnBudget:
@@ -24,17 +24,18 @@ class TurnBudget:
         self._schedule_round = schedule_round
         self._pause_rounds = 0
         self.left = size
-        """No work begins unless this is positive."""
+        """The bytes left in the budget. No work begins unless this is positive."""
 
     def spend(self, size: int) -> None:
-        """Counts work that was done. Once the budget is spent, rounds run until it is renewed."""
+        """Charges `size` bytes of work. Once the budget is spent, schedules rounds until its
+        renewal."""
         self.left -= size
         if self.left <= 0:
             self._pause_rounds = PAUSE_ROUNDS
             self._schedule_round()
 
     def begin_round(self) -> None:
-        """Renews the budget, unless this round is part of a pause."""
+        """Renews the budget, unless this is one of the PAUSE_ROUNDS after the budget was spent."""
         if self._pause_rounds:
             self._pause_rounds -= 1
             self._schedule_round()

@@ -27,8 +27,8 @@ ROLES_OF_USER_MAX: Final = 16
 TOKENS_OF_USER_MAX: Final = 8
 PREFIX_BYTES_MAX: Final = 4096
 ALL_PREFIXES_BYTES_MAX: Final = 4 << 20
-"""The limit for all roles together: nodes store them as one record, and send them in one
-message."""
+"""The size limit on the prefixes of all roles together: nodes store the roles as one record, and
+send them in one message."""
 TOKEN_START: Final = "kvstore"  # noqa: S105 - by this, tools that look for lost secrets find them
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
@@ -113,7 +113,7 @@ class Rights:
 
 NO_RIGHTS: Final = Rights(KeyRangeSet(()), KeyRangeSet(()))
 NODE_RIGHTS: Final = Rights(KeyRangeSet(()), KeyRangeSet(()), may_end=True)
-"""A node's certificate gives no access to keys."""
+"""The rights of a node. A node's certificate gives no access to keys."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -274,7 +274,8 @@ def remove_user(access: Access, name: str) -> AccessChange | None:
 def add_token(
     access: Access, name: str, token: TokenHash, *, revoke_others: bool = False
 ) -> AccessChange | None:
-    """Returns the change that adds a token. The user's others stay valid unless `revoke_others`."""
+    """Returns the change that adds a token. The user's other tokens stay valid unless
+    `revoke_others`."""
     user = _user(access, name)
     others = () if revoke_others else tuple(each for each in user.tokens if each.id != token.id)
     tokens = (*others, token)

@@ -1,4 +1,4 @@
-"""Users and roles as JSON: as the meta group keeps them, and as its log changes them.
+"""The JSON encoding of users and roles, in the meta group's state and in its log commands.
 
 ```
 access    {"epoch": 3, "format": 1,
@@ -9,8 +9,8 @@ command   {"access": {"epoch": 3, "gone_roles": […], "gone_users": […], "rol
                       "users": […]}, "format": 1}
 ```
 
-A character of a prefix is a byte: "ÿ" is 255. Hashes are hexadecimal. As in `codec/meta.py`, one
-value has one encoding, and a field that is not expected is an error.
+Each character of a prefix stands for one byte: "ÿ" is 255. Hashes are hexadecimal. As in
+`codec/meta.py`, one value has one encoding, and a field that is not expected is an error.
 """
 
 from __future__ import annotations

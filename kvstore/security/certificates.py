@@ -128,7 +128,7 @@ def create(
     hosts: Sequence[str] = (),
     days: int = DAYS_DEFAULT,
 ) -> bool:
-    """Writes certificates for `users` and `nodes`, the latter valid for all `hosts`.
+    """Writes certificates for `users` and `nodes`. Node certificates are valid for all `hosts`.
 
     Returns whether a CA had to be created. Raises ConfigurationError for invalid names, and
     OSError.

@@ -1,4 +1,5 @@
-"""Checks a node's certificate with its chain: whether peers would accept it, and until when."""
+"""Checks a node's certificate and its chain: whether peers would accept them, and when
+they expire."""
 
 from __future__ import annotations
 
@@ -16,7 +17,7 @@ from kvstore.security.refusals import defect_of_own
 from kvstore.security.tls_contexts import Path
 
 _ROUND_TRIPS: Final = 3
-"""Enough for a handshake of TLS 1.2, or of TLS 1.3 with a retry."""
+"""The round trips of an in-memory handshake: enough for TLS 1.2, or for TLS 1.3 with a retry."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +27,7 @@ class Expiry:
     file: str
     at_s: float
     ca: str = ""
-    """The subject of a CA certificate; empty for the node's own."""
+    """The subject of a CA certificate; empty for the node's own certificate."""
 
 
 def handshake_defect(calling: ssl.SSLContext, serving: ssl.SSLContext) -> str:

@@ -53,7 +53,8 @@ class Login:
         return self._file is not None
 
     def renewed(self, refused: Headers) -> bool:
-        """Rechecks the file, and returns whether its token differs from the one in `refused`."""
+        """Rereads the token file, and returns whether its token differs from the token in
+        `refused`."""
         self._look()
         return self._headers != refused
 

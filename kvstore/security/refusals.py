@@ -45,7 +45,7 @@ _OF_CALLERS: Final = {
 
 
 def sentence_of(problem: ssl.SSLError, *, is_server: bool) -> str:
-    """Returns the message for a TLS failure, from the view of the side that saw it."""
+    """Returns the message for a TLS failure, worded for the side that saw the failure."""
     peer = "the caller" if is_server else "the node"
     if isinstance(problem, ssl.SSLCertVerificationError):
         return _unverified(problem, peer, is_server=is_server)
@@ -58,9 +58,8 @@ def sentence_of(problem: ssl.SSLError, *, is_server: bool) -> str:
 
 
 def defect_of_own(problem: ssl.SSLError, *, is_server: bool) -> str:
-    """Returns why a node's certificate failed in a handshake with itself. `is_server` is the side
-    that saw the failure.
-    """
+    """Returns why a node's certificate failed in the node's handshake with itself. `is_server` says
+    which side saw the failure."""
     if not isinstance(problem, ssl.SSLCertVerificationError):
         return f"TLS fails with it: {(problem.reason or 'unknown').replace('_', ' ').lower()}"
     if problem.verify_code == _EXPIRED:

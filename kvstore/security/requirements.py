@@ -1,4 +1,4 @@
-"""What a node requires of its callers, and what it inherits if its settings are silent.
+"""A node's TLS and authentication requirements, and how the node inherits unspecified ones.
 
 This module is pure. `kvstore/node/inheritance.py` asks the other nodes what they require.
 """
@@ -12,12 +12,13 @@ from typing import Final
 from kvstore.errors import ConfigurationError
 
 NODES_DIFFER: Final = "nodes differ in"
-"""The prefix of every warning that nodes have different requirements, including a node's own."""
+"""The prefix of every warning that nodes have different requirements, including a node's warning
+about itself."""
 
 
 @dataclass(frozen=True, slots=True)
 class Requirements:
-    """The values of `--tls` and `--auth`. An empty value is not given, or not known."""
+    """The values of `--tls` and `--auth`. An empty value means unspecified or unknown."""
 
     tls: str = ""
     auth: str = ""
@@ -26,8 +27,9 @@ class Requirements:
 def inherited(
     given: Requirements, recorded: Requirements, peers: Mapping[str, Requirements]
 ) -> Requirements:
-    """Returns what a node must require. `given` comes from its settings and always wins, `recorded`
-    from its last start, and `peers` from the nodes that responded, by address.
+    """Returns what a node must require. `given` comes from the node's settings, and takes
+    precedence. `recorded` comes from its last start, and `peers` from the nodes that responded, by
+    address.
 
     Raises ConfigurationError if the settings cannot provide what the node inherits.
     """

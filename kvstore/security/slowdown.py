@@ -1,7 +1,7 @@
 """Delays the refusal of invalid tokens, with exponential backoff per address.
 
-A valid token is never delayed, so an attacker cannot lock out others, even those behind the same
-address. That does not help guessing, because a token has 256 random bits.
+A valid token is never delayed, so an attacker cannot lock out others, even callers behind the same
+address. This exemption does not make guessing feasible, because a token has 256 random bits.
 """
 
 from __future__ import annotations
@@ -10,7 +10,8 @@ from collections import OrderedDict
 from typing import Final
 
 DELAY_S_MIN: Final = 0.25
-"""Long enough for this node to learn of a token that was just created."""
+"""The shortest delay, which is long enough for this node to learn of a token that was
+just created."""
 DELAY_S_MAX: Final = 5.0
 FORGIVEN_S: Final = 60.0
 """The count resets after this long without an invalid token."""

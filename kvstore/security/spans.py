@@ -9,15 +9,15 @@ from typing import Final
 from kvstore.codec.scan import after_prefix
 
 _LEAST_KEY: Final = b"\0"
-"""The smallest key, as none is empty. Clients read up to here just to learn a partition's
-progress."""
+"""The smallest possible key, since keys are never empty. Clients read the empty range below this
+key to learn a partition's progress."""
 
 
 class KeyRangeSet:
     """The keys that have one of the given prefixes. The empty prefix covers all keys.
 
-    They are stored as sorted ranges that neither touch nor overlap, so one binary search checks a
-    key or a whole range.
+    The keys are stored as sorted ranges that neither touch nor overlap, so one binary search checks
+    a key or a whole range.
     """
 
     __slots__ = ("_ends", "_starts", "are_all")

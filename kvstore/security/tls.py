@@ -1,6 +1,6 @@
 """The TLS files of one side of a connection, and the SSL contexts loaded from them.
 
-The next connection reloads files that have changed. If they are unusable, the last good ones stay
+The next connection reloads files that have changed. If they are unusable, the last good files stay
 in use, `problem` says what is wrong, and loading is retried: the cause may be temporary, such as a
 missing permission or a certificate that is not valid yet.
 """

@@ -1,7 +1,8 @@
 """Determines whether a node has caught up, so that a rollout may stop the next node.
 
 A node that knows its leaders may still lack entries, or a vote. A follower cannot tell by itself,
-because leaders send it only the commit index that it has reached. So the node asks the leaders.
+because leaders send it a commit index that is capped at its own match index. So the node asks the
+leaders.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ def outage_reason(view: NodeView) -> str:
 
 
 def lag_reason(view: NodeView, leaders: Leaders) -> str:
-    """Returns which group cannot count on this node yet, and why; "" if all of them can."""
+    """Returns a group in which this node has not caught up, and why; "" if there is none."""
     cluster_map = view.host.meta.map
     if cluster_map is None:
         return STARTING

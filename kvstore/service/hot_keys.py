@@ -15,7 +15,8 @@ from typing import Final
 from kvstore.codec.routing import hash64
 
 NAMED_MAX: Final = 64
-"""How many keys are stored by name. More than callers ask for, since the tail is unstable."""
+"""How many of the heaviest keys are stored. More than callers ask for, since the tail
+is unstable."""
 _CELLS: Final = 1 << 13
 """Counters per row. A hot key has a hundred times the weight that other keys add to its counter."""
 _MASK: Final = _CELLS - 1

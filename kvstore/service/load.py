@@ -28,10 +28,10 @@ from kvstore.service.hot_keys import HotKeys, places_of
 from kvstore.system.histogram import Histogram
 
 STRIDE_MAX: Final = 64
-"""At this stride, sampling costs a busy node less than 1% of what the operations cost. One minute
-at 20,000 operations per second gives enough samples: with a million keys chosen as in YCSB
-(zipfian, 0.99), nine of the ten hottest keys are right in 99 of 100 cases.
-"""
+"""At least one in this many operations is sampled. At this rate, sampling costs a busy node less
+than 1% of what the operations cost. One minute at 20,000 operations per second gives enough
+samples: with a million keys chosen as in YCSB (zipfian, 0.99), nine of the ten hottest keys are
+right in 99 of 100 cases."""
 SAMPLES_PER_S_MIN: Final = 10
 WINDOW_S: Final = 60.0
 _TURN_S: Final = 0.5
@@ -47,9 +47,8 @@ _COUNT_AT: Final[dict[int, int]] = {
     pb.SECTION_KIND_READ_SESSION: 0,
     pb.SECTION_KIND_READ_STALE: 8,
 }
-"""By section kind, the offset of the operation count in a result, where a read's list of records
-begins. Scans have none.
-"""
+"""By section kind: the offset of the operation count in a result. For a read, the count begins the
+list of records. Scans have no count."""
 _KEYS_AT: Final[dict[int, int]] = {
     pb.SECTION_KIND_READ: 0,
     pb.SECTION_KIND_LIFETIMES: 0,
@@ -243,15 +242,15 @@ class Load:
 
 
 def _written(body: bytes, count: int, place: int) -> tuple[bytes, int]:
-    """Returns the key of operation `place` in a command of `count` operations, and the bytes that
-    the operation writes (codec/command.py).
-    """
+    """Returns the key of the operation at position `place` in a command of `count` operations, and
+    the bytes that the operation writes (codec/command.py)."""
     key, end = string_at(body, BODY_AT + count, place)
     return key, len(key) + length_at(body, end, place)
 
 
 def _read(kind: int, body: bytes, result: bytes, place: int) -> tuple[bytes, int]:
-    """Returns the key of read `place`, and the combined size of that key and its record."""
+    """Returns the key at position `place` of a read, and the combined size of that key and its
+    record."""
     key, _end = string_at(body, _KEYS_AT[kind], place)
     length = length_at(result, _COUNT_AT[kind], place)
     return key, len(key) + (0 if length == ABSENT else length)

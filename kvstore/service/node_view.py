@@ -90,8 +90,7 @@ class NodeView:
 
     def serves(self) -> bool:
         """Returns whether the node has a map and knows a leader for each of its partitions. Moving
-        partitions are exempt, since their replica here may be new or almost gone.
-        """
+        partitions are exempt, since their local replica may be new or about to be removed."""
         cluster_map = self.host.meta.map
         # A node that has just joined may only have a map from before it joined.
         if cluster_map is None or cluster_map.replica(self.me) is None:

@@ -31,11 +31,12 @@ from kvstore.service.rpc.handlers import Methods, as_status
 REQUEST_BYTES_MAX: Final = 2 << 20
 """The size limit of a request whose method sets none."""
 FIELDS_MAX: Final = 24_576
-"""The most fields of a request, counting nested ones and each entry of a repeated one."""
+"""The most fields of a request, counting nested fields and each item of a repeated field."""
 TEXT_BYTES_MAX: Final = 4096
 """The size limit of every string or bytes field that is not in DATA_FIELDS."""
 _UNSKIMMED_BYTES_MAX: Final = 4096
-"""Requests up to this size are parsed at once. Handlers check the limits that they can exceed."""
+"""Requests up to this size are parsed without a pre-scan. Handlers check the limits that such
+requests can exceed."""
 _UNSKIMMED_BATCH_BYTES_MAX: Final = 64 << 10
 """The size up to which a `Batch` request, which carries most puts and gets, is parsed at once."""
 
@@ -63,7 +64,7 @@ _FIXED_BYTES: Final = {1: 8, 5: 4}
 """The payload size by wire type. The remaining types mark groups, and have no payload."""
 _VARINT_BYTES_MAX: Final = 10
 _CONTINUED: Final = bytes(range(0x80, 0x100))
-"""The bytes of a varint that are not its last."""
+"""The byte values that continue a varint rather than end it."""
 
 
 def limited(methods: Methods, *services: ServiceDescriptor) -> Methods:
@@ -126,10 +127,9 @@ def _decoder(method: MethodDescriptor, parse: Callable[[bytes], Any]) -> Callabl
 
 
 def _skim(data: bytes, at: int, end: int, rules: dict[int, _Rule], room: int) -> int:
-    """Skims the message between the offsets `at` and `end`, which may have up to `room` fields, and
-    returns how many more are allowed. Raises InvalidArgument at the first exceeded limit, and
-    ValueError or IndexError if the bytes are not protobuf.
-    """
+    """Scans, without parsing, the message between the offsets `at` and `end`, which may have up to
+    `room` fields, and returns how many more fields are allowed. Raises InvalidArgument at the first
+    exceeded limit, and ValueError or IndexError if the bytes are not protobuf."""
     counts: dict[str, int] = {}
     while at < end:
         tag, at = _varint(data, at)

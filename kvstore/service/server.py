@@ -155,8 +155,8 @@ class NodeServer:
             link.keep_alive(_IDLE_S, _ANSWER_S, without_calls=True)
 
     def warnings(self) -> list[str]:
-        """While TLS is optional, returns a warning with the hosts that requiring it would cut
-        off."""
+        """While TLS is optional, returns a warning that lists the hosts that mandatory TLS would
+        lock out."""
         if self._tls is None or not self._tls.files.is_optional:
             return []
         callers = [link.caller for link in self.links]
@@ -201,7 +201,7 @@ class HealthService:
     def __init__(self) -> None:
         self._is_serving = False
         self._change = asyncio.Event()
-        """Set on the next change, and then replaced."""
+        """An event that is set at the next status change, and then replaced."""
 
     def set(self, *, is_serving: bool) -> None:
         """Sets the status, and notifies all watchers."""

@@ -22,6 +22,5 @@ def _best_clock() -> Callable[[], float]:
 
 
 boot_time: Final = _best_clock()
-"""Returns seconds that include suspension, during which TTLs on other machines keep running. On
-Linux, the event loop's clock stops while the machine is suspended.
-"""
+"""Returns monotonic seconds, including time spent suspended, during which TTLs on other machines
+keep running. On Linux, the event loop's clock stops while the machine is suspended."""

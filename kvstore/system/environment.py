@@ -47,7 +47,8 @@ class Worker(Protocol):
 
 
 class Transport(Protocol):
-    """Carries rounds between nodes. May silently lose, duplicate, delay and reorder them."""
+    """Carries message batches between nodes. May silently lose, duplicate, delay and
+    reorder them."""
 
     def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
         """Sends one round's messages, possibly none, to a peer. Never blocks."""
@@ -66,7 +67,7 @@ class File(Protocol):
         """Makes the written data and the file size durable (fdatasync)."""
 
     def allocate(self, length: int) -> None:
-        """Reserves `length` bytes from the start, so that writes below it need no new block."""
+        """Preallocates the first `length` bytes, so that writes within them need no new block."""
 
     def truncate(self, length: int) -> None:
         """Shortens the file, or extends it with zeros."""

@@ -28,7 +28,7 @@ class Shortage(ResourceExhausted):
 
 @unique
 class Trouble(Enum):
-    """The class of a file error. The node retries all but DAMAGE, on which it stops."""
+    """The class of a file error. The node stops on DAMAGE, and retries after any other class."""
 
     SPACE = auto()
     SHORTAGE = auto()

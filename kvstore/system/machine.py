@@ -31,7 +31,7 @@ COMPILED: Final = "compiled"
 INTERPRETED: Final = "interpreted"
 
 _ONE_OF_THEM: Final = "kvstore.cluster.ids"
-"""A module that every compiled build compiles."""
+"""A module that is compiled in every compiled build, and so shows which build is installed."""
 
 
 def installed_form() -> str:

@@ -76,7 +76,8 @@ class SystemClock:
 
 
 class SystemFile:
-    """Implements `File` on a descriptor. `pread` may run concurrently with a write; `close` not."""
+    """Implements `File` on a descriptor. `pread` may run concurrently with a write, but `close`
+    must not."""
 
     __slots__ = ("_descriptor",)
 

@@ -23,7 +23,7 @@ from kvstore.cluster.raft.state import ReplicaState
 
 
 class Leader:
-    """The state of one term of leadership. Outgoing messages are assembled once per bundle."""
+    """The state of one term of leadership. Outgoing messages are assembled once per `Ready`."""
 
     __slots__ = (
         "_append_due",
@@ -48,11 +48,13 @@ class Leader:
         log = state.log
         self._state = state
         self._now = 0
-        """The leader's clock in ticks, for tracking peer activity. It stops while quiet."""
+        """The leader's clock in ticks, for tracking peer activity. Stops while the group is
+        quiescent."""
         self._grace_until = config.election_ticks_min
         """Check-quorum is suspended until this tick."""
         self._awake_until = 0
-        """The group stays awake until this tick, so that a rejected change can be retried."""
+        """The group stays awake until this tick, so that a rejected membership change can be
+        retried."""
         self._heartbeat_elapsed = 0
         self._heartbeat_due = False
         self._append_due = True
@@ -63,7 +65,7 @@ class Leader:
         self.has_left = False
         """Whether this leader's removal from the voters is committed, so that it must step down."""
         self.uncommitted_bytes = 0
-        """Payload of this term's proposals that were not yet handed out as committed."""
+        """The payload size of this term's proposals that no `Ready` has returned as committed."""
         # Older entries are committed only together with one of this term (3.6.2, figure 3.7).
         self._term_start = log.last_index + 1
         self._membership = Membership(state, self._term_start)
@@ -72,13 +74,14 @@ class Leader:
 
     @property
     def has_work(self) -> bool:
-        """Whether there is something to put into a bundle."""
+        """Whether the leader has work for the next `Ready`."""
         return self._append_due or self._heartbeat_due or self.reads.has_work
 
     # Proposals and commit
 
     def propose(self, data: bytes) -> Index:
-        """Appends `data` to the log and returns its index. It is sent with the next bundle."""
+        """Appends `data` to the log and returns its index. The entry is sent with the
+        next `Ready`."""
         if self.transfer.to is not None:
             self.transfer.require_none()
         state = self._state
@@ -119,7 +122,8 @@ class Leader:
         return entry.index
 
     def advance_commit(self) -> None:
-        """Commits the entries that a majority has persisted, if they include one of this term."""
+        """Commits the entries that a majority has persisted, if they include an entry
+        of this term."""
         log = self._state.log
         index = agreed(self._state.configuration, self._persisted_by)
         if index > log.commit and index >= self._term_start:
@@ -139,8 +143,7 @@ class Leader:
         return self._state.log.persisted if progress is None else progress.match
 
     def release(self, committed: tuple[Entry, ...]) -> None:
-        """Subtracts the `committed` entries, which are being handed out, from
-        `uncommitted_bytes`."""
+        """Subtracts the size of the `committed` entries of a `Ready` from `uncommitted_bytes`."""
         if committed[-1].index >= self._term_start:
             term_start = self._term_start
             self.uncommitted_bytes -= sum(
@@ -195,8 +198,8 @@ class Leader:
         )
 
     def wake(self) -> None:
-        """Leaves the quiet state: treats earlier peer activity as stale and starts a grace
-        period."""
+        """Leaves quiescence: treats earlier peer activity as stale, and suspends check-quorum for a
+        grace period."""
         self._now += self._state.config.election_ticks_min
         self._grace_until = self._now + self._state.config.election_ticks_min
         self._heartbeat_elapsed = self._state.config.heartbeat_ticks
@@ -271,7 +274,7 @@ class Leader:
     # Bundle assembly
 
     def collect(self, now_us: int | None) -> None:
-        """Sends what is due: one round for all waiting reads, heartbeats, entries."""
+        """Sends what is due: one ReadIndex round for all waiting reads, heartbeats and entries."""
         if self.reads.begin_round():
             self._heartbeat_due = True
         if self._heartbeat_due:

@@ -61,7 +61,7 @@ class Membership:
         """Whether the leader's own removal is committed, so that it must step down."""
 
     def require_none(self) -> None:
-        """Raises ChangeTooEarly or ChangeInProgress when no change may begin."""
+        """Raises ChangeTooEarly or ChangeInProgress if no membership change may begin now."""
         log = self._state.log
         if log.commit < self._term_start:
             raise ChangeTooEarly(

@@ -47,7 +47,8 @@ class ReadService:
         self._reads = Reads(config.reads_waiting_max)
         self._lease: Lease | None = None
         self._lease_needs_us = 0
-        """The protection period that a voter must promise for its response to count."""
+        """How long a voter must promise to elect no other leader for its response to extend the
+        lease."""
         if config.lease is not None:
             self._lease_needs_us = config.lease.protection_us(config.election_ticks_min)
             self._lease = Lease(config.lease.lease_us(config.election_ticks_min))
@@ -59,21 +60,21 @@ class ReadService:
         return len(self._reads)
 
     def is_idle(self) -> bool:
-        """Returns whether no reads are pending and none used the lease since the last call. A group
-        that is using its lease must not become quiet, which would end the lease."""
+        """Returns whether no reads are pending and no read used the lease since the last call. A
+        group that is using its lease must not become quiescent, which would end the lease."""
         was_leased, self._was_leased = self._was_leased, False
         return not (self._reads or self._reads.confirmed or was_leased)
 
     @property
     def has_work(self) -> bool:
-        """Whether there is something to put into a bundle."""
+        """Whether the reads need any work in the next `Ready`."""
         reads = self._reads
         return bool(reads.confirmed) or (
             bool(reads.waiting) and self._state.log.commit >= self._term_start
         )
 
     def add(self, context: int, now_us: int | None) -> None:
-        """Adds a read, which is confirmed by the lease or waits for the next round."""
+        """Adds a read, which is confirmed by the lease or waits for the next ReadIndex round."""
         commit = self._state.log.commit
         lease = self._usable_lease()
         has_lease = lease is not None and now_us is not None and lease.holds(now_us)
@@ -84,7 +85,8 @@ class ReadService:
             self._reads.add(context)
 
     def begin_round(self) -> bool:
-        """Starts a round for the waiting reads. Returns whether heartbeats must be sent for it."""
+        """Starts a ReadIndex round for the waiting reads. Returns whether heartbeats
+        must be sent."""
         commit = self._state.log.commit
         if not self._reads.waiting or commit < self._term_start:
             return False
@@ -107,8 +109,8 @@ class ReadService:
         return bool(self._reads.open_round) or self._usable_lease() is not None
 
     def heartbeat_round(self, now_us: int | None) -> int:
-        """Returns the round number for the heartbeats being handed out, or 0 for none. While a
-        lease is usable, every call starts a new round to renew it."""
+        """Returns the read round for the outgoing heartbeats, or 0 for none. While a lease is
+        usable, every call starts a new round to renew the lease."""
         lease = self._usable_lease()
         if lease is None or now_us is None:
             return self._reads.open_round

@@ -1,4 +1,4 @@
-"""Builds a leader's messages, once per bundle: heartbeats, entries (dissertation 3.5), and
+"""Builds a leader's messages, once per `Ready`: heartbeats, entries (dissertation 3.5), and
 snapshots for followers that need compacted entries (5.3)."""
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _Batch = tuple[tuple[Entry, ...], int]
 """Entries and their total payload size."""
 
 _STEADY_TICKS_MIN: Final = 2
-"""Requests in a single tick do not count as steady traffic."""
+"""Traffic must last at least this many ticks to count as steady: one tick is not enough."""
 
 
 class Replication:

@@ -8,7 +8,8 @@ from kvstore.cluster.raft.state import ReplicaState
 
 
 def protects_leader(state: ReplicaState, request: VoteRequest) -> bool:
-    """Returns whether a leader was heard from too recently to help replace it (6.4.1, 9.6).
+    """Returns whether this replica heard from a leader too recently to help replace it (6.4.1,
+    9.6).
 
     The leader is not protected against its own requests: a leadership transfer, or its campaign
     after a restart. With leases, the protection is also timed by the clock, and lasts across terms

@@ -144,7 +144,7 @@ class ScrubHash:
     term: Term
     """The term of the mark (codec/peer/scrub.py)."""
     index: Index
-    """The index of the mark, as of which the state was read."""
+    """The index of the scrub mark at which the state was hashed."""
     hash: int | None
     """The hash, or None if the state could not be read."""
 
@@ -161,13 +161,13 @@ class ScrubReply:
     hash: int | None
     """The hash of the majority's state, or None if there is none or it is not known yet."""
     is_named: bool
-    """Whether the receiver is among the members that the verdict names (`Verdict.named`)."""
+    """Whether the verdict lists the receiver as damaged or possibly damaged (`Verdict.named`)."""
 
 
 @dataclass(slots=True)
 class TracedEntry:
-    """Asks the receiver to report under `span` when it has persisted an entry (replica/traces.py).
-    Only a hint: nodes that do not trace ignore it."""
+    """Asks the receiver to record a child span of `span` when it has persisted an entry
+    (replica/traces.py). Only a hint: nodes that do not trace ignore the message."""
 
     sender: MemberId
     to: MemberId

@@ -22,12 +22,12 @@ _FULL_PACE: Final = 1
 
 
 def encode_mark(*, at_full_pace: bool) -> bytes:
-    """Returns the payload of a mark."""
+    """Returns the payload of a scrub mark: the log entry at which replicas hash their states."""
     return bytes((MARK_FORMAT, _FULL_PACE if at_full_pace else 0))
 
 
 def is_mark(entry: Entry) -> bool:
-    """Returns whether `entry` is a mark. Called for every applied entry."""
+    """Returns whether `entry` is a scrub mark. Called for every applied entry."""
     data = entry.data
     return len(data) == _MARK_BYTES and data[0] == MARK_FORMAT and entry.kind is EntryKind.NORMAL
 
@@ -40,7 +40,8 @@ def is_at_full_pace(mark: bytes) -> bool:
 
 
 def split_after_marks(entries: Sequence[Entry]) -> list[Sequence[Entry]]:
-    """Splits `entries` into consecutive runs, so that a mark is always the last of its run."""
+    """Splits `entries` into consecutive runs, so that a scrub mark is always the last entry of its
+    run."""
     parts: list[Sequence[Entry]] = []
     start = 0
     for position, entry in enumerate(entries, 1):

@@ -1,4 +1,4 @@
-"""Formats that control a partition's watch history: the leader's order, and the history's head.
+"""Formats that control a partition's watch history: retention commands and the metadata record.
 
 ```
 order    u8 format = 1 | u8 flags: 1 = keeps, 2 = previous | u64 trim through
@@ -41,13 +41,14 @@ class HistoryOrder:
 
 @dataclass(frozen=True, slots=True)
 class HistoryPoint:
-    """A position in the history, recorded when an order was applied."""
+    """A position at which the history can be trimmed, recorded when a `HistoryOrder`
+    was applied."""
 
     clock_ms: int
     revision: int
-    """The partition's latest revision at that time."""
+    """The partition's latest revision when the point was recorded."""
     bytes: int
-    """The total size of all events recorded by then, since the history was last turned on."""
+    """The total size of the events up to this point, since the history was last turned on."""
 
 
 @dataclass(frozen=True, slots=True)

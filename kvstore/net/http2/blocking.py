@@ -60,9 +60,10 @@ class BlockingConnection:
         self.authority = authority(host, port)
         self.scheme = "http" if secure is None else "https"
         self.is_usable = True
-        """False during a call, and permanently once a call was interrupted or broke down."""
+        """False during a call, and permanently once a call was interrupted or the connection
+        failed."""
         self.used_s = time.monotonic()
-        """When the connection was last used. Its owner keeps this up to date."""
+        """When the connection was last used. The connection's owner updates this."""
         # As a string, even an IP address would load the codec for international names.
         name = ascii_name(ip or host)
         connected = socket.create_connection((name, port), timeout_s)  # type: ignore[arg-type]

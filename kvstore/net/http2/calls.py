@@ -230,7 +230,8 @@ class ClientLink(Link):
         self.farewell = ""
         """The reason in the peer's GOAWAY, if one has arrived."""
         self.is_retired = False
-        """Whether another connection has replaced this one, which closes after its last call."""
+        """Whether another connection has replaced this one. A retired connection closes after its
+        last call."""
         self._is_paused = False
 
     def _preface(self) -> bytes:

@@ -59,7 +59,7 @@ async def connect(
     """Connects and waits for the peer's settings. Raises one of FAILURES.
 
     With `is_direct` the link identifies itself as kvstore's; a node streams responses only to links
-    that do not. Without `tls` the connection is not encrypted.
+    without that identification. Without `tls` the connection is not encrypted.
     """
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
@@ -93,7 +93,8 @@ async def connect(
 
 
 def _least_used_first(places: Sequence[Place]) -> Sequence[Place]:
-    """Sorts addresses by their open connections, so that every node behind a name gets reached."""
+    """Sorts addresses by their number of open connections, so that every node behind a name is
+    reached."""
     if len(places) == 1:
         return places
     used = [place for link, place in _here.places.items() if not link.is_closed]
@@ -149,7 +150,8 @@ async def addresses_of(name: str) -> Hosts:
     """Resolves `name`, which may itself be an IP address. Raises OSError or ValueError.
 
     An unresponsive name server blocks a thread for tens of seconds. The event loop has few threads,
-    and a program cannot exit until they finish. So each lookup runs on a daemon thread of its own.
+    and a program cannot exit until those threads finish. So each lookup runs on a daemon thread of
+    its own.
     """
     with contextlib.suppress(ValueError):
         ipaddress.ip_address(name)

@@ -124,8 +124,8 @@ class Dialer:
             self._comparing = asyncio.get_running_loop().create_task(self._compare(link))
 
     async def _compare(self, link: ClientLink) -> None:
-        """Drops the silent `link` if the peer responds on a new connection. The peer is then not
-        just busy: a firewall or NAT has forgotten the old connection."""
+        """Drops the silent `link` if the peer responds on a new connection. That shows that the
+        peer is not just busy: a firewall or NAT has forgotten the old connection."""
         try:
             other = await self._connect()
             other.lose("it was only to see whether the peer answers")
@@ -145,7 +145,7 @@ class Dialer:
         self._retry_s = loop.time() + min(wait_s, self._backoff_s_max)
 
     def _retire(self) -> None:
-        """Retires the current connection: it takes no new calls, but those in flight finish."""
+        """Retires the current connection: it takes no new calls, but the calls in flight finish."""
         if self._link is not None:
             self._link.is_retired = True
             self._retiring[self._link] = None

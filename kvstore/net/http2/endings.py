@@ -1,7 +1,7 @@
 """The status of calls that no node answered, as after a proxy's error page or a stream reset.
 
-Each status says whether the request may have been read. If it certainly was not, the status has the
-same trailers as a node's refusal, so a write can safely be retried.
+Each status says whether the request may have been read. If the request was certainly not read, the
+status has the same trailers as a node's refusal, so a write can safely be retried.
 """
 
 from __future__ import annotations

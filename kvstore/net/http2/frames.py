@@ -19,7 +19,7 @@ STREAM_MAX: Final = 0x7FFF_FFFF
 WINDOW_DEFAULT: Final = 65_535
 WINDOW_MAX: Final = 0x7FFF_FFFF
 FRAME_BYTES_DEFAULT: Final = 16_384
-"""Every receiver accepts frames of this size. Larger ones need its consent."""
+"""Every receiver accepts frames of this size. Larger frames need the receiver's consent."""
 FRAME_BYTES_MAX: Final = 256 << 10
 """This end accepts frames of up to this size."""
 

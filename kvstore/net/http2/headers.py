@@ -24,14 +24,15 @@ from kvstore.net.http2.frames import ErrorCode, ProtocolViolation
 Headers = tuple[tuple[str, str], ...]
 
 BLOCK_BYTES_MAX: Final = 16 << 10
-"""A larger block fails its call."""
+"""The size limit of a header block. A larger block fails its call."""
 READ_BYTES_MAX: Final = 4 * BLOCK_BYTES_MAX
 """Headers are not read beyond this size, encoded or decoded."""
 _CACHED_BYTES_MAX: Final = 1 << 10
 _TIMEOUT_UNITS: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 _TIMEOUT_DIGITS_MAX: Final = 8
 _DETAILS_BYTES_MAX: Final = 2048
-"""Percent-encoding at most triples this, which is still far below a receiver's limit."""
+"""The size limit of an error message. Percent-encoding at most triples this, which is still far
+below a receiver's limit."""
 _GRPC_TYPES: Final = frozenset({"application/grpc", "application/grpc+proto"})
 _MESSAGE_SAFE: Final = " !#$&'()*+,/:;=?@[]"
 NO_TABLE: Final = b"\x20"
@@ -41,7 +42,8 @@ _STATUS_200: Final = b"\x88"
 
 
 class HeadersTooLarge(ValueError):
-    """Headers exceed a limit. That fails their call; the connection stays (RFC 9113, 10.5.1)."""
+    """Headers exceed a limit. Their call fails, but the connection stays open (RFC
+    9113, 10.5.1)."""
 
     def __init__(self) -> None:
         super().__init__(

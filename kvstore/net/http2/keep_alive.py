@@ -31,7 +31,8 @@ class Pingable(Protocol):
 
 
 class KeepAlive:
-    """Pings a peer that is silent for `idle_s`, and drops it if it does not reply in `answer_s`.
+    """Pings a peer that is silent for `idle_s`, and drops the connection unless the peer replies
+    within `answer_s`.
 
     This costs one timer per connection, and nothing per message.
     """
@@ -92,8 +93,8 @@ class Watch(KeepAlive):
     """The client's keep-alive, which detects a dead connection quickly.
 
     Firewalls and NATs forget idle connections, and then silently drop their packets. So a ping
-    accompanies the first call after an idle period, and calls that take long. `on_silence` is
-    called before a silent peer is dropped.
+    accompanies the first call after an idle period, and any call that takes a long time.
+    `on_silence` is called before a silent peer is dropped.
     """
 
     __slots__ = ("_is_silent", "_on_silence", "_rest_s", "is_resting")

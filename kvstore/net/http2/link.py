@@ -357,7 +357,8 @@ class Link(asyncio.Protocol):
         self.has_heard = False
 
     def expect_control(self) -> None:
-        """Resets the flood counter, since a sent message may draw window updates and pings."""
+        """Resets the count of control frames, since a sent message may trigger window updates and
+        pings."""
         self._control_frames = 0
 
     def ping(self) -> None:

@@ -30,7 +30,7 @@ _ENCODINGS: Final = ("gzip", "deflate")
 _ACCEPTED: Final = {"grpc-accept-encoding": ",".join(("identity", *_ENCODINGS))}
 _MAY_BE_DONE: Final = {OUTCOME_KEY: Outcome.UNKNOWN.value}
 _SMALL_BYTES: Final = 16 << 10
-"""Requests up to this size are not counted, because the limit on calls bounds their total."""
+"""Requests up to this size reserve no capacity, because the limit on calls bounds their total."""
 _STREAM_UNPACKED_BYTES_MAX: Final = 1 << 20
 """The most bytes that all compressed messages of a client stream may expand to."""
 
@@ -99,7 +99,8 @@ class ServedCall(Stream):
         self._has_ended = False
         """Whether the client has finished sending."""
         self._has_begun = False
-        """Whether the response, or the first of many, has been started."""
+        """Whether the server has started sending the response, or the first of several
+        responses."""
         self._reader: asyncio.Future[None] | None = None
         self._taker: Callable[[Any], None] | None = None
         """The callback of `take_all`, while that is running."""
@@ -123,7 +124,7 @@ class ServedCall(Stream):
         return self._link.callers
 
     def end(self, problem: CallFailed) -> None:
-        """Ends the call with a status, whatever its handler is doing."""
+        """Ends the call with a status, regardless of what its handler is doing."""
         self._finish(problem)
         self._stop()
 
@@ -314,7 +315,7 @@ class ServedCall(Stream):
             self._link.release(self._link.peer, size)
 
     def begin(self) -> None:
-        """Runs the handler, unless it waits for the whole request."""
+        """Runs the handler, unless the handler needs the whole request first."""
         if self._handler.reads_many:
             self._start()
 
@@ -395,7 +396,7 @@ class ServedCall(Stream):
             self._end(OK_TRAILERS)
 
     def _finish(self, end: CallFailed) -> None:
-        """Ends the call with a status and no response, or no further ones."""
+        """Ends the call with a status, and sends no further response messages."""
         metadata = {**(NOT_READ if self.task is None else _MAY_BE_DONE), **end.trailers}
         trailers = error_trailers(end.code, end.details, metadata.items())
         self._end(trailers if self._has_begun else RESPONSE_BLOCK + trailers)

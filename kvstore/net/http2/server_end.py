@@ -52,7 +52,8 @@ class ServerEnd(Link):
         self._resume(0)
 
     async def has_room_for(self, call: Stream) -> None:
-        """Waits until `call` has no unsent data and the socket takes more, or the link closes."""
+        """Waits until `call` has no unsent data and the socket accepts more data, or the link
+        closes."""
         while (call.unsent or self.outflow.is_transport_full) and not self.is_closed:
             turn = self.loop.create_future()
             self._writers.append(turn)

@@ -31,10 +31,10 @@ _HANDSHAKE_S: Final = 5.0
 class ServerLink(ServerEnd):
     """The server's end of an HTTP/2 connection. It is listed in `links` while it is open.
 
-    With a `refusal`, only client-streaming calls are accepted, which other nodes open. Any other
-    call fails with that message, and the connection is closed. If `methods` is also empty,
-    kvstore's own clients are told at once, by a GOAWAY after the settings. Other clients are told
-    when they call, because grpcio reacts to such a GOAWAY by reconnecting until the deadline.
+    With a `refusal` message, the link accepts only client-streaming calls, which other nodes open.
+    Any other call fails with that message, and the connection is closed. If `methods` is also
+    empty, kvstore's own clients are told at once, by a GOAWAY after the settings. Other clients are
+    told when they call, because grpcio reacts to such a GOAWAY by reconnecting until the deadline.
 
     `admit` reserves capacity for a large request, or returns False if there is none. `release`
     frees it when the call ends.
@@ -85,7 +85,8 @@ class ServerLink(ServerEnd):
     # --- calls
 
     def on_settings(self) -> None:
-        """Ends the handshake timeout, or sends kvstore's clients away if all calls are refused."""
+        """Ends the handshake timeout. If all calls are refused, sends a GOAWAY to kvstore's own
+        clients."""
         if self._refusal:
             if self.is_peer_direct and not self._methods:
                 self.go_away(self._refusal)
@@ -144,7 +145,8 @@ class ServerLink(ServerEnd):
         return ServedCall(self, number, handler, timeout_s, headers)
 
     def forget(self, number: int) -> Stream | None:
-        """Drops a stream that has ended and returns it, if any. Wakes `stop` after the last one."""
+        """Drops a stream that has ended and returns it, if any. Wakes `stop` after the
+        last stream."""
         if self._paused:
             self._resume(number)
         stream = super().forget(number)

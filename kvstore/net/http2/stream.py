@@ -46,7 +46,8 @@ class Stream:
         """Called when headers or trailers arrive. Raises ValueError if they are malformed."""
 
     def on_message(self, message: bytes) -> None:
-        """Called with each complete message. Raises CallFailed for one message too many."""
+        """Called with each complete message. Raises CallFailed if the call allows no further
+        message."""
 
     def on_partial(self) -> None:
         """Called while a message of `wanted_bytes` is incomplete. Raises CallFailed if there is no

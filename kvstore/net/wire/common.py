@@ -45,7 +45,7 @@ _ENTRY_KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
 class CommonRows:
-    """Collects the appends and heartbeats of one round, and their responses, as rows."""
+    """Collects the appends and heartbeats of one message batch, and their responses, as rows."""
 
     __slots__ = ("_entries", "_member_epochs", "_numbers")
 
@@ -84,7 +84,7 @@ class CommonRows:
         return True
 
     def put_into(self, encoded: pb.Round) -> None:
-        """Writes the collected messages into the round `encoded`."""
+        """Writes the collected messages into the message batch `encoded`."""
         if not self._numbers:
             return
         common = encoded.common

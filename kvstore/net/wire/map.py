@@ -21,7 +21,8 @@ def map_to_wire(
 ) -> map_pb2.ClusterMap:
     """Encodes `cluster_map`, with the `leaders` and newer `addresses` that the sender knows.
 
-    Clients of release 0.1.0 refuse two nodes at one address, so only the later node keeps it.
+    Clients of release 0.1.0 refuse two nodes at one address, so only the later node keeps a shared
+    address.
     """
     places = {node.replica: addresses.get(node.replica, node.address) for node in cluster_map.nodes}
     taken = {address: replica for replica, address in places.items()}

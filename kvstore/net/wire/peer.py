@@ -1,4 +1,4 @@
-"""Encodes and decodes the rounds that nodes exchange: proto/cluster/v1/peer.proto.
+"""Encodes and decodes the message batches (rounds) between nodes: proto/cluster/v1/peer.proto.
 
 The sender and receiver are stated once per round, and not repeated in each message.
 """
@@ -59,7 +59,8 @@ _Add = Callable[..., object]
 
 @dataclass(frozen=True, slots=True)
 class Introduction:
-    """What a node says about itself in each round, in addition to its replica id."""
+    """A node's handshake: what the node says about itself in each message batch, besides its
+    replica id."""
 
     cluster: str
     """The cluster's id or, until it has one, a description of its configured initial nodes."""
@@ -72,13 +73,14 @@ class Introduction:
     level: int = 0
     """The highest feature level that the sender supports (kvstore/cluster/levels.py)."""
     process: int = 0
-    """A random id of the sender's process, since two may run on the same data; 0 if not sent."""
+    """A random id of the sender's process, since two processes may run on the same data; 0 if not
+    sent."""
 
 
 def encode_round(
     sender: ReplicaId, to: ReplicaId, introduction: Introduction, messages: Iterable[GroupMessage]
 ) -> pb.Round:
-    """Returns the round that carries `messages` from `sender` to `to`."""
+    """Returns the batch (round) that carries `messages` from `sender` to `to`."""
     # Build everything in place: protobuf would copy separately built messages, payloads included.
     encoded = pb.Round(
         sender_replica_id=sender, receiver_replica_id=to, cluster_id=introduction.cluster
@@ -110,7 +112,7 @@ def encode_round(
 
 
 def is_introduced_as(message: pb.Round, known: Introduction) -> bool:
-    """Returns whether a round has the same cluster, incarnations and address as `known`."""
+    """Returns whether a message batch has the same cluster, incarnations and address as `known`."""
     said = message.introduction
     return (
         said.life == known.incarnation
@@ -121,7 +123,7 @@ def is_introduced_as(message: pb.Round, known: Introduction) -> bool:
 
 
 def decode_introduction(message: pb.Round) -> Introduction:
-    """Returns the introduction of a round's sender."""
+    """Returns the handshake of the node that sent a message batch."""
     said = message.introduction
     return Introduction(
         message.cluster_id,

@@ -17,7 +17,8 @@ _LEAST_BYTES: Final = 64 << 10
 
 
 class Ballast:
-    """A file that reserves up to `bytes_max` of disk space, or nothing if that is below 64 KiB."""
+    """A file that reserves up to `bytes_max` of disk space. Reserves nothing if `bytes_max` is
+    below 64 KiB."""
 
     def __init__(self, files: FileSystem, folder: str, bytes_max: int) -> None:
         self._files = files

@@ -1,6 +1,6 @@
 """A node's data directory: its owner, its incarnation, and the lock that admits one process.
 
-An incarnation begins with an empty directory, or when damaged data are given up. It
+An incarnation begins with an empty directory, or when damaged data are discarded. Each incarnation
 has a random id, which is durable before the node talks to any peer. `directory_layout.py` lists the
 files.
 """
@@ -114,7 +114,7 @@ class DataDirectory:
 
     @property
     def members(self) -> Mapping[ReplicaId, str] | None:
-        """The addresses of the cluster's nodes when this node joined; None for a founder."""
+        """The addresses of the cluster's nodes when this node joined; None for an initial node."""
         return self._identity.members
 
     @property
@@ -187,9 +187,8 @@ class DataDirectory:
         self._record_if_room(replace(self._identity, level=level, peers=addresses))
 
     def record_requirements(self, requirements: Requirements) -> None:
-        """Records what the node requires of callers. Ignores a full disk; raises ConfigurationError
-        if the write fails for another reason.
-        """
+        """Records the node's TLS and authentication requirements. Ignores a full disk; raises
+        ConfigurationError if the write fails for another reason."""
         self._record_if_room(replace(self._identity, requirements=requirements))
 
     def _record_if_room(self, identity: Identity) -> None:
@@ -206,8 +205,8 @@ class DataDirectory:
     def mark_damaged(self, reason: str) -> Damage:
         """Durably records that the data must no longer be used, and returns the mark.
 
-        The first mark, with the id of the next incarnation, is kept until that incarnation begins.
-        Raises ConfigurationError if the write fails.
+        The first damage mark, with the id of the next incarnation, is kept until that incarnation
+        begins. Raises ConfigurationError if the write fails.
         """
         if self._damage is None:
             damage = Damage(reason, _new_incarnation(self._random))
@@ -237,8 +236,8 @@ class DataDirectory:
     ) -> None:
         """Begins a new incarnation as `replica_id`, in a cluster with these `members` and `level`.
 
-        Damaged data are first set aside, replacing any set aside earlier. If the call is
-        interrupted, repeating it completes the work. Raises ConfigurationError on failure.
+        Damaged data are first set aside, replacing any data that were set aside earlier. If the
+        call is interrupted, repeating it completes the work. Raises ConfigurationError on failure.
         """
         damage = self._damage
         incarnation = self.incarnation if damage is None else damage.next_incarnation
@@ -288,7 +287,7 @@ class DataDirectory:
         self._identity = identity
 
     def _set_aside(self) -> None:
-        """Moves the data aside for diagnosis. Only the latest incarnation's are kept."""
+        """Moves the data aside for diagnosis. Only the data of the latest incarnation are kept."""
         aside = posixpath.join(self.path, SET_ASIDE_FOLDER)
         self._files.make_folder(aside)
         for folder in (LOG_FOLDER, ENGINE_FOLDER):

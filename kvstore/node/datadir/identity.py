@@ -34,7 +34,7 @@ class Identity:
     incarnation: int = 0
     """The random, nonzero id of the incarnation; 0 in a directory of format 1."""
     members: Mapping[ReplicaId, str] | None = None
-    """The addresses of the cluster's nodes when this node joined; None for a founder."""
+    """The addresses of the cluster's nodes when this node joined; None for an initial node."""
     rebuilds: int = 0
     """How many consecutive earlier incarnations ended with damaged data."""
     protection_us: int = 0
@@ -42,10 +42,11 @@ class Identity:
     level: int = 0
     """The highest feature level (cluster/levels.py) that the data may use."""
     peers: tuple[str, ...] = ()
-    """Addresses of peers that the settings do not name. The node asks them if its map is
+    """Addresses of peers that the settings do not name, for use if the node's cluster map is
     damaged."""
     requirements: Requirements = field(default_factory=Requirements)
-    """What the node required of callers at its last start; empty if 0.2.0 wrote the file."""
+    """The node's TLS and authentication requirements at its last start; empty if release 0.2.0
+    wrote the file."""
 
     @property
     def format(self) -> int:

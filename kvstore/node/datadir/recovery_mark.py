@@ -22,7 +22,7 @@ _BYTES_MAX: Final = 2 * MESSAGE_BYTES_MAX
 
 @dataclass(frozen=True, slots=True)
 class RecoveryMark:
-    """How far a recovery has come on this node."""
+    """The progress of a disaster recovery on this node."""
 
     attempt: int
     plan: bytes = b""
@@ -30,7 +30,7 @@ class RecoveryMark:
 
 
 def is_frozen(files: FileSystem, path: str) -> bool:
-    """Returns whether the directory at `path` has a mark."""
+    """Returns whether the directory at `path` has a RECOVERY file."""
     try:
         return files.exists(posixpath.join(path, RECOVERY_NAME))
     except (NotADirectoryError, PermissionError):
@@ -38,7 +38,7 @@ def is_frozen(files: FileSystem, path: str) -> bool:
 
 
 def read_mark(files: FileSystem, path: str) -> RecoveryMark:
-    """Returns the mark of the directory at `path`. Raises CorruptionError or OSError."""
+    """Returns the content of the RECOVERY file in `path`. Raises CorruptionError or OSError."""
     file_path = posixpath.join(path, RECOVERY_NAME)
     try:
         fields = unseal(read_file(files, file_path, _BYTES_MAX))
@@ -48,12 +48,12 @@ def read_mark(files: FileSystem, path: str) -> RecoveryMark:
 
 
 def write_mark(files: FileSystem, path: str, mark: RecoveryMark) -> None:
-    """Durably replaces the mark. Raises OSError."""
+    """Durably replaces the RECOVERY file. Raises OSError."""
     plan = base64.b64encode(mark.plan).decode()
     write_file(files, path, RECOVERY_NAME, seal({"attempt": mark.attempt, "plan": plan}))
 
 
 def remove_mark(files: FileSystem, path: str) -> None:
-    """Durably removes the mark. Raises OSError."""
+    """Durably removes the RECOVERY file. Raises OSError."""
     files.remove(posixpath.join(path, RECOVERY_NAME))
     files.sync_folder(path)

@@ -17,11 +17,11 @@ from kvstore.system.environment import FileSystem
 UNFINISHED: Final = ".new"
 """The suffix of a temporary file that has not been renamed into place."""
 BYTES_MAX: Final = 1 << 16
-"""The largest size of a sealed file. A longer file counts as damaged."""
+"""The size limit of a checksummed file. A longer file counts as damaged."""
 
 
 class Damaged(Exception):
-    """A sealed file is corrupt. The message is a clause that completes a sentence."""
+    """A checksummed file is corrupt. The message is a clause that completes a sentence."""
 
 
 def seal(fields: dict[str, object]) -> bytes:

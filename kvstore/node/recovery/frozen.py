@@ -60,7 +60,7 @@ async def finish_recovery(settings: NodeSettings, seams: Seams, required: Requir
 
 @dataclass(slots=True)
 class _FrozenNode:
-    """The two steps of a frozen node. Each opens the data anew, and can be repeated."""
+    """The two recovery steps of a frozen node. Each step reopens the data, and can be repeated."""
 
     settings: NodeSettings
     seams: Seams
@@ -109,7 +109,8 @@ class _FrozenNode:
         await self.server.stop(_CALLS_GRACE_S)
 
     async def carry_out_plan(self, storage: Storage, mark: RecoveryMark) -> None:
-        """Rewrites the states, and replaces the commit log, whose entries are all applied."""
+        """Rewrites the state of each group, and replaces the commit log, whose entries are all
+        applied."""
         files, directory = self.seams.files, storage.directory
         rewrite = Rewrite.of(recovery_pb2.ThawRequest.FromString(mark.plan))
         me = ReplicaId(directory.replica_id or 0)

@@ -16,11 +16,11 @@ _READ_BYTES: Final = 1 << 20
 
 
 class LoggedMeta:
-    """What the meta state will be once a recovery has applied the whole log. Changes nothing.
+    """The meta group's state as it will be once a recovery has applied the whole log. Read-only.
 
     After a crash, a node applies its latest entries only when a leader confirms their commit.
-    Without a majority, its applied state may therefore lack the admin who wants to recover it, or
-    still have one who was removed.
+    Without a majority, its applied state may therefore lack the admin who wants to recover the
+    cluster, or still list an admin who was removed.
     """
 
     def __init__(self, meta: MetaMachine, log: LogStore) -> None:

@@ -38,9 +38,9 @@ from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.recovered import jump_partition
 
 NUMBER_MAX: Final = 1 << 62
-"""The highest attempt, index or term. Leaves headroom for later increments."""
+"""The highest attempt number, index or term in a recovery. Leaves headroom for later increments."""
 _EPOCH_MAX: Final = (1 << 32) - (1 << 24)
-"""Epochs become part of member ids, which have 32 bits for them."""
+"""The highest map epoch. Epochs become part of member ids, which have 32 bits for them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,8 @@ class Rewrite:
             )
 
     def write_states(self, engine: Engine, me: ReplicaId) -> None:
-        """Durably gives each group of `me` its new start, and deletes the others. Idempotent."""
+        """Durably writes the recovered state of each group that the plan assigns to `me`, and
+        deletes the state of the other groups. Idempotent."""
         index = Index(self.map.recovery_index)
         for info in self.map.partitions:
             group = group_of(info.partition)

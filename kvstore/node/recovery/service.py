@@ -48,18 +48,19 @@ class RecoveryService:
     meta: LoggedMeta
     replicas: Mapping[GroupId, Replica]
     on_mark: Callable[[RecoveryMark], None]
-    """Called once a new mark is durable."""
+    """Called once a new RECOVERY file is durable."""
     mark: RecoveryMark | None = None
-    """None while the node is running."""
+    """The content of the RECOVERY file; None while the node is running normally."""
 
     def interceptor(self, now_s: Callable[[], float], *, is_on: bool) -> AuthInterceptor:
-        """Returns the permission check for `handler`, which needs no leader to confirm users."""
+        """Returns the permission check for `handler`. The check verifies users without a leader."""
         interceptor = AuthInterceptor(self.meta, now_s, lambda _since_s: True, is_on=is_on)
         interceptor.tick()  # it has nothing to catch up with
         return interceptor
 
     def handler(self) -> Methods:
-        """Returns the service's methods. Only a frozen node takes a request as large as a plan."""
+        """Returns the service's methods. Only a frozen node accepts a request as large as a
+        recovery plan."""
         methods = service(RECOVERY, self)
         if self.mark is None:
             return methods
@@ -86,7 +87,8 @@ class RecoveryService:
         )
 
     async def freeze(self, request: pb.FreezeRequest, _context: Context) -> pb.FreezeResponse:
-        """Freezes the node for an attempt, unless a later one has frozen or recovered it."""
+        """Freezes the node for a recovery attempt, unless a later attempt has frozen or recovered
+        it."""
         directory, cluster_map, mark = self.directory, self.meta.map, self.mark
         if not 0 < request.attempt <= NUMBER_MAX:
             raise InvalidArgument(f"attempt is {request.attempt}; it must be 1 to {NUMBER_MAX}")
@@ -104,7 +106,7 @@ class RecoveryService:
         return pb.FreezeResponse()
 
     async def thaw(self, request: pb.ThawRequest, _context: Context) -> pb.ThawResponse:
-        """Accepts the plan of the attempt that has frozen the node."""
+        """Accepts the plan of the recovery attempt that has frozen the node."""
         if self.mark is None or request.attempt != self.mark.attempt:
             raise Refusal(Code.FAILED_PRECONDITION, _SUPERSEDED)
         if not self.mark.plan:
@@ -145,6 +147,7 @@ class RecoveryService:
 
 
 def _shown(key: bytes) -> bytes:
-    """Returns `key` if the caller may read all keys. Being an admin does not suffice."""
+    """Returns `key` if the caller may read all keys, or else empty bytes. Admin rights do not
+    suffice."""
     rights = current_limits()
     return key if rights is None or rights.reads.are_all else b""

@@ -1,4 +1,4 @@
-"""Finds the number of a scaled Compose container, which stands for {number} in the settings.
+"""Finds the number of a scaled Compose container, which replaces {number} in the settings.
 
 All containers of a service have the same settings, and Compose tells them their number only through
 Docker's DNS: the second container is PROJECT_SERVICE_2.NETWORK, or the same with dashes.

@@ -11,7 +11,7 @@ from kvstore.node.settings.settings_rules import check_together
 
 
 class NodeSettings(SettingsFields):
-    """The immutable settings of a node, validated alone and against each other."""
+    """The immutable settings of a node, validated individually and against each other."""
 
     @model_validator(mode="after")
     def _check_together(self) -> Self:

@@ -47,7 +47,8 @@ Duration = Annotated[
 
 
 class SettingsFields(BaseModel):
-    """The settings of a node, each validated alone. Sizes are in bytes, times in milliseconds."""
+    """The settings of a node, each validated individually. Sizes are in bytes, times in
+    milliseconds."""
 
     model_config = ConfigDict(
         extra="forbid", frozen=True, str_strip_whitespace=True, validate_default=True

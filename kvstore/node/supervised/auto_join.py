@@ -80,7 +80,7 @@ async def _join_again(settings: NodeSettings, seams: Seams) -> bool:
     """Asks the cluster to admit a removed node as a new one, and returns whether it did.
 
     The map that lacked this node may have been stale. The cluster refuses a name that it still
-    lists, so the data are set aside only after it has agreed.
+    lists, so the data are set aside only after the cluster has agreed.
     """
     node_id, path = NodeId(settings.node_id), str(settings.data_dir)
     directory = DataDirectory.open(path, node_id, seams.files, seams.process_id, seams.random)

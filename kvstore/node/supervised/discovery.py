@@ -40,7 +40,8 @@ _TIMEOUT_S: Final = 2.0
 _PAUSE_S: Final = 0.25
 _ROUNDS_PER_WARNING: Final = 120
 _QUIET_ROUNDS: Final = 8
-"""Nodes that start together need this many rounds to find each other, so nothing is logged."""
+"""Nothing is logged for this many rounds, which nodes that start together need to find
+each other."""
 
 _log: Final = structlog.get_logger("kvstore.node")
 
@@ -50,16 +51,16 @@ class Peer(Enum):
 
     SILENT = auto()
     SEARCHING = auto()
-    """The node has no data, and is in step 1."""
+    """The node has no data, and is still asking the other nodes whether a cluster exists."""
     FOUNDING = auto()
-    """The node has no data, and has finished step 1."""
+    """The node has no data, and has found that no other node has any."""
     HAS_DATA = auto()
 
 
 async def discover(settings: NodeSettings, seams: Seams) -> map_pb2.ClusterMap | None:
     """Returns the map of the existing cluster, or None if this node is to found the cluster.
 
-    Waits for as long as neither is certain.
+    Waits until one of these outcomes is certain.
     """
     refusal = _Refusal()
     server = seams.bind(settings.listen)
@@ -85,7 +86,8 @@ async def newest_map(
 
 
 async def _search(settings: NodeSettings, open_channel: OpenChannel) -> map_pb2.ClusterMap | None:
-    """Runs step 1. A node that is not an initial node searches until the cluster exists."""
+    """Asks the other nodes until a cluster is found or all report that they are empty. A node that
+    is not an initial node searches until the cluster exists."""
     empty: set[str] = set()
     rounds = count()
     while True:
@@ -102,7 +104,7 @@ async def _search(settings: NodeSettings, open_channel: OpenChannel) -> map_pb2.
 
 
 async def _wait_for_founders(settings: NodeSettings, open_channel: OpenChannel) -> None:
-    """Runs step 2."""
+    """Waits until the other initial nodes have finished their search for a cluster."""
     waiting = _other_founders(settings)
     rounds = count()
     while True:

@@ -47,11 +47,13 @@ WRITE_BYTES_AIM: Final = 32 << 20
 RETRY_TICKS: Final = 10
 """Ticks between retries of a write that the disk has no space for."""
 MESSAGES_MAX: Final = 64
-"""A waiting bundle keeps only this many of its latest messages, since a disk may hang forever."""
+"""A `Ready` that awaits its write keeps only this many of its latest messages, since a disk may
+hang forever."""
 
 
 class Pending:
-    """One group's bundle that awaits its write, merged with later bundles that need no write."""
+    """One group's `Ready` that awaits its write, merged with any later `Ready` that
+    needs no write."""
 
     __slots__ = ("group", "messages", "number", "positions", "records", "runs")
 
@@ -65,19 +67,19 @@ class Pending:
     ) -> None:
         self.group = group
         self.number = number
-        """The last bundle's number."""
+        """The number of the last merged `Ready`."""
         self.messages = messages
-        """The messages to send once the bundle is persisted."""
+        """The messages to send once the `Ready` is persisted."""
         self.records = records
         self.runs = runs
-        """Parallel to `records`: the entries in each; None for a hard state or bounds."""
+        """The entries in each of `records`; None for a hard state or compaction point record."""
         self.positions: Sequence[LogPosition] = ()
-        """Parallel to `records`, once it is persisted."""
+        """The position of each of `records` in the commit log, once they are persisted."""
 
 
 @dataclass(slots=True)
 class PendingRecords:
-    """Records outside any bundle that await their write."""
+    """Records that await their write and belong to no `Ready`."""
 
     records: list[LogRecord]
     on_persisted: Callable[[], None]
@@ -85,9 +87,9 @@ class PendingRecords:
 
 
 class LogPipeline:
-    """Queues the bundles of all groups, and writes them to the commit log in batches.
+    """Queues each group's `Ready` bundles, and writes them to the commit log in batches.
 
-    `on_persisted` receives bundles in the order in which they were added.
+    `on_persisted` receives the bundles in the order in which they were added.
     """
 
     def __init__(
@@ -132,12 +134,13 @@ class LogPipeline:
 
     @property
     def waiting(self) -> int:
-        """The number of bundles that are not yet persisted."""
+        """The number of `Ready` bundles that are not yet persisted."""
         waiting = len(self._pending) + len(self._writing)
         return waiting + sum(map(len, self._held.values())) if self._held else waiting
 
     def add(self, group: GroupId, ready: Ready) -> Pending | None:
-        """Queues what `ready` must persist; returns the bundle if it need not wait.
+        """Queues what `ready` must persist. Returns its `Pending` only if there is no write to wait
+        for.
 
         A change of the commit index alone is not written: it is only a hint, and would cost a sync.
         """
@@ -174,7 +177,7 @@ class LogPipeline:
     def add_bounds(
         self, bounds: Sequence[tuple[GroupId, Bounds]], on_persisted: Callable[[], None]
     ) -> None:
-        """Persists the new log bounds of some groups, and then calls `on_persisted`."""
+        """Persists each given group's new compaction point, and then calls `on_persisted`."""
         records = [
             LogRecord(group, RecordKind.BOUNDS, encode_bounds(each)) for group, each in bounds
         ]
@@ -183,7 +186,7 @@ class LogPipeline:
     def add_records(self, records: list[LogRecord], on_persisted: Callable[[], None]) -> None:
         """Persists `records`, and then calls `on_persisted`.
 
-        By then, all earlier bundles are durable too, except those that `hold` keeps back.
+        By then, every earlier `Ready` is durable too, unless `hold` has held it back.
         """
         self._pending.append(PendingRecords(records, on_persisted))
 
@@ -192,11 +195,11 @@ class LogPipeline:
         self._votes.pop(group, None)
 
     def hold(self, group: GroupId) -> None:
-        """Keeps back new bundles of `group` until `resume`."""
+        """Holds back each new `Ready` of `group` until `resume`."""
         self._held[group] = []
 
     def resume(self, group: GroupId) -> None:
-        """Queues the held bundles of `group`, in order."""
+        """Queues the `Ready` bundles of `group` that `hold` held back, in order."""
         self._pending += self._held.pop(group)
 
     def tick(self) -> None:
@@ -242,7 +245,8 @@ class LogPipeline:
         self._worker.submit(lambda: self._log.append(records), done)
 
     def _take(self) -> list[Pending | PendingRecords]:
-        """Removes and returns the bundles for the next write, in order: usually all of them."""
+        """Removes and returns the `Ready` bundles for the next write, in order: usually all of
+        them."""
         size = 0
         for count, pending in enumerate(self._pending):
             if size > self._bytes_aim:

@@ -40,7 +40,8 @@ class RecordKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """The index and term of the last entry that was compacted or is covered by a snapshot.
+    """A log's compaction point: the index and term of the last entry that was compacted or is
+    covered by a snapshot.
 
     Both are 0 if the log begins with the first entry.
     """
@@ -143,12 +144,12 @@ def decode_hard_state(payload: bytes) -> HardState:
 
 
 def encode_bounds(bounds: Bounds) -> bytes:
-    """Encodes log bounds as a record's payload."""
+    """Encodes a log's compaction point as a record's payload."""
     return _BOUNDS.pack(bounds.index, bounds.term)
 
 
 def decode_bounds(payload: bytes) -> Bounds:
-    """Decodes the log bounds in a record's payload."""
+    """Decodes the compaction point in a record's payload."""
     if len(payload) != _BOUNDS.size:
         raise CodecError(f"bounds have {_BOUNDS.size} bytes, not {len(payload)}")
     index, term = _BOUNDS.unpack(payload)
@@ -166,7 +167,8 @@ def decode_member_epoch(payload: bytes) -> MemberEpoch:
 def member_epoch_records(group: GroupId, member_epoch: MemberEpoch) -> list[LogRecord]:
     """Returns the records to write when the member epoch `member_epoch` begins or ends.
 
-    The empty records keep later segments from repeating the previous epoch's hard state and bounds.
+    The result includes empty records, which keep later segments from repeating the previous epoch's
+    hard state and compaction point.
     """
     return [
         LogRecord(group, RecordKind.HARD_STATE, b""),

@@ -38,7 +38,7 @@ class LogStore:
         self.cached_bytes_max = cache_bytes_max
         """`trim` keeps about this many bytes in memory."""
         self.bounds = Bounds()
-        """The last entry before the log."""
+        """The compaction point: the index and term of the entry just before the log's first."""
         self._first_index = Index(1)
         self._last_index = Index(0)
         # Runs of entries of one term: the index where each begins, and its term.
@@ -65,8 +65,8 @@ class LogStore:
     def last_before(self, segment: int) -> Index:
         """Returns the highest index up to which all entries are stored before `segment`.
 
-        The result is at least the bounds' index. It is the last index if no entry is known to be in
-        `segment` or later.
+        The result is at least the last compacted index. It is the log's last index if no entry is
+        known to be in `segment` or later.
         """
         first = self._runs.first_from(segment)
         if first is None:
@@ -78,8 +78,8 @@ class LogStore:
     def recover(self, payload: bytes, position: LogPosition) -> None:
         """Replays an entries record. Records must arrive in the order in which they were written.
 
-        The first record may begin far above the bounds known so far. Later bounds may explain the
-        gap, which `end_recovery` checks.
+        The first record may begin far above the compaction point known so far. A later compaction
+        point may explain the gap, which `end_recovery` checks.
         """
         first, terms, kinds = decode_entry_heads(payload)
         last = Index(first + len(terms) - 1)
@@ -107,7 +107,7 @@ class LogStore:
         self._runs.add(first, position)
 
     def recover_bounds(self, bounds: Bounds) -> None:
-        """Replays a bounds record, in write order. Records may repeat."""
+        """Replays a compaction point. Records must arrive in write order, and may repeat."""
         if bounds.index <= self.bounds.index:
             return
         if bounds.index < self._first_index - 1:
@@ -118,7 +118,8 @@ class LogStore:
             self.install(bounds)
 
     def end_recovery(self) -> None:
-        """Raises CorruptionError when there is a gap between the bounds and the first entry."""
+        """Raises CorruptionError if there is a gap between the compaction point and the first
+        entry."""
         if self._first_index != self.bounds.index + 1:
             raise CorruptionError(
                 f"the commit log's entries begin at {self._first_index}, but it was compacted only"
@@ -150,7 +151,7 @@ class LogStore:
         """Records the position of `entries` in the commit log. Must be called in write order.
 
         Ignores a record whose first entry has since been replaced, because the rest was replaced
-        too. If only its tail was replaced, the replacing run is reported later.
+        too. If only its tail was replaced, the record with the new entries is reported later.
         """
         first = entries[0].index
         if self._first_index <= first <= self._last_index and self.term(first) == entries[0].term:
@@ -186,7 +187,7 @@ class LogStore:
         return self._first_index
 
     def last_index(self) -> Index:
-        """Returns the index of the last entry, or of the bounds if the log is empty."""
+        """Returns the index of the last entry, or the last compacted index if the log is empty."""
         return self._last_index
 
     def glance(self) -> tuple[Index, Term]:
@@ -195,7 +196,8 @@ class LogStore:
         return last, bounds.term if last == bounds.index else self._terms[-1]
 
     def term(self, index: Index) -> Term:
-        """Returns the term at `index`. Raises IndexError unless it is in the log or the bounds."""
+        """Returns the term at `index`. Raises IndexError unless that entry is in the log or is the
+        last compacted entry."""
         if index == self.bounds.index:
             return self.bounds.term
         if not self._first_index <= index <= self._last_index:
@@ -239,7 +241,8 @@ class LogStore:
     def _read(self, index: int, high: int) -> list[Entry]:
         """Reads from disk the entries in [index, high) of the record that contains `index`.
 
-        The range must exclude cached entries, since the tail of their run may have been replaced.
+        The range must exclude cached entries, since the tail of their record may have been
+        replaced.
         """
         run = self._runs.find(index)
         if run is None or self.reader is None:

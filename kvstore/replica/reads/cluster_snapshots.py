@@ -1,6 +1,6 @@
-"""A node's part in snapshots of the whole cluster: pauses of writes, and the views that they yield.
+"""A node's part in cluster-wide snapshots: pausing writes, and opening point-in-time views.
 
-A client pauses all leaders, has each open a view of its partitions, and resumes them
+A client pauses all leaders, has each leader open a view of its partitions, and resumes them
 (docs/snapshots.md). While a partition is paused, its leader proposes nothing that changes what
 readers see, except to resolve transactions that have committed.
 
@@ -32,15 +32,17 @@ USER_REST_FACTOR: Final = 7
 REST_FACTOR: Final = 5
 """The snapshots of all users pause writes for at most a sixth of the time."""
 EARLY_S_MAX: Final = 1.0
-"""A pause may begin with this much rest left, which is then taken later. Without this tolerance,
-concurrent clients would each be admitted by some nodes and refused by others."""
+"""A pause may begin this long before the required break between pauses has ended; the remainder is
+added to a later break. Without this tolerance, concurrent clients would each be admitted by some
+nodes and refused by others."""
 SNAPSHOTS_MAX: Final = 16
 """A node's limit on open snapshots per user. Without permissions, all callers are one user."""
 SNAPSHOTS_OF_ALL_MAX: Final = 64
 IDLE_S_MAX: Final = 30.0
 AGE_S_MAX: Final = 6 * 3600.0
 KEYS_MAX: Final = 512
-"""The keys that one section reads, which takes some milliseconds. Clients request the rest."""
+"""The most keys that one request reads from a partition, which takes a few milliseconds. Clients
+request the remaining keys again."""
 
 _GONE: Final = (
     "this node no longer has the snapshot: the node restarted or ran short of disk space, or the "
@@ -49,12 +51,14 @@ _GONE: Final = (
 
 
 class LocalSnapshot:
-    """This node's part of one snapshot: first a pause of some partitions, then their views."""
+    """This node's part of a cluster-wide snapshot: first a write pause of some partitions, then
+    their point-in-time views."""
 
     def __init__(self, user: str, ticket: int, replicas: Sequence[Replica], now_s: float) -> None:
         self.user: Final = user
         self.ticket: Final = ticket
-        """Identifies the pause. A delayed copy of the request may start another with its id."""
+        """Identifies the pause. A delayed copy of the request may start another pause with the same
+        snapshot id."""
         self.replicas: Final = replicas
         self.terms: Final[list[Term]] = [replica.core.term for replica in replicas]
         """The term in which each replica was paused."""
@@ -130,7 +134,8 @@ class ClusterSnapshots:
         return replica
 
     def paused(self, user: str, snapshot_id: int, ticket: int) -> LocalSnapshot:
-        """Returns the snapshot if its pause has lasted without a break. Else raises Unavailable."""
+        """Returns the snapshot if its write pause was never interrupted; otherwise raises
+        Unavailable."""
         snapshot = self._snapshots.get((user, snapshot_id))
         if snapshot is None or not snapshot.is_pausing or snapshot.ticket != ticket:
             raise Unavailable(
@@ -153,7 +158,8 @@ class ClusterSnapshots:
         self._shared.scheduler.touch(replica)
 
     def open_views(self, snapshot: LocalSnapshot) -> None:
-        """Opens the views of a paused snapshot, unless they are open. Raises Unavailable."""
+        """Opens the views of a paused snapshot, unless they are already open. Raises
+        Unavailable."""
         with self._shared.participation, contextlib.suppress(ResourceExhausted):
             for replica in snapshot.replicas:
                 if replica.state is not None and replica.group not in snapshot.views:
@@ -209,7 +215,7 @@ class ClusterSnapshots:
     # Closing
 
     def release(self, user: str, snapshot_id: int) -> None:
-        """Ends the pause of a snapshot and closes its views. Ignores an unknown snapshot."""
+        """Ends the write pause of a snapshot and closes its views. Ignores an unknown snapshot."""
         snapshot = self._snapshots.pop((user, snapshot_id), None)
         if snapshot is not None:
             self.resume(snapshot)

@@ -104,7 +104,7 @@ class _Reader:
         return True
 
     def meets_intent(self, request: LevelRead) -> bool:
-        """Whether `request` may have to see a transaction whose writes are not applied here."""
+        """Whether `request` meets an intent whose transaction may already affect its result."""
         return bool(len(self.state.intents) and met_intents(self.state, request))
 
     def _is_new_enough(self, request: LevelRead) -> bool:
@@ -190,7 +190,7 @@ class FollowerReads:
                 self._ask(reader)  # refresh early, before later reads have to wait
 
     def has_map_of(self, since_s: float) -> bool:
-        """Whether the local cluster map includes every change committed by `since_s`.
+        """Whether the local cluster map includes every change committed by the time `since_s`.
 
         `since_s` is on this node's clock. If unsure, requests a read index from the meta leader and
         returns False.
@@ -219,7 +219,8 @@ class FollowerReads:
         self._readers.pop(group, None)
 
     def tick(self) -> None:
-        """Refuses the reads that have timed out, and asks the leader again for the others."""
+        """Refuses the reads that have timed out, and asks the leader again for the
+        remaining reads."""
         self._ticks += 1
         for reader in self._readers.values():
             reads, reader.replica.level_reads = reader.replica.level_reads, []

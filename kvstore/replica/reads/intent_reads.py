@@ -36,7 +36,7 @@ class IntentReads:
         self._waiting: dict[tuple[GroupId, bytes], list[ReadRequest]] = {}
         """The deferred reads, by group and transaction id."""
         self.ask: Ask | None = None
-        """Set once the node can contact other partitions."""
+        """Starts a transaction status check. Set once the node can contact other partitions."""
 
     def defers(self, replica: Replica, state: PartitionState, request: ReadRequest) -> bool:
         """Defers `request` if it needs a transaction status check, and returns whether it did."""

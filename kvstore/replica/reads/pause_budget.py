@@ -5,33 +5,35 @@ from __future__ import annotations
 from typing import Final
 
 REST_S_MAX: Final = 6.0
-"""Caps the wait between pauses. Reached only after a process suspension or a clock jump."""
+"""The longest required break between pauses. Reached only after a process suspension or a clock
+jump."""
 OVERHEAD_S: Final = 0.01
-"""Added to each pause for the work around it, which takes processor time from writers too."""
+"""Added to each pause's duration for the work around it, which also takes CPU time from writers."""
 
 
 class PauseBudget:
-    """Tracks the *rest* that writes have earned: the time for which they should now run freely.
+    """Tracks how long writes must run freely (the *rest*) to make up for past snapshot pauses.
 
     Pauses that overlap count once, so concurrent snapshots share their cost.
     """
 
     def __init__(self, rest_factor: int) -> None:
-        """Each second of a pause earns `rest_factor` seconds of rest."""
+        """Each second of a pause requires `rest_factor` seconds without a pause."""
         self._rest_factor = rest_factor
         self._pauses = 0
         self._rest_s = 0.0
         self._as_of_s = 0.0
 
     def rest_s(self, now_s: float) -> float:
-        """Returns the rest that is left at `now_s`, including what a running pause has earned."""
+        """Returns how long after `now_s` writes must still run freely, counting any
+        current pause."""
         passed_s = now_s - self._as_of_s
         if self._pauses:
             return min(REST_S_MAX, self._rest_s + passed_s * self._rest_factor)
         return max(0.0, self._rest_s - passed_s)
 
     def is_idle(self, now_s: float) -> bool:
-        """Whether no pause runs and no rest is left."""
+        """Whether no pause is in progress, and the break that earlier pauses require is over."""
         return not self._pauses and not self.rest_s(now_s)
 
     def begin(self, now_s: float) -> None:

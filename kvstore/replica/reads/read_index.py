@@ -30,7 +30,8 @@ from kvstore.replica.requests import ReadRequest, SectionResult, Status
 RESEND_TICKS: Final = 2
 """After this many ticks without a response, the replica repeats its request."""
 REQUESTS_MAX: Final = 8
-"""The limit on a replica's pending requests. The replica keeps the latest, the leader the first."""
+"""The limit on a replica's pending read index requests. At the limit, the replica keeps its newest
+requests, and the leader keeps the oldest."""
 
 Say = Callable[[GroupId, ReadIndexRequest | ReadIndexResponse], None]
 Read = Callable[[GroupId, ReadRequest, int], None]
@@ -75,7 +76,7 @@ class Points:
         return True
 
     def advance(self, applied: Index) -> None:
-        """Moves on to the most recently requested read index that is at or below `applied`."""
+        """Advances to the most recently requested read index that is at or below `applied`."""
         waiting: deque[tuple[float, Index]] = deque()
         for asked_s, index in self._answered:
             if index > applied:
@@ -116,7 +117,7 @@ class ReadIndexExchange:
         self._on_answer = on_answer
         self._number: int | None = None
         self._open: dict[int, tuple[GroupId, ReadIndexRequest]] = {}
-        """The requests being answered here, by the slot of the read made for each."""
+        """The requests that this node is answering, by the slot of the read that serves each."""
         self._slot = 0
 
     def ask(self, replica: Replica, points: Points, now_s: float, tick: int) -> bool:

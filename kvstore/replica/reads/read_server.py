@@ -28,7 +28,8 @@ from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.partition_view import PASSED_MAX, OnlyEnded, PartitionView
 
 ANSWER_BYTES_MAX: Final = 8 << 20
-"""The size limit of a section's response, unless it is one record. Clients request the rest."""
+"""The size limit of one partition's response, unless it has a single record. Clients request the
+remaining keys again."""
 KEYS_AT_ONCE: Final = 64
 """Keys per engine read. The size of their records is known only after the read."""
 _PAGES_MAX: Final = 8
@@ -87,7 +88,7 @@ VIEWS_MAX: Final = 64
 keeps the disk space of deleted keys from being reclaimed.
 """
 VIEW_SHARES: Final = 8
-"""All users together may open this many times the limit of one user."""
+"""The limit on open views for all users together, as a multiple of the per-user limit."""
 IDLE_TICKS_MAX: Final = 600
 """A view is closed after this many idle ticks: 30 s at the usual tick of 50 ms."""
 
@@ -246,7 +247,7 @@ class ReadServer:
     def _page(
         self, replica: Replica, state: PartitionState, request: ReadRequest, scan: Scan
     ) -> int:
-        """Answers a scan, unless it must continue later. Returns the size of the response."""
+        """Answers a scan, unless the scan must continue later. Returns the size of the response."""
         answer: SectionResult | None
         if scan.view_action is ViewAction.OPEN:
             answer = self._views.open(replica.group, state, scan, request.user)

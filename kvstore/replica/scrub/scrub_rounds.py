@@ -1,4 +1,4 @@
-"""The leader's part of a scrub: logs a mark, collects the members' hashes, and decides.
+"""The leader's part of a scrub: logs a mark entry, collects the members' hashes, compares them.
 
 ```
  due, or requested ──▶ mark proposed ──▶ hashes of all reachable members, ──▶ verdict
@@ -24,11 +24,11 @@ from kvstore.replica.context import Shared
 from kvstore.replica.replica import Replica
 
 ASKED_MAX: Final = 2
-"""The limit on a leader's concurrent requested rounds, since its peers also hash for other leaders.
-A periodic round runs alone, and only while no round is requested.
-"""
+"""The limit on the operator-requested scrubs that a leader runs at once, since its peers also hash
+for other leaders. A periodic scrub runs alone, and only while no scrub is requested."""
 TIMEOUT: Final = 8
-"""Members may take this many times as long as the leader, as they may hash other groups first."""
+"""The timeout for members, as a multiple of the leader's own hashing time. Members may hash other
+groups first."""
 GRACE_TICKS: Final = 100
 """Extra time for members, on top of TIMEOUT."""
 _LOOK_TICKS: Final = 10
@@ -87,16 +87,17 @@ class ScrubRounds:
         self._results: dict[GroupId, ScrubResult] = {}
 
     def ask(self, group: GroupId) -> None:
-        """Requests a round of `group`, which this node leads. It starts when a slot is free."""
+        """Requests a scrub of `group`, which this node leads. The scrub starts when a
+        slot is free."""
         self._asked[group] = None
 
     def is_under_way(self, group: GroupId) -> bool:
-        """Whether a round of `group` is requested or running."""
+        """Whether a scrub of `group` is requested or running."""
         return group in self._asked or group in self._rounds
 
     @property
     def under_way(self) -> list[GroupId]:
-        """The groups with a running round."""
+        """The groups with a running scrub."""
         return list(self._rounds)
 
     def result(self, group: GroupId) -> ScrubResult | None:
@@ -104,7 +105,7 @@ class ScrubRounds:
         return self._results.get(group)
 
     def heard(self, group: GroupId) -> None:
-        """Schedules the next round of `group` after one has ended, on any node."""
+        """Schedules the next scrub of `group`, after a scrub has ended on any node."""
         if self._interval_ticks is not None:
             self._due[group] = self._ticks + self._interval_ticks
 
@@ -181,7 +182,7 @@ class ScrubRounds:
         self._decided(replica, result)
 
     def _begin_asked(self) -> None:
-        """Starts requested rounds. A requested round replaces a periodic one of its group."""
+        """Starts the requested scrubs. Each replaces any periodic scrub of its group."""
         for group in list(self._asked):
             under_way = [each for each, round_ in self._rounds.items() if round_.was_asked]
             if not self._replicas[group].is_leader:
@@ -223,7 +224,7 @@ class ScrubRounds:
         return True
 
     def _repeat(self, group: GroupId, message: ScrubHash) -> None:
-        """Answers a hash that arrives after its round has ended."""
+        """Answers a hash that arrives after its scrub has ended."""
         result = self._results.get(group)
         if result is not None and (result.term, result.index) == (message.term, message.index):
             self._say(group, _reply_of(result, message.to, message.sender))

@@ -55,7 +55,7 @@ class ScrubPolicy:
     full_bytes_per_tick: int = 419_430
     """The read rate of requested scrubs."""
     hurry_ticks: int = 36_000
-    """The read rate of a scrub doubles after each such period, up to the full rate."""
+    """The read rate of a scrub doubles after this many ticks, repeatedly, up to the full rate."""
     reading_ticks_max: int = 288_000
     """Hashing a state is abandoned after this many ticks."""
 
@@ -92,7 +92,7 @@ class Scrubber:
         self.ended = 0
         """The number of finished scrubs that this node knows of."""
         self.mismatches = 0
-        """The number of those scrubs that found a mismatch."""
+        """The number of finished scrubs that found a mismatch."""
 
     @property
     def readings(self) -> int:
@@ -115,7 +115,7 @@ class Scrubber:
         return self._ticks - record.tick
 
     def add_replica(self, replica: Replica) -> None:
-        """Registers `replica`. Marks that are already in its log will be ignored."""
+        """Registers `replica`. Scrub marks that are already in its log will be ignored."""
         last = replica.log.last_index()
         self._old[replica.group] = replica.log.term(last), last
 
@@ -127,7 +127,7 @@ class Scrubber:
         self.rounds.drop(group)
 
     def on_applied(self, replica: Replica, entry: Entry) -> None:
-        """Starts hashing if `entry`, the last applied entry, is a mark."""
+        """Starts hashing the state if `entry`, the last applied entry, is a scrub mark."""
         if is_mark(entry):
             self._open(replica, entry)
 
@@ -156,7 +156,8 @@ class Scrubber:
     # This replica's own state
 
     def _open(self, replica: Replica, entry: Entry) -> None:
-        """Opens a view as of the mark `entry`, if a leader can still be waiting for its hash."""
+        """Opens a view as of the scrub mark `entry`, if a leader may still be waiting
+        for the hash."""
         group = replica.group
         if (entry.term, entry.index) <= self._old[group] or entry.term != replica.core.term:
             return
@@ -259,7 +260,8 @@ class Scrubber:
         self.rounds.heard(group)
 
     def _on_named(self, group: GroupId, index: Index, own: int | None, right: int | None) -> None:
-        """Quarantines a state that differs from the majority's. An unreadable one already is."""
+        """Quarantines the local state if its hash differs from the majority's. An unreadable state
+        is already quarantined."""
         if own is not None and right is not None and own != right:
             self._quarantine(
                 group,

@@ -27,9 +27,9 @@ _SINGLE_RECORDS: Final = 2
 class StateHasher:
     """Hashes one replica's state as of the moment this object is created.
 
-    The hash is XXH3 over the state's records in key order (codec/peer/snapshot.py). It excludes
-    the generation, which differs between replicas, and the configuration, which a replica records
-    after a snapshot but not if it never saw a change.
+    The hash is XXH3 over the state's records in key order (codec/peer/snapshot.py). It excludes the
+    generation, which differs between replicas, and the configuration, which a replica stores only
+    after a snapshot or a membership change.
     """
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
@@ -62,7 +62,7 @@ class StateHasher:
 
 @dataclass(slots=True)
 class Reading:
-    """The progress of hashing one replica's state as of one mark."""
+    """The progress of hashing one replica's state as of one scrub mark."""
 
     group: GroupId
     term: Term
@@ -87,12 +87,12 @@ class Reading:
 class Pace:
     """Limits the bytes that scrubs read per tick.
 
-    The size of a state is unknown in advance, and its view pins old engine files. So a reading that
-    takes long speeds up, until it reaches the full rate.
+    The size of a state is unknown in advance, and its view pins old engine files. So a long-running
+    scrub speeds up, until it reaches the full rate.
     """
 
     def __init__(self, bytes_per_tick: int, full_bytes_per_tick: int, hurry_ticks: int) -> None:
-        """The rate of a reading doubles every `hurry_ticks`."""
+        """The read rate of a scrub doubles every `hurry_ticks`."""
         self._bytes_per_tick = bytes_per_tick
         self._full_bytes_per_tick = max(full_bytes_per_tick, bytes_per_tick)
         self._hurry_ticks = hurry_ticks
@@ -100,7 +100,8 @@ class Pace:
         self._credit_bytes = 0
 
     def tick(self, readings: Iterable[Reading]) -> list[Reading]:
-        """Reads one tick's worth; returns the finished readings, or the one that hit corruption.
+        """Hashes one tick's share of bytes. Returns the readings that have finished, or the reading
+        that hit corruption.
 
         Other engine errors propagate.
         """

@@ -5,10 +5,11 @@
  persisted         in one engine batch                      of the bundle, persisted
 ```
 
-The group's later bundles wait meanwhile. The state and the log are stored separately, so they
+Any later `Ready` of the group waits meanwhile. The state and the log are stored separately, so they
 cannot change atomically. The generation therefore records the snapshot that it came from. If a
-restart finds the generation switched but the bounds not yet written, it completes the installation
-(replica/recovery.py). If the generation is not switched, nothing has changed.
+restart finds the generation switched but the log's new compaction point (bounds) not yet written,
+it completes the installation (replica/recovery.py). If the generation is not switched, nothing has
+changed.
 """
 
 from __future__ import annotations
@@ -42,9 +43,8 @@ class SnapshotInstaller:
         self._switched = switched
         self.steps: Final = EngineSteps(shared.stores, shared.participation)
         self.installing = 0
-        """The number of installations in progress. Until they end, the commit log must keep all
-        segments, because it does not have the new bounds of those groups yet.
-        """
+        """The number of snapshot installations in progress. Until they end, the commit log must
+        keep all segments, because it does not yet record where those groups' logs now start."""
 
     def begin(
         self,
@@ -55,7 +55,7 @@ class SnapshotInstaller:
     ) -> None:
         """Starts installing `snapshot`, whose data is in `generation`.
 
-        `hard_state` comes from the same bundle, which must not be in the pipeline yet.
+        `hard_state` comes from the same `Ready`, which must not be in the pipeline yet.
         """
         group = replica.group
         self.installing += 1

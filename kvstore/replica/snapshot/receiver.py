@@ -1,4 +1,4 @@
-"""Receives snapshots into a group's next generation, alongside its current state.
+"""Receives a snapshot into a new copy (generation) of a group's state, next to the current copy.
 
 The new state is not read until it is installed (installer.py). Each chunk is one engine write. If a
 stream breaks off, the next stream or the next restart deletes the keys that it left.
@@ -37,7 +37,7 @@ class _Stream:
     number: int
     request: SnapshotRequest
     generation: int
-    """The generation that the snapshot is written to."""
+    """The generation (copy of the group's state) that the snapshot is written to."""
     digest: xxhash.xxh3_64
     expected: int = 0
     partial: bytearray = field(default_factory=bytearray)

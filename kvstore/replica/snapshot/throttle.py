@@ -8,7 +8,7 @@ CHUNKS_MAX: Final = 2
 PROMPT_S: Final = 0.002
 """An acknowledgement is prompt if it takes at most this much longer than the fastest one."""
 TIMEOUT_TICKS: Final = 1200
-"""The minimum window grows by one chunk after each such period: a minute by default."""
+"""The minimum window grows by one chunk each time this many ticks pass: a minute by default."""
 
 
 class Window:
@@ -16,7 +16,7 @@ class Window:
 
     While acknowledgements are prompt, the stream continues at once, and the next chunk is read
     while one is written. After a late acknowledgement the stream pauses until the next tick, and
-    then sends one chunk. So an idle machine copies at full speed, and a busy one copies slowly.
+    then sends one chunk. So an idle machine copies at full speed, and a busy machine copies slowly.
 
     For each minute that a snapshot takes, the stream sends one more chunk after a pause. The log
     cannot be compacted until the transfer ends, so the transfer must not drag on.

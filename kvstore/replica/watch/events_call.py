@@ -25,7 +25,8 @@ class EventsStatus(IntEnum):
 
     OK = 1
     GONE = 2
-    """The partition's history does not go back that far, or there is none."""
+    """The partition's history does not go back to the requested revision, or there is
+    no history."""
     ELSEWHERE = 3
     """This node has no replica that can answer."""
 
@@ -40,9 +41,9 @@ class FoundEvents:
     through: int = 0
     """With these events, the caller has every matching event up to this revision."""
     index: int = 0
-    """The applied index as of which the events are complete; 0 if there are more."""
+    """The applied index as of which the events are complete; 0 if more events follow."""
     applied_index: int = 0
-    """A replica that has applied this entry has all of `events`; 0 if there are none."""
+    """A replica that has applied this index has all of `events`; 0 if there are no events."""
     since: int | None = None
     """The history has the events after this revision; None if there is no history."""
     leader: ReplicaId | None = None
@@ -107,7 +108,7 @@ class EventsCall:
         return found
 
     def give(self, group: GroupId, events: bytes, start: int) -> None:
-        """Adds matching events, or truncates the result if they do not fit.
+        """Adds matching events, or marks the result as truncated if they do not fit.
 
         The call must already have every event up to revision `start`.
         """
@@ -191,7 +192,8 @@ class EntryEvents:
         ]
 
     def some(self, places: list[int], call: EventsCall) -> bytes:
-        """Encodes the events at `places` for `call`. Calls with equal filters share the bytes."""
+        """Encodes the events at the positions `places` for `call`. Calls with equal filters share
+        the encoded bytes."""
         events = self.events
         if (
             len(places) == len(events.revisions)

@@ -1,7 +1,7 @@
-"""Reads a partition's new events once, and distributes them to all calls parked on it.
+"""Reads a partition's new events once, and distributes them to all waiting (parked) long polls.
 
-All parked calls are complete up to one revision, where the next read begins. So reported progress
-is never ahead of the events.
+All parked calls have received the events up to the same revision, where the next read begins. So
+reported progress is never ahead of the events.
 """
 
 from __future__ import annotations
@@ -17,11 +17,13 @@ from kvstore.storage.state.partition_state import PartitionState
 READ_BYTES = 1 << 20
 """The approximate size of one history read. Not Final, because the simulation changes it."""
 LOOK_TICKS: Final = 20
-"""After this many ticks, the next arriving call rechecks the partition for all parked calls."""
+"""After this many ticks, the next arriving call rechecks that the replica can serve
+waiting calls."""
 
 
 class PartitionFeed:
-    """The calls that are parked on one partition, and the revision up to which they are served."""
+    """The long polls that wait (are parked) on one partition, and the revision that they have
+    reached."""
 
     __slots__ = (
         *("_group", "_index", "_nothing", "_pickers", "_state", "_takers", "_through"),
@@ -51,11 +53,11 @@ class PartitionFeed:
         return [*self._takers, *self._pickers]
 
     def add(self, call: EventsCall) -> None:
-        """Parks a call that is up to date."""
+        """Parks a call that has all events so far, to wait for new events."""
         (self._takers if call.takes_all else self._pickers)[call] = None
 
     def remove(self, call: EventsCall) -> None:
-        """Unparks `call`."""
+        """Removes `call` from the waiting calls."""
         del (self._takers if call.takes_all else self._pickers)[call]
 
     def is_known(self, after: int, ticks: int) -> bool:
@@ -67,7 +69,8 @@ class PartitionFeed:
         return after >= self._through and ticks - self.looked_ticks < LOOK_TICKS
 
     def told_of(self, call: EventsCall) -> FoundEvents:
-        """Returns the result for `call`, with its progress. Calls without events share one."""
+        """Returns the result for `call`, with its progress. Calls without events share
+        one result."""
         if self._group in call.found or call.after[self._group] > self._through:
             return call.completed(self.replica, self._through, self._index)
         if self._nothing is None:

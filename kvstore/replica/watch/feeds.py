@@ -1,4 +1,4 @@
-"""Long polls for events: answered at once if there are events, otherwise parked until one comes.
+"""Serves long polls for events: at once if there are events, or else as soon as one arrives.
 
 ```
  ask ──▶ read the history after the caller's revisions ──▶ events, or no use to wait: answer
@@ -55,7 +55,7 @@ class PartitionFeeds:
         """The partitions with parked calls."""
         self._waiters: PrefixIndex[EventsCall] = PrefixIndex()
         self._news: dict[GroupId, None] = {}
-        """The partitions with parked calls that have applied new entries."""
+        """The partitions that have parked calls and have applied new entries."""
         self._told: dict[EventsCall, None] = {}
         """The parked calls that have results and await their response."""
         self._is_answering = False
@@ -89,7 +89,7 @@ class PartitionFeeds:
         return found
 
     def abandon(self, call: EventsCall) -> None:
-        """Unparks `call` without a response, because its caller has gone."""
+        """Removes the waiting `call` without a response, because its caller has gone."""
         if call in self._expires:
             self._leave(call)
 

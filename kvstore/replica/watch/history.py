@@ -1,4 +1,5 @@
-"""History retention: leaders decide which changes a partition keeps, by *orders* in the log.
+"""History retention: leaders decide which changes a partition keeps, through log entries
+(*orders*).
 
 A partition starts recording changes when a client asks for them. It stops when no client has asked
 for a whole retention period: a client that returned later would not find its changes anyway. So
@@ -38,7 +39,7 @@ class HistoryLimits:
     age_ms: int = 900_000
     """The retention period; 0 turns the history off."""
     bytes_max: int = 256 << 20
-    """The limit for all partitions of the cluster together. Each gets an equal share."""
+    """The size limit for all partitions of the cluster together. Each gets an equal share."""
 
     def of_one(self, partitions: int) -> HistoryLimits:
         """Returns the limits for one partition, given the number of partitions."""
@@ -53,10 +54,11 @@ def next_order(
     is_wanted: bool,
     previous: bool,
 ) -> HistoryOrder | None:
-    """Returns the order that a partition needs now, if any.
+    """Returns the retention command (order) that a partition's history needs now, if any.
 
     `here` is the partition's current position, and `limits` are its own share. `is_wanted` means
-    that a client has recently asked for changes, and `previous` that one asked for previous values.
+    that a client has recently asked for changes, and `previous` that a client has asked for
+    previous values.
     """
     if head is None:
         return HistoryOrder(keeps=True, previous=previous) if is_wanted else None
@@ -88,7 +90,8 @@ def _beginning(head: HistoryHead, here: HistoryPoint, limits: HistoryLimits) -> 
 
 @dataclass(slots=True)
 class _Reign:
-    """The demand for a partition's history in one term led here. Times use the partition clock."""
+    """The client demand for a partition's history during one term of this node's leadership. Times
+    use the partition clock."""
 
     term: Term
     asked_ms: int | None
@@ -96,11 +99,12 @@ class _Reign:
     previous_asked_ms: int | None
     """When a client last asked for previous values; None if none has."""
     order: Index = Index(0)
-    """The index of the last proposed order."""
+    """The log index of the last retention command that was proposed."""
 
 
 class Histories:
-    """Tracks the demand for history in the partitions led here, and proposes their orders."""
+    """Tracks client demand for history in the partitions led here, and proposes
+    retention commands."""
 
     def __init__(self, shared: Shared, expirer: KeyExpirer, limits: HistoryLimits) -> None:
         self._shared = shared
@@ -112,8 +116,8 @@ class Histories:
     def ask(self, replica: Replica, *, previous: bool) -> bool:
         """Notes that a client wants the changes of `replica`, and perhaps `previous` values.
 
-        A leader that does not record them yet starts at once. Returns False if there is no history
-        and this call does not start one.
+        A leader that does not record changes yet starts at once. Returns False if there is no
+        history and this call does not start one.
         """
         state = replica.state
         if state is None or not replica.is_leader:
@@ -128,7 +132,7 @@ class Histories:
         return head is not None or self._limits.age_ms > 0
 
     def tick(self, *, may_propose: bool) -> None:
-        """Periodically checks whether the partitions led here need an order."""
+        """Periodically checks whether the partitions led here need a retention command."""
         self._ticks += 1
         if self._ticks % _LOOK_TICKS or not may_propose:
             return
@@ -144,7 +148,7 @@ class Histories:
         self._reigns.pop(group, None)
 
     def _reign(self, replica: Replica) -> _Reign:
-        """Returns the demand in the current term.
+        """Returns the client demand for the history of `replica` in the current term.
 
         A new leader does not know which requests the previous leader received, so it assumes that
         whatever is being recorded was just requested.
@@ -161,7 +165,7 @@ class Histories:
         return reign
 
     def _look_at(self, replica: Replica) -> None:
-        """Proposes the order that `replica` needs, unless one is in flight."""
+        """Proposes the retention command that `replica` needs, unless one is in flight."""
         shared, state, cluster_map = self._shared, replica.state, self._shared.stores.meta.map
         reign = self._reign(replica)
         if (

@@ -1,7 +1,7 @@
 """The key ranges that watch calls want, and an index from keys to those calls.
 
 Each range is indexed by the common prefix of its keys, so a key finds its few candidate ranges
-however many there are.
+quickly, regardless of the total number of ranges.
 
 Calls return after each event, so this index is built for fast insertion and removal. The client's
 index (client/watch/key_index.py) is built for fast lookups instead.

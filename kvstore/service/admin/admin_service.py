@@ -244,7 +244,8 @@ def _scrub_result(result: ScrubResult) -> pb.ScrubResult:
 
 
 def _unsaid(cluster_map: ClusterMap, node_id: str) -> dict[PartitionId, ReplicaId]:
-    """Returns the preferred leaders that the map still lacks."""
+    """Returns the changes of preferred leaders that are needed to put all leaders on `node_id` or,
+    if that is empty, to spread them evenly."""
     if not node_id:
         return spread_leaders(cluster_map)
     node = cluster_map.node(NodeId(node_id))

@@ -43,7 +43,7 @@ BEGIN_S_MAX: Final = 2.0
 SILENCE_S_MAX: Final = 30.0
 """If the caller accepts no chunk for this long, the node closes the view."""
 _ANYTHING: Final = Scan(b"", None, limit=1, bytes_max=1, count=True)
-"""A read that waits for every intent of the partition, and is answered in one round."""
+"""A scan that waits for every write intent of the partition, and is answered in one round."""
 _CHUNK_KEYS_MAX: Final = 4096
 
 
@@ -158,7 +158,8 @@ class BackupService:
     async def _read(
         self, source: Callable[[], PartitionView]
     ) -> AsyncGenerator[pb.BackupChunk, None]:
-        """Yields the chunks of the view that `source` returns as long as the view is open."""
+        """Yields the chunks of the view that `source` returns, for as long as that view
+        stays open."""
         view = source()
         position = pb.BackupPosition(
             applied_index=view.applied_index, term=view.term, revision=view.revision

@@ -50,7 +50,7 @@ class Asking:
     def __init__(
         self, method: Method[Any, Any], request: Message, open_channel: OpenChannel, no: str
     ) -> None:
-        """`no` is the start of the error message if the cluster refuses."""
+        """`no` is the text that starts the error message if the cluster refuses."""
         self._method = method
         self._request = request
         self._open_channel = open_channel

@@ -29,7 +29,8 @@ from kvstore.service.rpc.handlers import Refusal
 
 DECISION_TIMEOUT_S: Final = 3.0
 _CONFIRM_S: Final = 2.0
-"""Shorter than the decision timeout, so that a leader without a majority fails definitely."""
+"""The timeout for confirming leadership. Shorter than the decision timeout, so that a leader
+without a majority fails with a definite error."""
 
 _PASSED_BACK: Final = (
     Code.FAILED_PRECONDITION,
@@ -111,7 +112,8 @@ class MetaCalls:
             raise Unavailable(error.details) from None
 
     def _opener(self) -> OpenChannel:
-        """Returns a channel opener that acts as the calling user: this node has more rights."""
+        """Returns a channel opener that acts as the calling user, because this node has more
+        rights."""
         caller_context = CALLER_CONTEXT.get()
         if (
             caller_context is None
@@ -122,7 +124,7 @@ class MetaCalls:
         return self._open_for(caller_context.caller.user or "")
 
     async def propose(self, command: MetaCommand, result: Callable[[ClusterMap], T | None]) -> T:
-        """Proposes `command`, waits until `result` of the map is not None, and returns that."""
+        """Proposes `command`, waits until `result(map)` is not None, and returns that value."""
         host = self._view.host
         try:
             host.propose_meta(command)

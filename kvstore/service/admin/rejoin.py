@@ -31,7 +31,7 @@ class RejoinQuery:
     replica: ReplicaId | None
     """The node's former replica id; None if that is lost, too."""
     incarnation: int
-    """The incarnation of the data that the node gives up; 0 if the data is lost."""
+    """The incarnation of the data that the node discards; 0 if the data is lost."""
     new_incarnation: int
     level: int
     """The highest feature level that the node knows."""
@@ -60,8 +60,8 @@ async def ask_for_place(
 class RejoinService:
     """Serves Admin.Rejoin. The leader of the meta group decides; other nodes forward the call.
 
-    If the leader is not certain that a rejoin is safe, it has the node retry. It refuses
-    permanently if the node may hold the last copy of any data.
+    If the leader is not certain that a rejoin is safe, it tells the node to retry. The leader
+    refuses permanently if the node may hold the last copy of any data.
     """
 
     def __init__(
@@ -106,7 +106,7 @@ class RejoinService:
     def _check_identity(
         self, cluster_map: ClusterMap, node: NodeInfo, request: pb.RejoinRequest
     ) -> None:
-        """Raises unless the replica that is given up belongs to the calling node."""
+        """Raises unless the replica to be replaced belongs to the calling node."""
         if request.replica_id >= cluster_map.next_replica:
             raise Unavailable("this node's map of the cluster is not the newest")
         if request.replica_id not in (0, node.replica):
@@ -152,9 +152,11 @@ class RejoinService:
                 raise Unavailable(f"{name} is changing its members")
 
     async def _take_back_vote(self, cluster_map: ClusterMap, replica: ReplicaId) -> None:
-        """Corrects the map if only the map lists `replica` as a voter, and has the node retry.
+        """If the map lists `replica` as a meta group voter but the Raft configuration does not,
+        corrects the map and tells the node to retry.
 
-        The meta group does not need such a replica, and without data it would never get its vote.
+        The meta group does not need such a replica, which could never become a voter without its
+        data.
         """
         if not cluster_map.level or replica not in cluster_map.voters:
             return

@@ -145,7 +145,8 @@ class ReshapeService:
         await self._see_to(SetDraining(node.node_id, is_draining), is_set)
 
     async def _see_to(self, command: MetaCommand, is_so: Callable[[ClusterMap], bool]) -> None:
-        """Proposes `command` and waits until `is_so` holds, unless it holds already."""
+        """Proposes `command` and waits until `is_so` is true. Does nothing if `is_so` is already
+        true."""
         newest = self._view.host.meta.map
         if newest is None or not is_so(newest):
             await self._calls.propose(command, lambda newest: is_so(newest) or None)

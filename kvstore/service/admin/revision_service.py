@@ -27,9 +27,10 @@ from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import Context, time_left_s
 
 FLOOR_MAX: Final = 1 << 62
-"""The highest floor, which leaves as many revisions below the largest fencing token."""
+"""The highest revision that a caller may skip to. About as many revisions remain between this limit
+and the largest fencing token."""
 CLOCK_SKEW_S: Final = 60
-"""How far ahead of this node's clock the floor of a caller without admin rights may be."""
+"""How far past this node's clock a caller without admin rights may raise the revisions."""
 CALLS_MAX: Final = 4
 """The most calls that a node serves at once. Each proposes one entry per partition."""
 
@@ -48,7 +49,8 @@ class RevisionService:
     async def raise_revisions(
         self, request: pb.RaiseRevisionsRequest, context: Context
     ) -> pb.RaiseRevisionsResponse:
-        """Raises the partitions that this node leads, and returns those that have applied it."""
+        """Raises the revisions of the partitions that this node leads, and returns the partitions
+        that have applied the raise."""
         self._check(request)
         if self._calls.locked():
             raise ResourceExhausted(f"this node is already serving {CALLS_MAX} such calls")

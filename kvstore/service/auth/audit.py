@@ -20,7 +20,8 @@ from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 
 _NAME: Final = "kvstore.audit"
 _SAME_S: Final = 60.0
-"""A caller's first refusal per method is logged at once, later ones as a count this often."""
+"""The interval for logging a count of repeated refusals. A caller's first refusal per method is
+logged at once."""
 _KEPT_MAX: Final = 1024
 _TEXT_MAX: Final = 100
 _NOT_LOGGED: Final = frozenset(
@@ -33,7 +34,7 @@ _log = structlog.get_logger(_NAME)
 
 @dataclass(slots=True)
 class _Repeats:
-    """The refusals of one call to one caller since the last line about them."""
+    """The refusals of one method to one caller since they were last logged."""
 
     since_s: float
     count: int = 0
@@ -41,7 +42,7 @@ class _Repeats:
 
 
 _repeats: Final[OrderedDict[tuple[object, ...], _Repeats]] = OrderedDict()
-"""The oldest first."""
+"""The repeated refusals, oldest first."""
 
 
 def login(caller_context: CallerContext) -> None:

@@ -21,7 +21,8 @@ NEWS_S: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class CallerContext:
-    """A caller's identity and rights, as of one epoch of `access` and one of the map."""
+    """A caller's identity and rights, as of one version of the users and roles and of the cluster
+    map."""
 
     caller: Caller
     access: Access
@@ -31,7 +32,7 @@ class CallerContext:
     problem: str = ""
     """Why authentication failed; empty if it succeeded."""
     is_guess: bool = False
-    """The caller sent a token that belongs to no user."""
+    """Whether the caller sent a token that belongs to no user."""
     ranges: list[KeyRange] | None = field(default=None, compare=False)
     """The key ranges that a long-running call keeps reading."""
 

@@ -42,7 +42,7 @@ _KEYS: Final = "/kvstore.v1.KV/"
 _BATCH: Final = "/kvstore.v1.KV/Batch"
 _EVENTS: Final = "/kvstore.v1.KV/Events"
 _DELAYED_MAX: Final = 4096
-"""The most refusals that are delayed at once. Further ones are sent immediately."""
+"""The most refusals that are delayed at once. Further refusals are sent immediately."""
 _CATCHING_UP_S_MAX: Final = 5.0
 """After this time without a meta group leader, a node serves with the users that it knows."""
 
@@ -70,9 +70,9 @@ class AuthInterceptor:
         *,
         is_on: bool,
     ) -> None:
-        """`meta` has the latest users and nodes known here. `has_news_of` returns whether that
-        knowledge is complete up to a given time. If `is_on` is false, every call is allowed, but
-        forwarded calls still name their user."""
+        """`meta` has the latest users and nodes that this node knows. `has_news_of` returns whether
+        `meta` includes all changes up to a given time. If `is_on` is false, every call is allowed,
+        but forwarded calls still name their user."""
         self._meta = meta
         self._now_s = now_s
         self._has_news_of = has_news_of

@@ -1,7 +1,7 @@
-"""Checks the keys of a section against what its caller may read and write.
+"""Checks the keys of a request against the caller's read and write permissions.
 
 Only callers with restricted rights are checked. A write that reveals a value or depends on it also
-needs read permission: one that returns the previous record, an increment, or a comparison.
+needs read permission. Such a write returns the previous record, increments a value, or compares it.
 """
 
 from __future__ import annotations
@@ -22,25 +22,26 @@ from kvstore.service.auth.caller_context import in_words
 _READS_NOTHING: Final = (ViewAction.KEEP, ViewAction.CLOSE)
 _KEY_BYTES_SHOWN: Final = 100
 _LINES_CHARACTERS_MAX: Final = 400
-"""With one more line, a denial stays below the 1 KiB that a response reserves for each section."""
+"""The size limit of a denial's lines. Even with one more line, the denial fits in the 1 KiB that a
+response reserves for each section."""
 
 
 class Denied(Exception):
-    """The caller may not do some of the operations of a section."""
+    """The caller lacks permission for some operations of a request to one partition."""
 
     def __init__(self, places: Sequence[int], sentence: str, key: bytes | None = None) -> None:
-        """`places` are the positions of the denied operations. The others would succeed if they
-        were sent without these. `key` is the first forbidden key or lock."""
+        """`places` are the positions of the denied operations. The other operations would succeed
+        if sent separately. `key` is the first forbidden key or lock."""
         super().__init__(sentence)
         self.encoded_places = encode_places(places)
         self.key = key
 
 
 class Forbidden(NamedTuple):
-    """The first thing that an operation needs and its caller may not do."""
+    """The first permission that an operation needs and its caller lacks."""
 
     action: str
-    """Completes "this user may not ...", up to the key."""
+    """The words between "this user may not" and the key in the error message."""
     key: bytes
 
     def __str__(self) -> str:
@@ -54,7 +55,7 @@ def require_writes(command: Command, rights: Rights) -> None:
 
 
 def denied_places(command: Command, rights: Rights) -> dict[int, Forbidden]:
-    """Returns what each denied operation of `command` lacks, by its position."""
+    """Returns the missing permission of each denied operation in `command`, by position."""
     keys = command.keys
     if not command.kinds.translate(None, SIMPLE_KINDS):
         places = rights.writes.missing(keys)
@@ -137,14 +138,16 @@ def _check_commit(_key: bytes, argument: bytes, rights: Rights) -> Forbidden | N
 
 
 def _check_end(key: bytes, _argument: bytes, rights: Rights) -> Forbidden | None:
-    """Any right to the key is enough: only the nodes and its own client know a transaction's id."""
+    """Checks a step that ends a transaction. Read or write permission for the key is enough,
+    because only the nodes and the transaction's own client know its id."""
     if rights.may_end or rights.writes.has(key) or rights.reads.has(key):
         return None
     return Forbidden("read or write key", key)
 
 
 def _check_cleanup(key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
-    """Also allows an anchor key, by which a transaction names a partition where it read ranges."""
+    """Like `_check_end`, but also allows an anchor key: a made-up key that names a partition in
+    which a transaction only read ranges."""
     return None if key.startswith(ANCHOR_PREFIX) else _check_end(key, argument, rights)
 
 

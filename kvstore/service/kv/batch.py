@@ -1,4 +1,5 @@
-"""Handles one `Batch` call: submits its sections to the host, and collects their results."""
+"""Handles one `Batch` call: submits its sections (per-partition requests), and collects the
+results."""
 
 from __future__ import annotations
 
@@ -39,9 +40,9 @@ from kvstore.service.node_view import NodeView
 SECTIONS_MAX: Final = 4096
 """The most sections of one call: several for every partition that a cluster may have."""
 ANSWERS_BYTES_MAX: Final = MESSAGE_BYTES_MAX - (4 << 20)
-"""The most bytes of results in one response. No section alone has more: a read has one largest
-record or ANSWER_BYTES_MAX, a write has WORK_BYTES_MAX and a number for each operation. The rest is
-for the cluster's map and the facts about each section."""
+"""The most bytes of results in one response. No single section exceeds this: a read returns at most
+one maximum-size record or ANSWER_BYTES_MAX, and a write WORK_BYTES_MAX plus a number per operation.
+The rest of the message is for the cluster map and each section's metadata."""
 
 _SCANS: Final = frozenset((pb.SECTION_KIND_SCAN_SESSION, pb.SECTION_KIND_SCAN_STALE))
 _SESSIONS: Final = frozenset((pb.SECTION_KIND_READ_SESSION, pb.SECTION_KIND_SCAN_SESSION))
@@ -50,7 +51,7 @@ _LEVELS: Final = frozenset((*_SCANS, pb.SECTION_KIND_READ_SESSION, pb.SECTION_KI
 _OF_SNAPSHOTS: Final = frozenset((pb.SECTION_KIND_SNAPSHOT_READ, pb.SECTION_KIND_SNAPSHOT_SCAN))
 
 _SMALL_BYTES: Final = 16 << 10
-"""The bytes of results per call that count against no quota. The number of calls bounds them."""
+"""The result bytes per call that are exempt from quotas. The limit on calls bounds their total."""
 _STEP_BYTES: Final = 64 << 10
 
 _MAY_BE_ALLOWED: Final = SectionResult(
@@ -64,7 +65,7 @@ def _nobody_minds(_size: int) -> bool:
 
 
 class BatchReply:
-    """Collects the results of one call; `done` completes with the last.
+    """Collects the results of one call; `done` completes when the last result arrives.
 
     A result is dropped if the response is full, or if too many responses are waiting to be read.
     The client then retries: a write gets its stored result (docs/exactly-once.md), and a read runs
@@ -76,7 +77,7 @@ class BatchReply:
     def __init__(
         self, done: Future[None], sections: int, take: Callable[[int], bool] = _nobody_minds
     ) -> None:
-        """`take` reserves that many bytes of the response quota, or returns False."""
+        """`take(size)` reserves `size` bytes of the response quota, or returns False."""
         self.answers: list[SectionResult | None] = [None] * sections
         self.done = done
         self._missing = sections
@@ -211,7 +212,8 @@ def _denied(host: Host, denial: Denied) -> SectionResult:
 def follow(
     traces: Traces, request: pb.BatchRequest, requests: list[Request], came_s: float
 ) -> list[Traced]:
-    """Starts spans for the operations that the caller traces, if the host has their sections."""
+    """Starts spans for the operations that the caller traces, if their sections were submitted to
+    the host."""
     by_slot = {each.slot: each for each in requests}
     followed: list[Traced] = []
     for each in request.traced[:TRACED_MAX]:

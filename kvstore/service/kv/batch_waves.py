@@ -43,9 +43,10 @@ _SMALL_BYTES_MAX: Final = 16 << 10
 _WAVE_WEIGHT_MAX: Final = SECTION_OPERATIONS_MAX + 4096
 _SECTION_WEIGHT: Final = 16
 _PAGE_WEIGHT: Final = 1024
-"""The extra weight of a scan, and of a repeated read of one partition: each may fill a page."""
+"""The extra weight of a scan or of a repeated read of one partition, either of which may fill a
+page."""
 _SLICE_WEIGHT: Final = 512
-"""Other tasks get a turn after this much work: some milliseconds."""
+"""Other tasks get a turn after this much work, which takes a few milliseconds."""
 _SIMPLE_PER_WEIGHT: Final = 8
 """This many gets, puts or deletes are checked in the time that one other operation takes."""
 _REFUSED_BYTES_PER_WEIGHT: Final = 64
@@ -88,21 +89,21 @@ class Waves:
         self._ticks_left = ticks_left
         self._rights = rights
         self._weight = 0
-        """The weight of the current wave."""
+        """The weight (estimated work) of the sections in the current wave."""
         self._in_wave: set[PartitionId] = set()
         """The partitions of the current wave."""
         self._until_pause = _SLICE_WEIGHT
         """The work that may still be done before other tasks get a turn."""
         self._is_late = False
-        """Whether earlier waves have used up the time of the call."""
+        """Whether earlier waves have used up the call's timeout."""
         self._unanswered = 0
         self._answered = asyncio.Event()
         self._no_room: SectionResult | None = None
         """Set once the response is full. Later reads are then refused without being run."""
 
     async def enter(self, call: pb.BatchRequest, entered: Callable[[list[Request]], None]) -> None:
-        """Checks each section, and answers it or hands it to the host. Calls `entered` with each
-        request as soon as the host has it."""
+        """Checks each section, and either answers it or submits it to the host. Calls `entered`
+        with each submitted request at once."""
         sections = zip(call.partition_ids[:], call.kinds[:], call.bodies, strict=True)
         for slot, (number, kind, body) in enumerate(sections):
             if self._weight >= _WAVE_WEIGHT_MAX:
@@ -144,7 +145,7 @@ class Waves:
         self._is_late = self._ticks_left() <= 0
 
     async def _pause(self, weight: int) -> None:
-        """Counts checked work, and lets other tasks run when there has been enough of it."""
+        """Counts validation work, and yields to other tasks once enough has accumulated."""
         self._until_pause -= weight
         if self._until_pause <= 0:
             self._until_pause = _SLICE_WEIGHT
@@ -180,8 +181,8 @@ class Waves:
         return write
 
     async def _weigh(self, command: Command) -> tuple[int, int]:
-        """Returns the weight of the first operations of `command` that fit the limit, and their
-        number. Raises CodecError."""
+        """Returns the weight and the number of the leading operations of `command` that fit the
+        weight limit. Raises CodecError."""
         weight, limit = 0, weight_max(command.kinds)
         for first, part in _slices(command):
             more = weight_bound(part.kinds, part.arguments)
@@ -221,7 +222,8 @@ def _operations_at(command: Command, places: Sequence[int]) -> Command:
 
 
 def _slices(command: Command) -> Iterator[tuple[int, Command]]:
-    """Cuts `command` into light parts, and yields each with the position of its first operation."""
+    """Splits `command` into small slices, and yields each with the position of its
+    first operation."""
     kinds, keys, arguments = command.kinds, command.keys, command.arguments
     first, count = 0, _SLICE_WEIGHT
     while first < len(kinds):

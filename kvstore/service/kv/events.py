@@ -35,10 +35,11 @@ WAIT_MS_MAX: Final = 20_000
 CALLS_MAX: Final = 8192
 """The most calls in flight. No user may hold more slots than remain free for others."""
 _BOUND_BYTES_MAX: Final = KEY_BYTES_MAX + 1
-"""The limit of a range's start and end. The range of one key ends at that key and a zero byte."""
+"""The size limit of a range's start and end. The extra byte is for the range of a single key, whose
+end is that key plus a zero byte."""
 _CLUSTER_ID_CHARACTERS_MAX: Final = 256
 _SMALL_BYTES: Final = 16 << 10
-"""Responses up to this size count against no quota. The number of calls bounds them."""
+"""Responses up to this size are exempt from quotas. The limit on calls bounds their total."""
 
 
 class EventCalls:
@@ -52,7 +53,8 @@ class EventCalls:
         self._calls = WatchShares(CALLS_MAX, "calls wait for changes")
 
     async def events(self, request: pb.EventsRequest, context: Context) -> pb.EventsResponse:
-        """Returns the events of the requested partitions, waiting up to `wait_ms` for the first."""
+        """Returns the events of the requested partitions, waiting up to `wait_ms` for the first
+        event."""
         view = self._view
         if len(request.cluster_id) > _CLUSTER_ID_CHARACTERS_MAX:
             raise InvalidArgument(f"cluster_id has over {_CLUSTER_ID_CHARACTERS_MAX} characters")

@@ -172,7 +172,8 @@ class GatewayCalls:
         return page
 
     async def _scan(self, request: pb.ScanRequest, timeout_s: float) -> pb.ScanResponse:
-        """Reads one page, and the cursor of the next. A consistent scan's cursor pins its views."""
+        """Reads one page, and returns it with the next page's cursor. The cursor of a consistent
+        scan pins that scan's views."""
         limit = min(request.limit or _PAGE_KEYS_MAX, _PAGE_KEYS_MAX)
         receipts: list[Receipt] = []
         client = self._caller_client()
@@ -228,7 +229,7 @@ def _range_of(request: pb.ScanRequest | pb.CountRequest) -> dict[str, Any]:
 
 
 async def _in_turn(parts: list[T]) -> list[T]:
-    """Returns `parts`, first yielding to the event loop if converting them took much work."""
+    """Returns `parts`, after yielding to the event loop if there are many."""
     if len(parts) > _PARTS_AT_ONCE:
         await asyncio.sleep(0)
     return parts

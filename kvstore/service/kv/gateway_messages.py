@@ -1,7 +1,7 @@
 """Converts between the messages of gateway calls and the values of the client library.
 
-A request's fields are named like those of its operation, so a field that is added to both needs no
-change here.
+A request's fields are named like the fields of its operation, so a field that is added to both
+needs no change here.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The gateway call `Watch`: a stream of changes, served by any node, for any language.
 
-For a caller that stops reading, the node keeps only the cursor. It closes the underlying watch, and
-opens another at that cursor when the caller reads again.
+For a caller that stops reading, the node keeps only the cursor. The node closes the underlying
+watch, and opens a new watch at that cursor when the caller reads again.
 """
 
 from __future__ import annotations

@@ -64,7 +64,8 @@ class KVService:
         await self._watches.stop()
 
     async def batch(self, request: pb.BatchRequest, context: Context) -> pb.BatchResponse:
-        """Serves each section independently. The whole call fails only before any has started."""
+        """Serves each section independently. The call as a whole can fail only before any section
+        starts."""
         view = self._view
         if not view.partitions:
             raise Unavailable("the cluster is still starting")

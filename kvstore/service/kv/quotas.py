@@ -24,7 +24,7 @@ class Shares:
     """A memory budget in which no caller may hold more than remains free for others.
 
     As in kvstore/replica/admission.py, one greedy caller gets half and two get a third each, with
-    as much left for the next.
+    an equal share left for the next caller.
     """
 
     __slots__ = ("_of_callers", "bytes", "bytes_max")
@@ -41,11 +41,13 @@ class Shares:
         return caller in self._of_callers
 
     def left_for(self, caller: str) -> int:
-        """Returns how many more bytes `caller` may take; negative if others have taken theirs."""
+        """Returns how many more bytes `caller` may take; negative if the caller is
+        above its share."""
         return self.bytes_max - self.bytes - self._of_callers.get(caller, 0)
 
     def take(self, caller: str, size: int) -> bool:
-        """Reserves `size` bytes for `caller`, or returns False. An unused budget fits any size."""
+        """Reserves `size` bytes for `caller`, or returns False. Any size fits if nothing is
+        reserved."""
         if self.bytes and size > self.left_for(caller):
             return False
         self.add(caller, size)
@@ -65,7 +67,8 @@ class Shares:
 
 
 def caller_of(context: Context) -> str:
-    """Returns whose quota a call uses: its user's, or its connection's if auth is off."""
+    """Returns the owner of the quota that a call uses: its user, or its connection if
+    auth is off."""
     caller_context = CALLER_CONTEXT.get()
     user = (
         None
@@ -112,13 +115,13 @@ class AnswerRoom:
         return self._shares.bytes
 
     def take(self, context: Context, size: int) -> bool:
-        """Reserves `size` bytes until the call ends, or returns False. An unused quota fits any
-        size.
-        """
+        """Reserves `size` bytes until the call ends, or returns False. Any size fits if nothing is
+        reserved."""
         return self._take(context, caller_of(context), size)
 
     def taker(self, context: Context) -> Callable[[int], bool]:
-        """Returns `take` for callbacks, which run outside the call's task and lack its user."""
+        """Returns `take` bound to the current caller, for callbacks that run outside the call's
+        task."""
         return partial(self._take, context, caller_of(context))
 
     def _take(self, context: Context, caller: str, size: int) -> bool:
@@ -135,7 +138,8 @@ class AnswerRoom:
         *,
         keys: int = 1,
     ) -> R:
-        """Runs the read `answer` once quota for a typical response to `keys` keys is available.
+        """Calls `answer`, a repeatable read, as soon as quota for a typical response to `keys` keys
+        is available.
 
         If the response turns out larger and does not fit, it is dropped, and the read is repeated
         when there is space. Raises ResourceExhausted.
@@ -159,9 +163,8 @@ class AnswerRoom:
     async def once(
         self, answer: Callable[[Any, float], Awaitable[R]], request: Any, context: Context
     ) -> R:
-        """Runs `answer`, which returns values and cannot be repeated, once quota is available.
-        Raises ResourceExhausted only before `answer` has started.
-        """
+        """Calls `answer`, which returns values and cannot be repeated, as soon as quota is
+        available. Raises ResourceExhausted only before `answer` has started."""
         place = self._place(context, caller_of(context))
         await self._enter(place, _VALUES_BYTES, context, is_guess=True)
         response = await answer(request, time_left_s(context))
@@ -179,9 +182,9 @@ class AnswerRoom:
     async def _enter(
         self, place: _Place, size: int, context: Context, *, is_guess: bool = False
     ) -> None:
-        """Waits until `size` bytes are free, and reserves them. An estimate queues behind the
-        caller's other calls; an exact size has already waited once, and goes first.
-        """
+        """Waits until `size` bytes are free, and reserves them. A call with an estimated size
+        queues behind the caller's other calls. A call with an exact size has already waited once,
+        and goes first."""
         if place.caller not in self._waiting and self._fill(place, size, is_guess=is_guess):
             return
         try:

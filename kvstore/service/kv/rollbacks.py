@@ -1,7 +1,7 @@
 """Finds watch positions that are ahead of their partitions, as after a rollback of all volumes.
 
 A position that is ahead of the local replica usually means that the replica lags. Only a read that
-the leader has confirmed tells the two apart.
+the leader has confirmed distinguishes lag from a rollback.
 """
 
 from __future__ import annotations
@@ -31,9 +31,8 @@ class _Reply:
 
 
 async def refusals(host: Host, positions: Mapping[GroupId, int]) -> dict[GroupId, FoundEvents]:
-    """Returns a refusal for each partition that has not reached its watch position: GONE, with the
-    revision, if that is certain, and ELSEWHERE if this node cannot find out.
-    """
+    """Returns a refusal for each partition whose revision is below the watch's position: GONE (with
+    the revision) if that is certain, or ELSEWHERE if this node cannot find out."""
     here = host.feeds.revisions(positions)
     replies = {group: _Reply() for group, position in positions.items() if position > here[group]}
     for group, reply in replies.items():

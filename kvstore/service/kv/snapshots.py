@@ -1,6 +1,7 @@
 """Serves `KV.Snapshot`: the steps by which a client takes a snapshot of the whole cluster.
 
-kv.proto describes each step, and docs/snapshots.md says why the result is one moment.
+kv.proto describes each step, and docs/snapshots.md says why the result shows a single point in
+time.
 """
 
 from __future__ import annotations
@@ -127,7 +128,7 @@ class SnapshotCalls:
 
 
 async def _answers(count: int, submit: Callable[[ReadRequest], None]) -> list[SectionResult]:
-    """Submits `count` reads without keys, which differ by their slots, and returns the answers."""
+    """Submits `count` reads without keys, one per slot, and returns their results."""
     reply = BatchReply(asyncio.get_running_loop().create_future(), count)
     for slot in range(count):
         submit(ReadRequest(reply, slot, []))

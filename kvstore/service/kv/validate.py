@@ -1,4 +1,4 @@
-"""Validates a section before it reaches the host, because replicas apply it unchecked.
+"""Validates a request before it reaches the host, because replicas apply commands unchecked.
 
 A command is proposed as the client encoded it, and stays in the log of every replica. Any broken
 rule or limit must therefore be caught here. All checks raise InvalidArgument or CodecError, or
@@ -57,7 +57,7 @@ _DECODERS: Final[dict[int, Callable[[bytes], object]]] = {
 def check_command(body: bytes, partition: PartitionId, partitions: int, limits: Limits) -> Command:
     """Decodes and fully validates a command before it is proposed.
 
-    A large command goes through the same three steps in slices (`batch_waves.py`).
+    A large command goes through the same checks in slices (`batch_waves.py`).
     """
     command = command_in(body, limits)
     check_timed(command, check_slice(command, partition, partitions, limits))
@@ -81,7 +81,8 @@ def command_in(body: bytes, limits: Limits) -> Command:
 
 
 def check_slice(command: Command, partition: PartitionId, partitions: int, limits: Limits) -> bool:
-    """Checks the operations of a command or a slice, and returns whether any is timed."""
+    """Checks the operations of a command or a slice. Returns whether any needs the
+    leader's clock."""
     _check_keys(command.keys, partition, partitions, limits)
     if command.kinds.translate(None, SIMPLE_KINDS):
         return _check_operations(command, partition, partitions, limits)
@@ -93,7 +94,8 @@ def check_slice(command: Command, partition: PartitionId, partitions: int, limit
 
 
 def check_timed(command: Command, timed: bool) -> None:
-    """Checks that the flag of `command` says whether any of its operations is timed."""
+    """Checks that the `timed` flag of `command` is set exactly if an operation needs the leader's
+    clock."""
     if timed is not command.is_timed:
         begins = "begins a TTL" if timed else "begins no TTL"
         raise InvalidArgument(f"timed is {command.is_timed}, and the command {begins}")
@@ -117,7 +119,8 @@ def _check_deletes(command: Command) -> None:
 def _check_operations(
     command: Command, partition: PartitionId, partitions: int, limits: Limits
 ) -> bool:
-    """Checks a command that has more than puts and deletes, and returns whether it is timed."""
+    """Checks a command that has more than puts and deletes. Returns whether it needs the leader's
+    clock."""
     if command.kinds.translate(None, CLIENT_KINDS + STEP_KINDS):
         raise InvalidArgument("a command has an operation that clients may not ask for")
     _check_deletes(command)
@@ -185,7 +188,7 @@ def _check_transaction(transaction: Transaction, limits: Limits) -> bool:
 
 
 def _check_change(change: Mutation, limits: Limits) -> bool:
-    """Checks one change, and returns whether it sets a TTL."""
+    """Checks one CHANGE operation, and returns whether it sets a TTL."""
     if change.action is Action.PUT:
         limits.check_value(change.operand)
     elif change.action is Action.APPEND:

@@ -11,7 +11,7 @@ from kvstore.service.kv.quotas import Shares, Sized, caller_of
 from kvstore.service.rpc.handlers import Context
 
 CALL_BYTES: Final = 16 << 10
-"""A waiting request stays in memory, so it counts as one more call for each this many bytes."""
+"""The request size that counts as one additional call, since a waiting request stays in memory."""
 
 
 class WatchShares:

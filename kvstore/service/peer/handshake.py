@@ -42,9 +42,8 @@ class Objection:
 
 
 class Introductions:
-    """Builds the handshake (`Introduction`) that this node sends with its rounds, checks its peers'
-    handshakes, and learns the peers' addresses from them.
-    """
+    """Builds the handshake (`Introduction`) that this node sends with its message batches, checks
+    its peers' handshakes, and learns the peers' addresses from them."""
 
     def __init__(
         self,
@@ -60,8 +59,8 @@ class Introductions:
         on_unknown: Callable[[str], None],
     ) -> None:
         """`process` is a random id of this process. `is_heard` returns whether a peer was heard
-        from recently. `on_unknown` is called if peers know this replica by another incarnation.
-        """
+        from recently. `on_unknown` is called if peers have recorded a different incarnation of this
+        node's data."""
         self._me = me
         self._incarnation = incarnation
         self._level = level

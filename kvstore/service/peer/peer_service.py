@@ -1,4 +1,4 @@
-"""The peer service, which receives rounds from other nodes."""
+"""The peer service, which receives rounds (batches of Raft messages) from other nodes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ _REFUSED: Final = Code.FAILED_PRECONDITION
 
 
 class PeerService:
-    """Receives streams of rounds. Calls `meet` for each accepted peer, and `receive` per round."""
+    """Receives streams of message batches (rounds). Calls `meet` for each accepted peer, and
+    `receive` for each batch."""
 
     def __init__(
         self,
@@ -40,7 +41,7 @@ class PeerService:
         return service(PEER, self)
 
     async def rounds(self, _requests: object, context: Context) -> pb.RoundsSummary:
-        """Receives rounds until the sender ends the stream or is refused."""
+        """Receives message batches until the sender ends the stream or is refused."""
         introduced: tuple[ReplicaId, Introduction] | None = None
         version = 0
 

@@ -29,7 +29,7 @@ from kvstore.system.environment import GroupMessage
 
 _QUEUE_BYTES_MAX: Final = 32 << 20
 _ROUND_BYTES_MAX: Final = 8 << 20
-"""Messages beyond this size go into another round, which keeps rounds below gRPC's limit."""
+"""Messages beyond this size go into another batch, which keeps batches below gRPC's size limit."""
 _MESSAGE_OVERHEAD_BYTES: Final = 64
 _CONNECT_TIMEOUT_S: Final = 2.0
 _IDLE_S: Final = 5.0
@@ -37,8 +37,8 @@ ANSWER_S: Final = 3.0
 """The timeout of a keepalive ping, which detects dead connections (`Link.keep_alive`)."""
 _BACKOFF_S_MIN: Final = 0.05
 _BACKOFF_S_MAX: Final = 0.25
-"""Short, so that a returning peer is reached quickly; four attempts a second cost almost
-nothing."""
+"""The longest reconnect delay. Short, so that a returning peer is reached quickly; four attempts a
+second cost almost nothing."""
 
 Introduce = Callable[[ReplicaId], Introduction]
 """Returns this node's handshake for a peer."""
@@ -80,9 +80,8 @@ class PeerStream:
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     def send(self, messages: Sequence[GroupMessage]) -> None:
-        """Writes `messages` as a round, or queues them while the link is down or full. An empty
-        sequence sends an empty round.
-        """
+        """Writes `messages` as one batch, or queues them while the link is down or full. An empty
+        sequence sends an empty batch."""
         self._has_round = True
         self._queue.extend(messages)
         for message in messages:
@@ -113,7 +112,8 @@ class PeerStream:
             backoff_s = min(2 * backoff_s, _BACKOFF_S_MAX)
 
     async def _use(self, address: str) -> bool:
-        """Sends rounds to `address` while streams to it survive. Returns whether any did."""
+        """Sends batches to `address` for as long as streams to that address stay up. Returns
+        whether any stream stayed up."""
         dialer = self._dialer = Dialer(
             address,
             connect_timeout_s=_CONNECT_TIMEOUT_S,
@@ -140,9 +140,8 @@ class PeerStream:
         self.queued_bytes = 0
 
     async def _carry(self, link: ClientLink) -> bool:
-        """Writes rounds until the stream breaks. Returns whether the stream survived for a while: a
-        peer that refuses a stream ends it at once.
-        """
+        """Writes batches until the stream breaks. Returns whether the stream stayed up for a while:
+        a peer that refuses a stream ends it at once."""
         loop = asyncio.get_running_loop()
         over: asyncio.Future[tuple[Code, str]] = loop.create_future()
 
@@ -169,7 +168,7 @@ class PeerStream:
         return has_lasted
 
     def _write(self) -> None:
-        """Writes the queue, usually as one round, as far as the link has capacity."""
+        """Writes the queued messages, usually as one batch, as far as the link has capacity."""
         link, stream = self._link, self._stream
         while (
             self._has_round and link is not None and stream is not None and not link.outflow.is_full
@@ -179,7 +178,7 @@ class PeerStream:
             stream.write(round_.SerializeToString())
 
     def _take(self) -> list[GroupMessage]:
-        """Takes the messages of the next round: the whole queue, if it fits."""
+        """Takes the messages of the next batch: the whole queue, if it fits."""
         queue = self._queue
         if self.queued_bytes <= _ROUND_BYTES_MAX:
             self._queue = []

@@ -185,7 +185,7 @@ def require_cluster(own: str, asked: str) -> None:
 
 
 def require_recovered(own_epoch: int, asked_epoch: int) -> None:
-    """Raises Unavailable if the caller's map is of a recovery that has left this node behind."""
+    """Raises Unavailable if the caller's map epoch shows a recovery that this node has missed."""
     if has_missed_recovery(own_epoch, asked_epoch):
         raise Unavailable("this node's data are from before the cluster was recovered")
 

@@ -30,7 +30,7 @@ _PAUSE_S: Final = 0.5
 _TIMEOUT_S: Final = 5.0
 
 _FILES_WANTED: Final = 65_536
-"""More connections than that would need more memory than a node should take."""
+"""The open file limit that a node asks for. More connections would need too much memory."""
 _RESERVED_SHARE: Final = 4
 _RESERVED_MAX: Final = 2048
 _QUIET_S: Final = 60.0

@@ -37,9 +37,8 @@ RoundWork = Sequence[tuple[PartitionState, Sequence[Entry]]]
 READ_AT_ONCE: Final = 256
 """Records per engine read. The read also returns their values, which may be large."""
 ROUND_WORK_BYTES = 8 << 20
-"""Once its commands have done this much work, a round applies no further entry. Even a small
-command can do that: it may rewrite large values, check ranges, or resolve intents.
-"""
+"""Once a round's commands have done this much work, the round applies no further entry. Even a
+small command can reach the limit: it may rewrite large values, check ranges, or resolve intents."""
 
 
 class _Way(Protocol):
@@ -75,7 +74,7 @@ class _Part:
         self.state = state
         self.entries = entries
         self.commands = commands
-        """Parallel to the entries; None for one without a command."""
+        """The decoded command of each entry; None for an entry without a command."""
         self.is_simple = is_simple
         """Whether the fast path applies: only HEAD_KINDS, no intents, no previous values wanted."""
         self.engine_keys: list[list[bytes]] = []
@@ -199,7 +198,8 @@ def _plan(work: RoundWork) -> list[_Part]:
 
 
 def _may_delete_expired_key(state: PartitionState, commands: list[Command | None]) -> bool:
-    """Returns whether a key may have to expire before a delete, which the fast path cannot do."""
+    """Returns whether a key may have to expire before a delete. The fast path cannot
+    handle that."""
     clock_ms, looks = state.clock_ms, False
     for command in commands:
         if command is not None:
@@ -232,7 +232,8 @@ def _apply_entries(
 ) -> list[bytes]:
     """Applies the commands of `part`, skipping duplicates, and returns one result per entry.
 
-    Stops once they have done `work_bytes_max`. Their events go to `history`, unless it is None.
+    Stops once the commands have done `work_bytes_max` of work. Their events go to `history`, unless
+    it is None.
     """
     state, entries = part.state, part.entries
     results: list[bytes] = []

@@ -110,17 +110,17 @@ class PartitionChanges:
         self._index = Index(0)
         self._rules = 0
         self._has_expired = False
-        """The current command began by removing expired keys."""
+        """Whether the current command began by removing expired keys."""
         self._has_set_ttl = False
-        """A key was given a TTL in this round, which the expiry index does not know yet."""
+        """Whether this round gave a key a TTL that is not in the expiry index yet."""
         self._budget = 0
         self._is_prepared = False
-        """Whether the current operations were checked by a prepare, and so hold their keys."""
+        """Whether a prepare has already checked the current operations and locked their keys."""
         self._decoded: dict[bytes, tuple[bytes, Record]] = {}
         """The last record that was decoded for each key: decoding copies the value."""
         self.work_bytes = 0
-        """The work of the commands so far that their size does not show: the stored bytes that
-        they have rewritten or returned, their range checks, and the writes of their resolves."""
+        """The work, in bytes, that the commands have caused beyond their own size: stored bytes
+        rewritten or returned, range checks, and the writes of resolved intents."""
         self.revision = state.revision
         self.clock_ms = state.clock_ms
 
@@ -144,8 +144,9 @@ class PartitionChanges:
         """Returns the events of the last command, given its bytes (`data`) and `result`.
 
         Puts and deletes yield the same bytes as on the fast path, which other replicas may have
-        taken. The exception is a write to a held key: it has an extra in its result, and no replica
-        takes the fast path for it. A command that only skipped revisions yields no bytes.
+        taken. The exception is a write to a key that an intent holds: that write has a detailed
+        result, and no replica takes the fast path for it. A command that only skipped revisions
+        yields no bytes.
         """
         if not len(self._journal):
             return b""
@@ -265,10 +266,11 @@ class PartitionChanges:
             self._journal.note(self.revision, kind, key, b"", stored)
 
     def _expire_named_keys(self, command: Command) -> None:
-        """Removes the expired keys of `command`, which readers may have found absent already.
+        """Removes the expired keys that `command` names. Readers may already have seen them as
+        absent.
 
-        The leader has proposed that for the TTLs that it knew. But an entry that was still under
-        way, such as a resolve, may have set a TTL that is over by now.
+        The leader has proposed an expiry for each TTL that it knew of. But an entry that was still
+        in flight, such as a resolve, may have set a TTL that has run out by now.
         """
         if not self._has_set_ttl and not self._state.expiries.may_be_due(self.clock_ms):
             return
@@ -388,7 +390,8 @@ class PartitionChanges:
         return encode_transaction_answer(answer)
 
     def _check_ranges(self, transaction: Transaction) -> StepAnswer | None:
-        """Implements `two_phase.CheckRanges`. The expired keys that it removes stay removed."""
+        """Implements `two_phase.CheckRanges`. Expired keys that the check removes are never rolled
+        back."""
         if not transaction.ranges:
             return None
         before, checker = self.revision, self._ranges
@@ -462,7 +465,8 @@ class PartitionChanges:
 
 
 def _refused(answer: bytes) -> bytes:
-    """Returns the result of a transaction that has not begun, for the reason in `answer`."""
+    """Returns the result of a transaction that was refused before it began, with the reason
+    `answer`."""
     return encode_transaction_answer(TransactionAnswer(Branch.FAILED, 0, answer))
 
 

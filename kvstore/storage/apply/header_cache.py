@@ -65,7 +65,7 @@ class HeadCache:
     def __init__(self, bytes_max: int = HEADS_BYTES_MAX_DEFAULT) -> None:
         self._half_bytes_max = bytes_max // 2
         self.young: dict[bytes, Head] = {}
-        """A round reads and updates these headers directly, between `load` and `trim`."""
+        """The newer half of the cache. A round uses it directly, between `load` and `trim`."""
         self._young_bytes = 0
         self._old: dict[bytes, Head] = {}
 

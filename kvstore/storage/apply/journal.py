@@ -47,7 +47,8 @@ class Journal:
     def note_transaction(self, first: int, name: bytes = b"", writes: int = 0) -> None:
         """Marks the events from position `first` on as one transaction.
 
-        A multi-partition transaction has a `name`, and makes `writes` writes in all partitions.
+        A multi-partition transaction has a `name`, and `writes` is its total number of writes in
+        all partitions.
         """
         count = len(self._events) - first
         if count:

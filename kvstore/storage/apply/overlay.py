@@ -30,7 +30,7 @@ class Overlay(Generic[T]):
             before.update(zip(some, self._read(some), strict=True))
 
     def preload(self, keys: Sequence[bytes], values: Sequence[T]) -> None:
-        """Replaces `fetch` for keys whose underlying `values` the caller has read."""
+        """Caches the underlying `values` that the caller has already read, in place of `fetch`."""
         self._before.update(zip(keys, values, strict=True))
 
     def get(self, key: bytes) -> T | None:

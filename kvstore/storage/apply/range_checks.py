@@ -1,7 +1,8 @@
 """Verifies the range checks of transactions (codec/range_check.py) during apply.
 
 A check sees the records as the earlier commands of the round left them. Its cost counts only keys
-that exist at that point of the log, so all replicas agree on it however they cut their rounds.
+that exist at that point of the log, so all replicas agree on it regardless of how they group
+entries into rounds.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from kvstore.storage.engine.empty_ranges import EmptyRanges
 from kvstore.storage.state.partition_state import PartitionState
 
 KEY_COST_BYTES: Final = 1 << 10
-"""What a key costs of a command's work budget, in addition to its size."""
+"""The cost of each checked key in a command's work budget, in addition to the key's size."""
 RANGE_COST_BYTES: Final = 8 << 10
 """The cost of a check without keys, and of the removal of an expired key."""
 
@@ -36,21 +37,21 @@ class RangeChecker:
         self._state = state
         self._records = records
         self._loaded = EmptyRanges()
-        """The ranges in which the engine has no keys that `_keys` does not know."""
+        """The ranges whose stored keys have all been loaded into `_keys`."""
         self._keys: list[bytes] = []
         """The keys that were loaded or created, in order. Some may have been deleted since."""
         self.created: list[bytes] = []
-        """The caller adds each key that it creates."""
+        """The keys created since the last check. The caller adds each key that it creates."""
         self.budget = 0
-        """What the last call left of its budget. Negative if the budget did not suffice."""
+        """The budget left after the last `first_failure`. Negative if the budget was exceeded."""
 
     def first_failure(
         self, checks: Sequence[RangeCheck], clock_ms: int, budget: int, expire: Expire
     ) -> int | None:
         """Returns the position of the first check that fails or exceeds `budget`, or None.
 
-        Removes the expired keys on its way. Scans hide those, and an intent on their range would
-        make them visible again.
+        Removes the expired keys that it passes. Scans hide expired keys, and an intent on their
+        range would make them visible again.
         """
         self._remember(self.created)
         self.created.clear()

@@ -1,7 +1,7 @@
 """Applies the two-phase commit steps (codec/steps.py) of multi-partition transactions.
 
-Like all of apply, a step depends only on the log and the state. Each takes at most one log entry,
-and none waits: if another transaction is in the way, the result names the contested key.
+Like all of apply, a step depends only on the log and the state. Each step takes at most one log
+entry, and never waits: if another transaction is in the way, the result names the contested key.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from kvstore.storage.state.intents import (
 
 
 class Pass(Enum):
-    """The reason for which a transaction's part in one partition is run."""
+    """The purpose for which a partition runs its part of a transaction."""
 
     PREPARE = 1
     """Checks everything, and rolls the changes back."""
@@ -51,8 +51,7 @@ class Pass(Enum):
     """Recomputes the results of a prepared part, and rolls the changes back."""
     RESOLVE = 4
     """Keeps the changes of a prepared part. This must not fail, because other partitions have
-    applied theirs. The prepare already checked its comparisons, conditions and fences.
-    """
+    applied their parts. The prepare already checked its comparisons, conditions and fences."""
 
 
 Attempt = Callable[[Transaction, Pass, int], StepAnswer]
@@ -96,7 +95,7 @@ class Steps:
         return StepAnswer(StepStatus.DONE)
 
     def _prepare(self, argument: bytes, index: Index, clock_ms: int, rules: int) -> StepAnswer:
-        """Creates an intent, unless another one conflicts. A retry gets the same result."""
+        """Creates an intent, unless another intent conflicts. A retry gets the same result."""
         step = decode_prepare(argument)
         intent, reason = self._intents.get(step.id), Pass.PREPARE
         if intent is None:
@@ -150,7 +149,8 @@ class Steps:
         return StepAnswer(StepStatus.DONE, index, writes, step.id, answer.rest)
 
     def _resolve(self, argument: bytes, rules: int) -> StepAnswer:
-        """Releases an intent, and applies its writes if the transaction committed with it."""
+        """Removes an intent, and applies its writes if the transaction committed with
+        that intent."""
         step = decode_resolve(argument)
         intent = self._intents.get(step.id)
         if intent is None:

@@ -29,7 +29,8 @@ class EmptyRanges:
         """Start, end, start, end, … in ascending order. A key is in a range if an odd number of
         bounds are at or below it."""
         self._splits: dict[bytes, int] = {}
-        """How many splits led to each range, by its start. The oldest range comes first."""
+        """The number of splits that produced each range, keyed by the range's start,
+        oldest first."""
 
     def __len__(self) -> int:
         return len(self._splits)
@@ -84,7 +85,8 @@ class EmptyRanges:
         return max(start, bounds[place - 1]) if place else start, end
 
     def parts(self, start: bytes, end: bytes, count_max: int) -> list[tuple[bytes, bytes]]:
-        """Returns the parts of a range that may hold keys, merging any beyond `count_max`."""
+        """Returns the subranges that may hold keys, merged so that there are at most
+        `count_max`."""
         parts: list[tuple[bytes, bytes]] = []
         end = self.last_part(start, end)[1]
         while start < end:

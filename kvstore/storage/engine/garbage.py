@@ -1,8 +1,8 @@
 """Estimates where deleted keys still take space in the engine's files, and what to compact next.
 
 RocksDB compacts when new data arrive, so deletes alone give no space back. This module only
-decides; `reclaimer.py` acts. Most data are in the files of the deepest level. Those files divide
-the keys among them, so deletes are counted for each of them.
+decides; `reclaimer.py` acts. Most data are in the files of the deepest level. Those files cover
+disjoint key ranges, so deletes are counted per file.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ OVERHEAD_BYTES: Final = 16 << 20
 TOMBSTONE_BYTES: Final = 64
 """The assumed minimum size of a deleted record together with its tombstone."""
 TOMBSTONES_MIN: Final = 4096
-"""Fewer tombstones of internal records are never worth a compaction. Each write leaves one."""
+"""The fewest tombstones of internal records that justify a compaction. Each write leaves one such
+tombstone."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +50,8 @@ class Deletes:
     """How many of the tombstones may hide a user's value, which can be of any size."""
 
     def joined(self, other: Deletes) -> Deletes:
-        """Returns the sum of both counts, in one range that covers both."""
+        """Returns the deletes of this range and of `other` combined, in one range that
+        covers both."""
         return Deletes(
             min(self.start, other.start),
             max(self.end, other.end),
@@ -65,11 +67,11 @@ class Garbage:
     """The deletes that wait for a compaction: at most one range for each file."""
 
     def __init__(self, files: Sequence[TableFile]) -> None:
-        """Starts with the tombstones in `files`, which an earlier process has left."""
+        """Starts with the tombstones that an earlier process has left in `files`."""
         self._files: list[TableFile] = []
         self._firsts: list[bytes] = []
         self._deletes: dict[int, Deletes] = {}
-        """By the position of their file in `_files`."""
+        """The pending deletes, by the position of their file in `_files`."""
         self._all_bytes = self._all_values = 0
         """Totals over the files of all levels."""
         self.set_files(files)
@@ -94,7 +96,7 @@ class Garbage:
             self.add(deletes)
 
     def add(self, deletes: Deletes) -> None:
-        """Counts `deletes`, in equal shares for the files of their range."""
+        """Counts `deletes`, divided equally among the files that their range overlaps."""
         parts = self._cut(deletes.start, deletes.end)
         tombstones, values = (
             ceil(deletes.tombstones / len(parts)),
@@ -118,17 +120,18 @@ class Garbage:
             at = until
 
     def add_range(self, start: bytes, end: bytes) -> None:
-        """Counts a deleted range. A file that is only partly inside counts as one value."""
+        """Counts a deleted range. A file that the range covers only partly counts as one deleted
+        value."""
         for low, high in self._cut(start, end):
             file = self._files[self._place(low)]
             count = file.entries if low <= file.first and file.last < high else 1
             self.add(Deletes(low, high, count, count))
 
     def take_profitable(self, bytes_max: int, *, needs_space: bool) -> Deletes | None:
-        """Removes and returns the next range that repays its compaction; None if there is none.
+        """Removes and returns the next range that is worth compacting; None if there is none.
 
-        The range spans neighboring files of which about `bytes_max` or less will remain. If the
-        disk `needs_space`, or much of the engine is garbage, every deleted value is profitable.
+        The range spans neighboring files with at most about `bytes_max` of live data. If the disk
+        `needs_space`, or much of the engine is garbage, any deleted value is worth a compaction.
         """
         takes_all = needs_space or self._is_much()
         taken: Deletes | None = None
@@ -147,7 +150,8 @@ class Garbage:
         return taken
 
     def take_largest(self) -> Deletes | None:
-        """Removes and returns the range with the most garbage; None if none is worth any work."""
+        """Removes and returns the range with the most garbage; None if no range is worth
+        compacting."""
         places = [
             place
             for place, deletes in self._deletes.items()
@@ -160,7 +164,8 @@ class Garbage:
         return self._all_bytes * min(values, self._all_values) // max(1, self._all_values)
 
     def _is_much(self) -> bool:
-        """Whether compacting everything would pay, counting values not yet in the deepest files."""
+        """Whether a full compaction would be worth its cost, counting values not yet in the deepest
+        files."""
         values = sum([deletes.values for deletes in self._deletes.values()])
         return _is_profitable(self.estimated_bytes(values), self._all_bytes)
 

@@ -18,7 +18,7 @@ from kvstore.system.environment import File
 from kvstore.system.real import SystemFile, SystemFileSystem
 
 _LIBRARY_CONFIG: Final = "rocksdict-config.json"
-"""The library rewrites this file whenever it opens an engine, even to read."""
+"""The file that rocksdict rewrites whenever it opens an engine, even read-only."""
 
 
 @contextmanager

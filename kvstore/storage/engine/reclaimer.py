@@ -29,7 +29,7 @@ PAUSE_S_MAX: Final = 30.0
 STEP_BYTES: Final = 64 << 20
 """The approximate limit on live data that one step rewrites."""
 UNPROFITABLE_PAUSE_S: Final = 10.0
-"""The minimum time between any step and an unprofitable one."""
+"""The minimum time before a compaction step that frees little space, counted from the last step."""
 
 _COUNT_S: Final = 1.0
 """The interval at which deletes are counted, even during pauses."""
@@ -38,7 +38,8 @@ _COUNTED_AT_ONCE: Final = 2048
 _PAUSE_RATIO: Final = 10
 _UNPROFITABLE_PAUSE_RATIO: Final = 100
 _WAITING_MAX: Final = 1 << 19
-"""The limit on deleted keys that wait to be counted. Beyond it, the oldest are left to RocksDB."""
+"""The limit on deleted keys that wait to be counted. Beyond the limit, the oldest keys are left to
+RocksDB's own compactions."""
 _KEY_BYTES_MAX: Final = 256
 """A waiting key is truncated to this length, which is enough to find its file."""
 
@@ -59,7 +60,7 @@ class Compactable(Protocol):
 
 
 class Reclaimer:
-    """Counts the deletes of one engine, and compacts where they are."""
+    """Counts the deletes of one engine, and compacts the key ranges that contain them."""
 
     def __init__(
         self,
@@ -163,7 +164,7 @@ class Reclaimer:
 
         Once RocksDB has hit a full disk, it refuses every compaction whose input exceeds the free
         space, however small the output, until it is reopened. Only many new deletes justify that,
-        so that a node that cannot be helped does not restart over and over.
+        so that a node does not keep restarting when reopening does not help.
         """
         deleted_bytes = self._garbage.estimated_bytes(self._values_deleted)
         reserve = self._reserve_bytes

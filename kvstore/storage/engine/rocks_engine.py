@@ -70,9 +70,8 @@ from kvstore.storage.engine.rocks_errors import EngineRecovery, opening_error, o
 from kvstore.storage.engine.rocks_pages import PageReader
 
 FLUSH_BYTES: Final = 32 << 20
-"""The size of a flush. Every four flushes, large or small, are merged into all the files of the
-next level that they overlap.
-"""
+"""The size of a flush. After every four flushes, of any size, RocksDB merges their files with all
+overlapping files of the next level."""
 MEMTABLES_PER_FLUSH: Final = 4
 """Inserts into a small memtable have fewer CPU cache misses, and take half the time. Each
 additional memtable costs reads another lookup.
@@ -85,7 +84,7 @@ _VIEW_PARTS_MAX: Final = 16
 _DELETED_MAX: Final = 2048
 """After this many deletes the engine looks for runs of tombstones, which takes a few ms."""
 _DELETED_MIN: Final = 16
-"""Only partitions with at least this many of those deletes are searched."""
+"""Only partitions with at least this many recent deletes are searched for runs of tombstones."""
 _FOLDER_MODE: Final = 0o700
 _BLOOM_BITS_PER_KEY: Final = 10
 _METADATA_BLOCK_BYTES: Final = 4096
@@ -297,7 +296,8 @@ class RocksEngine:
         return view
 
     def new_batch(self) -> RocksBatch:
-        """Returns an empty batch, which lists its puts if they may split empty ranges."""
+        """Returns an empty batch, which records the keys of its puts if they may split empty
+        ranges."""
         return RocksBatch(lists_puts=len(self._empty) > 0)
 
     def write(self, batch: WriteBatch) -> None:
@@ -502,7 +502,7 @@ def _bound_memory(options: Options) -> None:
 def _bound_stalls(options: Options) -> None:
     """Makes write stalls rare, since a stalled write is refused (`no_slowdown`) and repeated.
 
-    The triggers are far above the levels that compaction reaches if it keeps up at all. Writes are
+    The stall thresholds are far above any backlog that builds while compaction keeps up. Writes are
     then refused only while all memtables are full, until one is flushed.
     """
     options.set_max_background_jobs(2)

@@ -16,7 +16,8 @@ from kvstore.system.real import SystemFileSystem
 _RECOVERS_FROM: Final = frozenset({0, errno.ENOSPC})
 """The error numbers that RocksDB recovers from automatically. 0 stands for a write stall."""
 _REFUSALS_PER_LOOK: Final = 100
-"""A refused write is retried every tick, so this checks for space every few seconds."""
+"""Refused writes between checks for free space. A refused write is retried every tick, so the check
+runs every few seconds."""
 
 _log = structlog.get_logger("kvstore.node")
 
@@ -25,7 +26,8 @@ class EngineRecovery:
     """Detects when an engine that refuses writes would accept them again if it were reopened."""
 
     def __init__(self, path: str, table_bytes: int, write_table: Callable[[str], None]) -> None:
-        """The probe allocates `table_bytes`, and calls `write_table` to write a small table."""
+        """To test for space, a probe allocates `table_bytes` and calls `write_table` to write a
+        small table."""
         self._path = path
         self._table_bytes = table_bytes
         self._write_table = write_table

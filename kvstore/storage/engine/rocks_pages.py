@@ -103,7 +103,8 @@ class PageReader:
     def read_around(
         self, empty: EmptyRanges, open_iterator: OpenIterator, start: bytes, end: bytes
     ) -> None:
-        """Adds the keys of a range. Jumps over the `empty` ranges, and records new ones there."""
+        """Adds the keys of a range. Skips the ranges in `empty`, and adds newly found empty ranges
+        to it."""
         reverse, keys = self._reverse, self._keys
         while not self.more:
             low, high = empty.last_part(start, end) if reverse else empty.first_part(start, end)
@@ -136,7 +137,8 @@ class PageReader:
 def _record_tombstones(
     empty: EmptyRanges, iterator: RocksIterator, start: bytes, end: bytes, *, at_both_ends: bool
 ) -> None:
-    """Records the empty run before a range's first key and, if `at_both_ends`, after its last."""
+    """Records the run of tombstones before a range's first key and, if `at_both_ends`, the run
+    after its last key."""
     iterator.seek(start)
     iterator.status()
     if not iterator.valid():

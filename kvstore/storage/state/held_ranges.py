@@ -9,7 +9,8 @@ from kvstore.codec.range_check import RangeCheck
 
 
 class HeldRanges:
-    """A key is held if more ranges start at or before it than end at or before it."""
+    """The key ranges that intents hold. A key is held if more ranges start at or before it than end
+    at or before it."""
 
     def __init__(self) -> None:
         self._starts: list[bytes] = []
@@ -22,7 +23,7 @@ class HeldRanges:
         return bisect_right(self._starts, key) > bisect_right(self._ends, key)
 
     def add(self, ranges: Sequence[RangeCheck]) -> None:
-        """Adds `ranges`, even if equal ones are there."""
+        """Adds `ranges`, even if equal ranges were added before."""
         for each in ranges:
             insort(self._starts, each.start)
             insort(self._ends, each.end)
@@ -41,7 +42,7 @@ class HeldRanges:
 
 
 class HeldKeys:
-    """The keys that intents held at one moment, by name or as part of a range."""
+    """The keys that intents held at one moment, individually or as part of a range."""
 
     def __init__(self, keys: frozenset[bytes], ranges: HeldRanges) -> None:
         self._keys = keys

@@ -34,7 +34,8 @@ RECORDS_MAX = 4096
 LATEST_BYTES_MAX: Final = 64 << 10
 """The last round's events are cached up to this size, since watchers will read them next."""
 POINTS_MAX: Final = 256
-"""The limit on trim points. Leaders trim the history long before it is reached."""
+"""The limit on trim points, the recorded positions at which a history can be trimmed. Leaders trim
+long before this limit is reached."""
 
 _REVISION: Final = Struct(">Q")
 _PLACE: Final = Struct(">QQ")
@@ -45,7 +46,8 @@ class HistoryPage:
     """Consecutive events, and the revision up to which they are complete."""
 
     records: list[bytes]
-    """One item per log entry (codec/watch/events.py). The first may include earlier events too."""
+    """The encoded events of each log entry (codec/watch/events.py). The first item may include
+    events before the requested revision."""
     through: int
     """With these records, the reader has all locally applied events up to this revision."""
     more: bool
@@ -80,7 +82,7 @@ class History:
     def read(self, after: int, bytes_max: int) -> HistoryPage:
         """Returns the events after revision `after`, up to `bytes_max` but at least one record.
 
-        Raises HistoryGone if some of them are not kept.
+        Raises HistoryGone if some of the requested events are no longer kept.
         """
         since = self.since
         if since is None or after < since:
@@ -132,7 +134,7 @@ class HistoryChanges:
         self._prefix = history.prefix
         self._end = history.end
         self.head = history.head
-        """None if no events are kept."""
+        """The history's metadata record; None if no events are kept."""
         self.bytes = history.bytes
         self.added: list[tuple[int, bytes]] = []
         """The new records, each with its revision."""
@@ -153,7 +155,7 @@ class HistoryChanges:
         self.bytes += len(events)
 
     def follow(self, order: HistoryOrder, revision: int, clock_ms: int) -> None:
-        """Applies a leader's retention order, with the partition at `revision` and `clock_ms`."""
+        """Applies a leader's retention command, with the partition at `revision` and `clock_ms`."""
         if not order.keeps:
             self._batch.delete_range(self._prefix, self._end)
             self.head, self.bytes = None, 0
@@ -169,9 +171,9 @@ class HistoryChanges:
         self._batch.put(self._prefix, encode_head(self.head))
 
     def _trimmed(self, points: tuple[HistoryPoint, ...], through: int) -> tuple[HistoryPoint, ...]:
-        """Deletes the events up to the point at revision `through`, if there is such a point.
+        """Deletes the events up to the trim point at revision `through`, if there is such a point.
 
-        Returns the remaining points.
+        Returns the remaining trim points.
         """
         for place, point in enumerate(points):
             if place and point.revision == through:

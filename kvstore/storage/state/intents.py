@@ -49,11 +49,10 @@ from kvstore.storage.state.round_table import RoundTable
 INTENTS_MAX = 4096
 """The limit on transactions that hold keys in one partition."""
 HELD_RANGES_MAX = 1 << 14
-"""The limit on the ranges that these transactions hold together."""
+"""The limit on the key ranges that all intents of one partition hold together."""
 TXN_STATUSES_MAX = 1 << 16
-"""The limit on statuses that one partition stores. At the limit, old aborts are evicted; without
-any, the partition decides no more transactions.
-"""
+"""The limit on transaction statuses that one partition stores. At the limit, old aborts are
+evicted. If there is no abort to evict, the partition decides no more transactions."""
 _FLOOR: Final = b"floor"
 _INTENT: Final = Struct("<QQ")
 
@@ -65,12 +64,12 @@ class Claims:
     """The keys and locks that a transaction needs to stay unchanged."""
 
     read: Sequence[bytes]
-    """The keys that it only reads, which other transactions may read too."""
+    """The keys that the transaction only reads, which other transactions may read too."""
     written: Sequence[bytes]
     fences: Sequence[tuple[bytes, int]]
-    """The locks that fence its writes, each with its token."""
+    """The locks that fence the transaction's writes, each with its fencing token."""
     ranges: Sequence[RangeCheck] = ()
-    """The ranges that it reads, which other transactions may read too."""
+    """The ranges that the transaction reads, which other transactions may read too."""
 
     def __init__(
         self,
@@ -92,7 +91,7 @@ class Intent:
     number: int
     """The index of the entry that created the intent. A transaction may prepare more than once."""
     clock_ms: int
-    """The partition clock at that entry."""
+    """The partition clock at the entry that created the intent."""
     step: Prepare
     claims: Claims = field(compare=False)
 
@@ -104,7 +103,8 @@ class Intent:
 
 
 def meets_intent(intents: Intents, command: Command) -> bool:
-    """Whether `command` comes from a client that predates intents, and conflicts with one."""
+    """Whether `command` conflicts with an intent, and comes from a client too old to
+    know intents."""
     if command.knows_intents:
         return False
     if any(key in intents for key in keys_of(command)):
@@ -196,7 +196,7 @@ class Intents(RoundTable[Intent]):
         super().__init__(engine, group, generation, Keyspace.INTENTS, _IntentForm())
 
     def __contains__(self, key: object) -> bool:
-        """Whether any intent holds `key`, by name or as part of a range."""
+        """Whether any intent holds `key`, individually or as part of a range."""
         if key in self._writers or key in self._readers:
             return True
         return isinstance(key, bytes) and key in self.ranges
@@ -225,11 +225,12 @@ class Intents(RoundTable[Intent]):
 
     @property
     def first_writer(self) -> int:
-        """The number of the oldest write intent; 0 if there is none."""
+        """The log index of the oldest write intent; 0 if there is none."""
         return min([intent.number for intent in self._writers.values()], default=0)
 
     def is_fenced(self, lock: bytes, token: int) -> bool:
-        """Whether a transaction is going to write under a token of `lock` older than `token`.
+        """Whether a prepared transaction will write under a fencing token of `lock` older than
+        `token`.
 
         Like release 0.2.0, this checks only the last token of each transaction.
         """
@@ -238,7 +239,8 @@ class Intents(RoundTable[Intent]):
     def has_other_token(self, lock: bytes, token: int) -> bool:
         """Whether a write under `token` must wait for a transaction with another token of `lock`.
 
-        An older token must write first, and a newer one may already have committed.
+        A transaction with an older token must write first, and one with a newer token may already
+        have committed.
         """
         return any(
             other != token for tokens in self._fenced.get(lock, {}).values() for other in tokens
@@ -313,7 +315,8 @@ class TxnStatuses(RoundTable[TxnStatus]):
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         self._aborts: list[tuple[int, bytes]] = []
-        """A heap of all aborts by index and id. It may still contain forgotten ones."""
+        """A heap of all aborts by index and id. The heap may still contain aborts that were
+        deleted."""
         super().__init__(engine, group, generation, Keyspace.TXN_STATUSES, _TxnStatusForm())
 
     def transactions(self) -> list[tuple[bytes, TxnStatus]]:
@@ -322,12 +325,14 @@ class TxnStatuses(RoundTable[TxnStatus]):
 
     @property
     def floor(self) -> int:
-        """The index of the latest forgotten abort. Older transactions cannot commit."""
+        """The index of the latest abort whose status was deleted. Older transactions
+        cannot commit."""
         txn_status = self.get(_FLOOR)
         return 0 if txn_status is None else txn_status.index
 
     def has_room(self, most: int) -> bool:
-        """Whether another status fits under `most`. Evicts the oldest abort if needed."""
+        """Whether another status fits within the limit `most`. Evicts the oldest abort
+        if needed."""
         if len(self) < most:
             return True
         while self._aborts:
@@ -338,7 +343,8 @@ class TxnStatuses(RoundTable[TxnStatus]):
         return False
 
     def forget(self, name: bytes, index: int) -> None:
-        """Deletes the status of `name` if it was decided at `index`. An abort raises the floor."""
+        """Deletes the status of transaction `name` if it was decided at `index`. Deleting an abort
+        raises `floor`."""
         txn_status = self.get(name)
         if txn_status is None or txn_status.index != index:
             return

@@ -157,7 +157,8 @@ class PartitionState:
     def holders_of(
         self, keys: Sequence[bytes], clock_ms: int, partitions: int
     ) -> list[bytes | None]:
-        """Returns the encoded holder (codec/steps.py) of each key; None if the key is free.
+        """Returns the encoded `Holder` (codec/steps.py) of the intent on each key; None for a free
+        key.
 
         The age of each intent is measured at `clock_ms`.
         """
@@ -221,5 +222,6 @@ class PartitionState:
         )
 
     def _over_ms(self) -> int:
-        """Returns the clock if expired keys await removal; else 0, which skips TTL checks."""
+        """Returns the partition clock if expired keys await removal; else 0, which skips TTL
+        checks."""
         return self.clock_ms if self.expiries.due(self.clock_ms, 1) else 0

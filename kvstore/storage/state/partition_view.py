@@ -12,7 +12,8 @@ from kvstore.storage.state.expiry import living_part
 
 PAGE_KEYS_MAX: Final = 10_000
 PAGE_BYTES_MAX: Final = 4 << 20
-"""A page is read without yielding the event loop, so these limits bound how long others wait."""
+"""The size limit of a page. Reading a page blocks the event loop, so the limit bounds
+that delay."""
 
 READ_AT_ONCE: Final = 4096
 """Keys per engine read once a scan has found only expired keys."""
@@ -41,10 +42,10 @@ def read_page(
 ) -> Page:
     """Returns the page for `scan` from `source`, where user keys follow `prefix` up to `end`.
 
-    Omits keys that have expired at `over_ms`, except `held` ones; 0 means that none has expired. A
-    page never exceeds PAGE_KEYS_MAX keys or PAGE_BYTES_MAX bytes, and is empty only if the range
-    is. Raises OnlyEnded after `passed_max` expired keys, unless that is None. A count instead
-    returns the key that it has reached.
+    Omits keys that have expired at `over_ms`, unless an intent has `held` them; an `over_ms` of 0
+    means that no key has expired. A page never exceeds PAGE_KEYS_MAX keys or PAGE_BYTES_MAX bytes,
+    and is empty only if the range is. Raises OnlyEnded after `passed_max` expired keys, unless
+    `passed_max` is None. A counting scan instead returns the key that it has reached.
     """
     start, cut = prefix + scan.start, len(prefix)
     limit = read_max = min(scan.limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)

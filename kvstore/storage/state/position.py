@@ -64,7 +64,8 @@ class Generation:
 
     number: int = 0
     index: Index = Index(0)
-    """The last index that its snapshot covered; 0 if it was built from the log alone."""
+    """The last index that this generation's snapshot covered; 0 if the generation was built from
+    the log alone."""
     term: Term = Term(0)
 
 

@@ -23,12 +23,12 @@ def jump_partition(
     configuration: Configuration,
     committed: Container[bytes],
 ) -> None:
-    """Lets a partition continue at log index and revision `index`, in one engine write.
+    """Advances a partition's log index and revision to `index`, in one engine write.
 
-    Whatever refers to the time before then fails, instead of missing the lost writes: watch cursors
-    find no history, and commits are too old. Intents are kept only if their transaction's public
-    name is in `committed`. Sessions are kept, because they list exactly the writes that are left.
-    `state` must not be used afterwards.
+    Anything that refers to an earlier position then fails, instead of silently missing the lost
+    writes: watch cursors find no history, and commits are too old. Intents are kept only if their
+    transaction's public name is in `committed`. Sessions are kept, because they list exactly the
+    writes that are left. `state` must not be used afterwards.
     """
     batch = state.engine.new_batch()
     batch.delete_range(state.history.prefix, state.history.end)

@@ -159,7 +159,7 @@ class SessionTable:
         self._fresh[client, request_id.sequence] = _VALUE.pack(index, session.lowest) + result
 
     def has_large_results(self, through: Index) -> bool:
-        """Whether `drop_large_results` would drop any."""
+        """Whether `drop_large_results` would drop any result."""
         return any(each.large and each.last_index <= through for each in self._sessions.values())
 
     def drop_large_results(self, through: Index) -> None:
@@ -182,7 +182,8 @@ class SessionTable:
             batch.put(self._key(client, sequence), record)
 
     def _drop(self, client: bytes, sequences: Sequence[int], below: int) -> list[int]:
-        """Drops the results of the `sequences` less than `below`, and returns the others."""
+        """Drops the results of the `sequences` less than `below`. Returns the remaining sequence
+        numbers."""
         left: list[int] = []
         for sequence in sequences:
             if sequence >= below:
