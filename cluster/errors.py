@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
-
-NO_MAJORITY_ADVICE: Final = (
+NO_MAJORITY_ADVICE = (
     "bring the missing nodes back or, if their data are gone for good, use `kvstore recover` (never"
     " for nodes that are only stopped or cut off)"
 )
