@@ -154,7 +154,7 @@ class Fenced(KVStoreError):
     def __init__(self, message: str, token: int = 0) -> None:
         super().__init__(message)
         self.token = token
-        """Of the later holder."""
+        """The fencing token of the later lock holder."""
 
 
 class NotANumber(KVStoreError):

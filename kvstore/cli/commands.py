@@ -146,7 +146,7 @@ SECTIONS: Final = {
 """The headings of `kvstore --help`, each with its commands."""
 
 NODE: Final = "serve"
-"""This command takes settings of a node instead of the shared options."""
+"""The command that takes node settings instead of the shared options."""
 _ABOUT: Final = "A distributed key-value store: partitioned, replicated, durable, linearizable."
 _ALONE: Final = {
     "--version": "Print the version.",
@@ -193,7 +193,7 @@ _ELSEWHERE: Final = {
     "local down": ("down", "stop"),
     "--version": ("version",),
 }
-"""Our command, and the names that redis-cli, etcdctl and Unix shells give it."""
+"""Maps each kvstore command to its names in redis-cli, etcdctl and Unix shells."""
 
 
 def find(words: Sequence[str]) -> tuple[str, Sequence[str]]:

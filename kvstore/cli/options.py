@@ -81,8 +81,11 @@ _SHARED: Final[dict[str, dict[str, Any]]] = {
     },
 }
 _TOKEN: Final = "KVSTORE_TOKEN"  # noqa: S105 - a name
-"""No option takes the token itself: command lines are visible to others, and kept in shell
-history."""
+"""The variable for the login token.
+
+No option takes the token itself, because command lines are visible to other users and kept in shell
+history.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +107,7 @@ class Options:
     """The client id under which the fast path may have written already (cli/fast/short_call.py)."""
 
     def over(self, below: Options) -> Options:
-        """Returns these options, with the missing ones taken from `below`."""
+        """Returns these options, with unset fields taken from `below`."""
         return Options(
             self.endpoints or below.endpoints,
             below.timeout_s if self.timeout_s is None else self.timeout_s,
@@ -178,8 +181,8 @@ class Options:
     ) -> None:
         """Prints one result in the format of --output.
 
-        `plain` is the simple format: bytes for a raw value, text for a line. Only JSON has the
-        fields of `more`. Keys and values are bytes.
+        `plain` is the simple format: bytes for a raw value, text for a line. The fields in `more`
+        appear only in JSON. Keys and values are bytes.
         """
         if self.output is Output.JSON:
             said = {n: to_json(v) if isinstance(v, bytes) else v for n, v in result.items()}
@@ -265,7 +268,7 @@ def uncollected() -> Iterator[None]:
 
 
 def need_standard_input(options: Options) -> None:
-    """Raises ConfigurationError in a shell, which reads standard input itself."""
+    """Raises ConfigurationError inside `kvstore shell`, which reads standard input itself."""
     if options.connection is not None:
         raise ConfigurationError(
             "- stands for standard input, from which the shell takes its commands; use the command "

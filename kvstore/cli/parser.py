@@ -35,7 +35,7 @@ _ELSEWHERE: Final = {
     "nx": "if-absent",
     "prev-kv": "previous",
 }
-"""Options of redis-cli, etcdctl and others, and our name for each."""
+"""Maps options of redis-cli, etcdctl and other tools to their kvstore equivalents."""
 _FEW: Final = (None, "?")
 """The values of `nargs` for arguments of at most one word."""
 
@@ -145,7 +145,7 @@ class Parser(argparse.ArgumentParser):
         return options, arguments
 
     def _options_in(self, word: str) -> list[_Option]:
-        """Parses the option in `word`, or several short ones: -fn5 is -f -n 5."""
+        """Parses the option in `word`, or several combined short options: -fn5 is -f -n 5."""
         known = self._option_string_actions
         name, has_value, value = word.partition("=")
         if name in known:

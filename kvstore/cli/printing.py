@@ -34,14 +34,14 @@ _CONTROL: Final = rf"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f{LAYOUT_CONTRO
 class OutputLost(Exception):
     """Standard output could not be written completely.
 
-    This is not an OSError, because some libraries treat any broken pipe as theirs and exit.
+    This is not an OSError, because some libraries exit on any broken pipe.
     """
 
     def __init__(self, cause: OSError, *, done: bool = False) -> None:
         super().__init__(cause.strerror or str(cause))
         self.cause = cause
         self.done = done
-        """Whether the command has made its change, so that only the result is lost."""
+        """Whether the command has already changed the cluster, so that only its output is lost."""
 
 
 def write(data: bytes) -> None:
@@ -95,8 +95,9 @@ def _as_cell(value: object) -> str:
 
 @contextmanager
 def reporting_change() -> Iterator[None]:
-    """Wraps the printing of a completed change. If the output is lost, even to a closed pipe, the
-    error says that the change was made.
+    """Wraps the printing of a successful write.
+
+    If the output is lost, even to a closed pipe, the error says that the write was applied.
     """
     try:
         yield

@@ -13,7 +13,7 @@ from typing import Final
 from kvstore.cli.printing import say
 
 Advance = Callable[[int, int], None]
-"""Receives the position, in bytes of the file or other units of the total, and the records done."""
+"""A progress callback. It gets the position (in the units of the total) and the records done."""
 
 _BAR_AFTER_S: Final = 1.0
 _BAR_EVERY_S: Final = 0.1

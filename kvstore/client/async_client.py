@@ -316,7 +316,7 @@ class AsyncClient(AsyncReader[V]):
         An absent key counts as `initial`. Numbers are signed 64-bit integers, stored as decimal
         digits. The call raises NotANumber if the key holds something else, and CounterOverflow if
         the sum does not fit. `ttl` resets the key's TTL on every call; without it the expiry is
-        unchanged. With `keep_ttl`, only a new key gets `ttl`, as a rate limiter needs it. `fence`
+        unchanged. With `keep_ttl`, only a new key gets `ttl`, which suits a rate limiter. `fence`
         and `receipts` work as in `put`.
         """
         operation = Increment(key, by, initial, ttl, keep_ttl=keep_ttl)

@@ -85,8 +85,8 @@ class AsyncReader(ClientView[V]):
         """Returns a client for a URL such as "kvstore://a:7001,b:7001/app/".
 
         The path is a prefix for all keys, as in `prefixed`; here it is "app/". The query may give
-        `timeout`, `tls_ca`, `tls_cert`, `tls_key` and `token_file`, as the options of the command
-        line do. `arguments` go to the constructor, and override the URL.
+        `timeout`, `tls_ca`, `tls_cert`, `tls_key` and `token_file`, which work like the
+        command-line options. `arguments` go to the constructor, and override the URL.
         """
         given, prefix = parse_url(url)
         client = cls(**given | arguments)
@@ -95,9 +95,9 @@ class AsyncReader(ClientView[V]):
 
     @classmethod
     def from_env(cls, **arguments: Any) -> Self:
-        """Returns a client that is configured by the variables of the command line.
+        """Returns a client that is configured by the same environment variables as the CLI.
 
-        They are KVSTORE_ENDPOINTS, KVSTORE_TIMEOUT, KVSTORE_TLS_CA, KVSTORE_TLS_CERT,
+        The variables are KVSTORE_ENDPOINTS, KVSTORE_TIMEOUT, KVSTORE_TLS_CA, KVSTORE_TLS_CERT,
         KVSTORE_TLS_KEY, and KVSTORE_TOKEN_FILE or KVSTORE_TOKEN. `arguments` go to the constructor,
         and override the variables.
         """
@@ -324,7 +324,7 @@ class AsyncReader(ClientView[V]):
         return self._data("value", value)
 
     def decode(self, stored: Record | bytes | None) -> V | None:
-        """Returns the value in a record or in stored bytes, as `get` would. None stays None.
+        """Decodes a record's value or stored bytes, as `get` would. Returns None for None.
 
         Use it with a codec, for the results of `wait_for`, `get_record` and `transaction`:
         `orders.decode(await orders.wait_for("order/7"))`.
@@ -442,7 +442,7 @@ class AsyncReader(ClientView[V]):
         )
 
     async def unpin(self, cursor: str, *, timeout_s: float | None = None) -> None:
-        """Releases the snapshots that the scan's `pin` kept, which invalidates `cursor`."""
+        """Releases the snapshots that a scan's `pin` kept open, which invalidates `cursor`."""
         dispatcher, _ = await self._core.begin(timeout_s)
         found, cluster_id = decoded_cursor(cursor), dispatcher.routing.header[0]
         if not found.view:
@@ -535,7 +535,8 @@ class AsyncReader(ClientView[V]):
         Applying all changes to a dict in order keeps a mirror of the cluster's data. During a large
         snapshot, the watch also delivers changes to keys that it has already delivered.
 
-        The watch's `cursor` works as in `watch`, even during the snapshot. So do the arguments.
+        The arguments and the watch's `cursor` work as in `watch`. The cursor is valid even during
+        the snapshot.
         """
         from kvstore.client.watch.watch import asked_watch, make_watch  # noqa: PLC0415 - when called
 

@@ -1,4 +1,4 @@
-"""The arguments of a client, read from a URL or from the variables of the command line."""
+"""Reads a client's arguments from a URL or from the KVSTORE_* environment variables."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Consistency levels of reads (docs/consistency.md), and receipts that describe responses.
 
 A caller that wants receipts passes a list. The call returns its usual result, and appends one
-receipt for each section that it used. Other callers pay nothing: nodes always send this
+receipt for each request to a partition. Other callers pay nothing: nodes always send this
 information, and the client only decodes it on request.
 """
 

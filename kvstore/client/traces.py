@@ -64,7 +64,7 @@ class ClientTraces:
         return self._followed.dropped
 
     def _follow(self, client: object) -> None:
-        """Traces the calls of `client` by giving it a subclass, so other clients pay nothing."""
+        """Traces `client` by switching it to a subclass, so that other clients have no overhead."""
         kind = type(client)
         calls = {name: self._spanning(kind, name) for name in _CALLS if hasattr(kind, name)}
         client.__class__ = _derived(kind, calls)
@@ -148,7 +148,7 @@ class ClientTraces:
 
 
 def _derived(kind: type[Any], calls: dict[str, Any]) -> type[Any]:
-    """Returns a subclass of `kind` with the same name, whose methods `calls` overrides."""
+    """Returns a same-named subclass of `kind` whose methods are overridden by `calls`."""
     described = {"__doc__": kind.__doc__, "__module__": kind.__module__}
     return type(kind.__name__, (kind,), described | calls)
 

@@ -24,7 +24,7 @@ else:
 
 @dataclass(frozen=True, slots=True)
 class Undecodable:
-    """Stands for a value that a `Codec.lenient` codec could not decode."""
+    """A placeholder for a value that a `Codec.lenient` codec could not decode."""
 
     data: bytes
     """The stored bytes."""

@@ -1,4 +1,4 @@
-"""The base class of AsyncClient: what features such as transactions need to know of a client."""
+"""The base class of AsyncClient, with the state that features such as transactions need."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from kvstore.operations.arguments import as_bytes
 
 
 class ClientView(Generic[V]):
-    """A Core as seen through a key prefix and a codec. Many views can share one Core."""
+    """A key prefix and a codec on top of a Core (the shared client state).
+
+    Many can share one Core.
+    """
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -36,15 +39,18 @@ class ClientView(Generic[V]):
         return self._prefix + as_bytes("key", key)
 
     def _as_value(self, key: bytes | str | None, data: bytes | None) -> V | None:
-        """Decodes a stored value with the codec, if any. None stays None."""
+        """Decodes a stored value with the codec, if any. Returns None for None."""
         codec = self._codec
         return data if codec is None or data is None else codec.decoded(key, data)  # type: ignore[return-value]
 
     def _data(self, name: str, value: V | str) -> bytes:
-        """Encodes `value`, which errors call `name`, with the codec, if any."""
+        """Encodes `value` with the codec, if any.
+
+        `name` is the argument's name in error messages.
+        """
         codec = self._codec
         return as_bytes(name, value) if codec is None else codec.encoded(name, cast("V", value))
 
     def _condition(self, value: V | str | None) -> bytes | None:
-        """Encodes an `if_value` argument. None stays None."""
+        """Encodes an `if_value` argument. Returns None for None."""
         return None if value is None else self._data("if_value", value)

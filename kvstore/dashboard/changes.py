@@ -1,4 +1,4 @@
-"""The actions that the page offers with --allow-changes. The CLI has the same ones."""
+"""The actions that the page offers with --allow-changes. The CLI offers the same actions."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ class Event:
 
 
 class EventLog:
-    """Derives events by comparing each view of a cluster with the previous one."""
+    """Derives events by comparing each poll of a cluster with the previous poll."""
 
     def __init__(self) -> None:
         self.events: Final[deque[Event]] = deque(maxlen=EVENTS_KEPT)
@@ -37,12 +37,12 @@ class EventLog:
         self._leaders: dict[GroupId, NodeId] = {}
         """The last known leader of each partition."""
         self._led: Event | None = None
-        """The last event about leaders. `_changes` is how many changes it covers."""
+        """The last event about leaders. `_changes` counts the leader changes that it covers."""
         self._changes = 0
         self._are_moving = False
 
     def note(self, view: View) -> None:
-        """Adds what has changed since the last view."""
+        """Adds events for what has changed since the previous poll."""
         is_silent, status = view.problem is not None, view.status
         if is_silent and not self._was_silent and self._before is not None:
             self._add(view.at_s, [(Mood.UNKNOWN, "No node answers any more")])

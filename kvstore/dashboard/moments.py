@@ -31,9 +31,9 @@ class NodeMoment:
     """The activity of one node between two polls."""
 
     paces: Mapping[str, Pace]
-    """By kind of operation (KINDS)."""
+    """The rate and latency of each kind of operation (KINDS)."""
     refused_per_s: Mapping[str, float]
-    """The rate of failed sections by reason, omitting zeros."""
+    """The rate of failed per-partition requests by reason, omitting zeros."""
     cpu: float
     """CPU time per second: 1 is a whole core."""
     memory_bytes: int
@@ -48,14 +48,14 @@ class Moment:
     at_s: float
     """The end of the interval, by this machine's clock."""
     paces: Mapping[str, Pace]
-    """By kind of operation (KINDS)."""
+    """The rate and latency of each kind of operation (KINDS)."""
     nodes: Mapping[NodeId, NodeMoment]
     took_s: float = 0.0
     """The length of the interval."""
 
     @property
     def refused_per_s(self) -> float:
-        """The rate of failed sections, over all nodes and reasons."""
+        """The rate of failed per-partition requests, over all nodes and reasons."""
         return sum(sum(node.refused_per_s.values()) for node in self.nodes.values())
 
 

@@ -16,9 +16,9 @@ from kvstore.dashboard.moments import Answers, Moment, moment_between
 from kvstore.errors import KVStoreError, PermissionDenied, Unauthenticated
 
 MOMENTS_KEPT: Final = 450
-"""A quarter of an hour, at one poll every two seconds."""
+"""How many poll intervals are kept: 15 minutes, at one poll every two seconds."""
 _TIMEOUT_S: Final = 1.5
-"""A paused node delays each poll by this long."""
+"""The timeout of a poll. A paused node delays each poll by this long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +28,7 @@ class View:
     at_s: float
     """The time of the poll, by this machine's clock."""
     status: ClusterStatus | None
-    """None until a node has responded. With a `problem`, the last known status."""
+    """The cluster's status; the last known status if `problem` is set. None before any response."""
     problem: str | None
     """Why no node responded to this poll; None if at least one did."""
     hot_keys: Sequence[HotKey]
@@ -41,7 +41,10 @@ class View:
 
 
 class Observer:
-    """Polls a cluster, and keeps its latest view and recent activity. One task polls; any reads."""
+    """Polls a cluster, and keeps its latest state and recent activity.
+
+    One task polls, and any task may read.
+    """
 
     def __init__(
         self, client: AsyncClient, *, hot_by: HotBy = "reads", hot_limit: int = 10
@@ -49,15 +52,17 @@ class Observer:
         self.hot_by: HotBy = hot_by
         self.hot_limit = hot_limit
         self.moments: Final[deque[Moment]] = deque(maxlen=MOMENTS_KEPT)
-        """The recent intervals, oldest first. Periods without responses have none."""
+        """The recent poll intervals, oldest first. Periods without responses are omitted."""
         self.view: View | None = None
         """The result of the last poll; None before the first."""
         self._client = client
         self._answers: Answers | None = None
 
     async def look(self) -> View:
-        """Polls all nodes. Does not raise if they fail to respond: the view says what is
-        missing."""
+        """Polls all nodes.
+
+        Does not raise if they fail to respond: the result says what is missing.
+        """
         status = self.view.status if self.view else None
         heard, (hot_keys, hot_keys_problem) = await asyncio.gather(
             self._figures(), self._hot_keys()
@@ -84,7 +89,7 @@ class Observer:
         return self.view
 
     async def _figures(self) -> tuple[ClusterStatus, Answers] | KVStoreError:
-        """Returns the nodes' status and metrics, or the error that prevented it."""
+        """Returns the nodes' status and metrics, or the error that prevented fetching them."""
         try:
             status, metrics = await asyncio.gather(
                 self._client.status(timeout_s=_TIMEOUT_S),

@@ -115,7 +115,7 @@ def why_silent(problem: str) -> str:
 
 
 def refusals_in(moments: Iterable[Moment]) -> dict[str, int]:
-    """Counts the refused sections by reason, most frequent first."""
+    """Counts the refused per-partition requests by reason, most frequent first."""
     found: dict[str, float] = {}
     for moment in moments:
         for node in moment.nodes.values():

@@ -24,13 +24,13 @@ _MEANINGS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Security:
-    """A cluster's security settings, which are those of its weakest node."""
+    """A cluster's effective security settings: the weakest that any node has."""
 
     tls: str | None = None
     """The weakest `--tls` of the nodes that report it; None if no node does."""
     auth: str | None = None
     summary: str = ""
-    """Both settings in a few words."""
+    """A short description of the TLS and authentication settings."""
     warnings: tuple[str, ...] = ()
     """A warning for each setting in which nodes differ."""
 

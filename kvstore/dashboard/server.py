@@ -79,8 +79,9 @@ class Dashboard:
         return self._files.get(request.path, missing)
 
     def _state(self, query: Mapping[str, bytes]) -> Response:
-        """Returns the state, unless the latest poll is still number `after`, with the chart rows
-        that ended after `since`.
+        """Returns the dashboard's state, with the chart rows that ended after `since`.
+
+        The response is empty if the latest poll is still number `after`.
         """
         self._poller.ask()
         number, view = self._poller.number, self._poller.observer.view
@@ -141,8 +142,10 @@ def _hot_response(keys: Sequence[HotKey], problem: str | None) -> Response:
 async def serving(
     client: AsyncClient, listen: str | None = None, secret: str | None = None
 ) -> AsyncIterator[str]:
-    """Serves the page while the block runs, and yields its URL. Without `listen`, takes the first
-    free port from that of DEFAULT_LISTEN upwards. Raises ConfigurationError.
+    """Serves the page while the block runs, and yields its URL.
+
+    Without `listen`, uses the first free port, starting at the port of DEFAULT_LISTEN. Raises
+    ConfigurationError.
     """
     try:
         host, _, port = checked_address(listen or DEFAULT_LISTEN).rpartition(":")
@@ -161,7 +164,7 @@ async def serving(
 
 
 async def _bound(site: Site, host: str, port: int, tries: int) -> asyncio.Server:
-    """Listens on the first of `tries` ports that is free."""
+    """Listens on the first free port among `tries` consecutive ports."""
     for each in range(port, port + tries):
         try:
             return await asyncio.start_server(site.serve, host, each, limit=HEAD_BYTES_MAX)

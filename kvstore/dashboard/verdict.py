@@ -157,7 +157,7 @@ def _some_silent(status: ClusterStatus) -> Verdict:
 
 
 def _replacement(status: ClusterStatus, dead: NodeId) -> str:
-    """Returns how to replace a node, which can be removed only if others can take its replicas."""
+    """Returns advice on replacing a node. Removal needs other nodes to take its replicas."""
     remove = f"kvstore node remove {dead} --dead"
     shapes = status.shape.nodes if status.shape else {}
     takers = {node.node_id for node in status.nodes if not node.short_of_space} - {

@@ -11,7 +11,7 @@ from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
 HEAD_BYTES_MAX: Final = 32 << 10
-"""Enough for a key of 4,096 bytes, which takes three times that in a query string."""
+"""The size limit of a request's head. It fits a 4,096-byte key, which URL encoding may triple."""
 _BODY_BYTES_MAX: Final = 4 << 10
 _TIMEOUT_S: Final = 20.0
 _CONNECTIONS_MAX: Final = 128
@@ -37,7 +37,7 @@ class HttpRequest:
     path: str
     query: Mapping[str, bytes]
     headers: Mapping[str, str]
-    """By lower-case name."""
+    """The headers, by lower-case name."""
     body: bytes = b""
 
 

@@ -24,7 +24,10 @@ def is_secure(state: ClusterState) -> bool:
 
 
 def secure(folder: Path, state: ClusterState, nodes: Iterable[LocalNode]) -> None:
-    """Creates and configures certificates for `nodes`; the first time, also for a CA and admin."""
+    """Creates and configures certificates for `nodes`.
+
+    The first call also creates a CA and the admin's certificate.
+    """
     from kvstore.security.certificates import create  # noqa: PLC0415 - loads much
 
     certs, new = folder / FOLDER, list(nodes)

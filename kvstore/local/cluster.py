@@ -203,8 +203,8 @@ class LocalCluster:
         """Starts a node that is down, and waits until it serves and has caught up.
 
         Caught up means that the node has the entries that were committed when it began to serve.
-        Returns False if the node was started without waiting for that: either `wait` is false, or
-        too few nodes run for a majority.
+        Returns False if the call did not wait: either `wait` is false, or too few nodes run for a
+        majority.
 
         Use `rejoin` if the node has lost its data and must rejoin the cluster. `settings` are added
         to this node's settings permanently. Raises the same errors as `up`.
@@ -270,7 +270,7 @@ class LocalCluster:
         self._forget(node_id)
 
     def start_redis(self, port: int | None = None, *, timeout_s: float | None = None) -> str:
-        """Starts a Redis gateway unless one runs, and returns its URL. `down` stops it.
+        """Starts a Redis gateway unless one is running, and returns its URL. `down` stops it.
 
         `port` defaults to a free port, and `timeout_s` is the gateway's `--timeout`. Raises the
         same errors as `up`.
@@ -310,7 +310,10 @@ class LocalCluster:
             return [_report(node, probe) for node in state.nodes.values()]
 
     def process_state(self, node_id: str) -> ProcessState:
-        """Returns whether a node's process is running, paused or down, not whether it serves."""
+        """Returns whether a node's process is running, paused or down.
+
+        Does not check its health.
+        """
         return self._find(node_id)[1].state
 
     def logs(self, node_id: str, lines: int | None = None) -> str:

@@ -62,7 +62,7 @@ class _Row(NamedTuple):
 def spawn(argv: Sequence[str], environment: Mapping[str, str], log: Path) -> ProcessIdentity:
     """Starts `argv` in a session of its own, and appends its output to `log`; raises OSError.
 
-    It uses posix_spawn, so this process does not fork, whatever threads run in it.
+    Uses posix_spawn instead of fork, so it is safe in a process with threads.
     """
     append = os.O_WRONLY | os.O_CREAT | os.O_APPEND
     start = partial(
@@ -105,7 +105,7 @@ def state_of(process: ProcessIdentity) -> ProcessState:
 
 
 def how_it_ended(process: ProcessIdentity) -> str:
-    """Describes the exit, as in "exit code 2" or "SIGKILL". It is known only for our children."""
+    """Describes the exit, such as "exit code 2" or "SIGKILL". Known only for child processes."""
     code = _exit_codes.get(process.pid)
     if code is None:
         return "cause unknown"

@@ -34,7 +34,7 @@ _POLL_S: Final = 0.05
 def start_gateway(
     cluster_folder: Path, flags: list[str], port: int | None, timeout_s: float
 ) -> str:
-    """Starts a gateway unless one runs, waits until it replies, and returns its URL."""
+    """Starts a gateway unless one is running, waits until it replies, and returns its URL."""
     folder = cluster_folder / GATEWAY_FOLDER
     running = _running(folder)
     if running is None:
@@ -56,7 +56,7 @@ def start_gateway(
 
 
 def stop_gateway(cluster_folder: Path, how: signal.Signals) -> None:
-    """Sends the signal to the gateway, if it runs, and waits until it has exited."""
+    """Signals the gateway, if it is running, and waits until it has exited."""
     if (running := _running(cluster_folder / GATEWAY_FOLDER)) is not None:
         for number in (how, signal.SIGKILL):
             send_signal(running[0], number)
@@ -75,7 +75,7 @@ def _launch(folder: Path, flags: list[str], port: int) -> ProcessIdentity:
 
 
 def _running(folder: Path) -> tuple[ProcessIdentity, int] | None:
-    """Returns the gateway's process and port, or None if it does not run."""
+    """Returns the gateway's process and port, or None if it is not running."""
     try:
         record = json.loads((folder / _RECORD_FILE).read_text())
     except (FileNotFoundError, ValueError):

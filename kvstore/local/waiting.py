@@ -67,7 +67,7 @@ def wait_answering(folder: Path, state: ClusterState, node: LocalNode) -> None:
 
 
 def too_few_run(state: ClusterState) -> bool:
-    """Returns whether too few nodes run for a majority, which the meta group needs for a leader."""
+    """Returns whether too few nodes are running to elect a leader of the meta group."""
     return 2 * sum(map(_runs, state.nodes.values())) <= len(state.nodes)
 
 
@@ -101,7 +101,7 @@ def wait_caught_up(
     progress: Callable[[str], None] | None = None,
     tls: Tls | None = None,
 ) -> None:
-    """Waits until `node_id` has the entries of each group that were committed when this was called.
+    """Waits until `node_id` has all log entries that were committed when this call began.
 
     Later writes do not prolong the wait. Raises Unavailable when time runs out.
     """

@@ -1,6 +1,6 @@
 """Compares the keys of a mirror's source and target, while the mirror may be running.
 
-A key that differs may only be on its way, so it is read again for a while before it counts.
+A key may differ only because the mirror lags, so it is reread for a while before being reported.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ async def _still_different(
 
 
 def _difference(original: Record | None, copy: Record | None) -> str:
-    """Says how the two records of a key differ; empty if they do not."""
+    """Describes how the two records of a key differ. Returns "" if they are equal."""
     if original is None:
         return "" if copy is None else "only in the target"
     if copy is None:

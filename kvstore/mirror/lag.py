@@ -10,7 +10,7 @@ SAMPLES_MAX: Final = 256
 
 
 class Lag:
-    """Compares samples of the source's revisions with those that the target has received."""
+    """Compares samples of the source's revisions with the revisions that the target has."""
 
     def __init__(self) -> None:
         self._ahead: deque[tuple[float, Mapping[int, int]]] = deque()
@@ -32,7 +32,7 @@ class Lag:
         self._advance()
 
     def seconds(self, now_s: float) -> float | None:
-        """Returns an age such that the target has every older write; None if none is known."""
+        """Returns the lag: the target has every write older than this. None if unknown."""
         return None if self._complete_s is None else now_s - self._complete_s
 
     def _advance(self) -> None:

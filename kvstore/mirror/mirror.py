@@ -2,7 +2,7 @@
 
 Changes are applied in batches, and the cursor is saved only after them. Applying a change again is
 harmless, because all later changes of its key follow. So every failure has the same remedy: claim
-the target anew (target.py), and continue from the cursor.
+the target again (target.py), and continue from the cursor.
 
 A recovery of the source ends the mirror, because the target may then have the last copy of writes.
 """
@@ -77,7 +77,8 @@ class Status:
 class Mirror:
     """Keeps the keys with `prefix` in `target` equal to those in `source`.
 
-    Call `start`, and then `run`. `warn` receives a message for each failure that is overcome.
+    Call `start`, and then `run`. `warn` receives a message for each failure from which the mirror
+    recovers.
     """
 
     def __init__(
@@ -104,9 +105,9 @@ class Mirror:
         return Status(self._phase, self._changes, self._lag.seconds(self._now_s()))
 
     async def start(self, *, overwrite: bool = False) -> None:
-        """Claims the target, which ends any other mirror of the same prefix there.
+        """Claims the target, which stops any other mirror that writes the same prefix there.
 
-        Raises InvalidArgument if the target has keys that no mirror of this source has put, or if
+        Raises InvalidArgument if the target has keys that no mirror of this source wrote, or if
         the source was recovered since. `overwrite` accepts both, and copies everything again.
         """
         source_id = await require_distinct(self._source, self._target_client)
@@ -152,7 +153,7 @@ class Mirror:
             raise
 
     async def _follow(self) -> NoReturn:
-        """Applies changes from the state's cursor on, until something fails."""
+        """Applies changes, starting at the saved cursor, until an error is raised."""
         cursor = self._state.cursor
         async with AsyncExitStack() as closing:
             with naming("source"):
@@ -190,7 +191,7 @@ class Mirror:
     async def _writes_of(self, changes: Sequence[Change[bytes]]) -> list[Put | Delete]:
         """Returns one write for each changed key.
 
-        Changes carry no TTL, so this reads the current ones. If a key has changed again since, that
+        Changes carry no TTL, so this reads the current TTLs. If a key has changed again since, that
         later change follows and corrects the write.
         """
         values = {each.key: each.value for each in changes if not is_state_key(each.key)}
@@ -205,7 +206,8 @@ class Mirror:
 
         Returns the start of the next page, or b"" after the last page.
 
-        This must follow the copy, which does not report keys that were deleted before their turn.
+        This must run after the initial copy, which does not report keys that were deleted before it
+        reached them.
         """
         page = await self._target.keys(start, SWEPT_KEYS)
         ttls = await self._ttls([key for key in page if not is_state_key(key)])

@@ -45,7 +45,7 @@ async def gather_all(calls: Iterable[Awaitable[T]]) -> list[T]:
 async def current_revisions(client: AsyncClient, prefix: bytes) -> dict[int, int]:
     """Returns the current revision of each partition that may have keys with `prefix`.
 
-    This reads a range with hardly a key, so it waits for no transaction and delays no writer.
+    This reads a nearly empty range, so it waits for no transaction and delays no writer.
     """
     receipts: list[Receipt] = []
     await client.count(prefix=prefix + STATE_NAME, receipts=receipts)

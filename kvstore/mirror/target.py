@@ -32,14 +32,14 @@ _OVERWRITE: Final = "--overwrite replaces its keys by those of the source, and d
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """How far a target has been brought. Stored as JSON."""
+    """A mirror's progress, stored as JSON in the target cluster."""
 
     source: str
     """The id of the source cluster."""
     owner: str
     """The random id of the mirror that has claimed the target."""
     cursor: str | None = None
-    """The target has all changes up to this watch cursor. None if the copy has yet to begin."""
+    """The target has all changes up to this watch cursor. None before the initial copy begins."""
     has_stale_keys: bool = True
     """Whether the target may have keys whose deletion no change will report."""
     recovery_index: int = 0
@@ -160,7 +160,7 @@ class Target:
         return self._revision
 
     async def _fence_all(self, token: int) -> None:
-        """Shows `token` to every partition, by deleting absent keys until each has had one."""
+        """Sends the fencing `token` to every partition, by deleting an absent key in each."""
         self._fence = Fence(self._key, token)
         with naming("target"):
             left = set(await current_revisions(self._client, self._prefix))

@@ -52,7 +52,7 @@ from kvstore.operations.arguments import (
 R = TypeVar("R")
 
 _LEFT_FOR_FRAMING: Final = 512
-"""Bytes of a batch that are reserved for headers and lengths, which need less than this."""
+"""The bytes of a batch that are reserved for headers and lengths, with some to spare."""
 _SHORT_FORMS: Final = {Action.PUT: OperationKind.PUT, Action.DELETE: OperationKind.DELETE}
 """The compact operation kinds for changes without conditions or options."""
 
@@ -314,7 +314,7 @@ def unreadable(key: bytes, problem: CodecError) -> OutcomeUnknown:
 
 
 def refusal(what: str, answer: ChangeAnswer) -> KVStoreError:
-    """Returns the error that explains why the change to `what` was rejected."""
+    """Returns the error for a rejected write. `what` names its key in the message."""
     number = answer.number
     match answer.status:
         case ChangeStatus.CONDITION_FAILED | ChangeStatus.ABSENT:

@@ -1,5 +1,5 @@
 """The Redis gateway: a stateless server that speaks the Redis protocol (docs/redis.md).
 
-The package is a layer on the public client, and imports nothing else of kvstore. `core` has what
-commands are made of, `table` lists them, and `server` runs them for connections.
+The package is a layer on the public client, and imports nothing else of kvstore. `core` has the
+building blocks of commands, `table` lists the commands, and `server` runs them for connections.
 """

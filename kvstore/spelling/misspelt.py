@@ -39,7 +39,7 @@ def nearest(name: str, names: Collection[str], alike: float = 0.6) -> str | None
 
 
 def meant_for_commands(environment: Mapping[str, str]) -> Iterator[str]:
-    """Yields a warning for each variable that is probably a misspelt CLI variable."""
+    """Yields a warning for each environment variable that looks like a misspelt CLI variable."""
     known = [each for each in _OF_COMMANDS if PREFIX + each not in environment]
     for variable in environment:
         name = variable.upper().removeprefix(PREFIX)

@@ -123,7 +123,7 @@ def _run(options: Options, work: Callable[[AsyncClient], Awaitable[T]], meanwhil
 
 
 async def _until_empty(client: AsyncClient, name: str) -> None:
-    """Waits until the node holds nothing."""
+    """Waits until the node holds no replicas."""
     from kvstore.client.admin.draining import DrainWatch  # noqa: PLC0415 - not for --help
 
     watch = DrainWatch(name)

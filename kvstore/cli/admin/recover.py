@@ -101,7 +101,7 @@ def _recovery(client: AsyncClient, typed: Namespace) -> Recovery:
 
 
 async def _carry_out(recovery: Recovery, typed: Namespace, report: _Report) -> None:
-    """Surveys again, since the operator may have taken long to agree, and recovers."""
+    """Runs the recovery. It surveys the nodes again, since confirmation may have taken long."""
     with telling() as tell:
         frozen = await recovery.freeze(await recovery.survey(), tell)
     plan = recovery.plan(frozen)
@@ -114,7 +114,7 @@ async def _carry_out(recovery: Recovery, typed: Namespace, report: _Report) -> N
 
 
 def _agrees(lost: Sequence[str] | None) -> bool:
-    """Asks the operator. Raises ConfigurationError if there is no terminal to ask on."""
+    """Asks the operator to confirm. Raises ConfigurationError if there is no terminal."""
     if not sys.stdin.isatty():
         raise ConfigurationError("nothing was changed: give --yes to carry out this plan")
     sys.stdout.flush()
@@ -132,14 +132,14 @@ class _Report:
         self._shown: set[str] = set()
 
     def show_nothing_to_do(self) -> None:
-        """Says that an earlier run has done everything."""
+        """Reports that an earlier run has completed the recovery."""
         if self._is_json:
             write_json({"recovered": True, "changed": False})
         else:
             write_line("the cluster is recovered already: it has none of the lost nodes")
 
     def show_plan(self, survey: Survey, plan: RecoveryPlan) -> None:
-        """Says what a recovery would keep and lose, except for what it has said before."""
+        """Prints what a recovery would keep and lose, omitting what was already printed."""
         if self._is_json and self._typed.dry_run:
             write_json(self._record(survey, plan, is_done=False))
             return
@@ -160,7 +160,7 @@ class _Report:
         sys.stdout.flush()
 
     def show_result(self, frozen: Survey, plan: RecoveryPlan) -> None:
-        """Says that the cluster serves again, and what is left to do."""
+        """Reports that the cluster is available again, and what the operator still has to do."""
         nodes, wanted = plan.map.nodes, plan.map.settings.replication_factor
         with reporting_change():
             if self._is_json:
@@ -232,7 +232,7 @@ def _complete(plan: RecoveryPlan) -> list[int]:
 
 
 def _ranges(numbers: Sequence[int]) -> str:
-    """Writes ascending `numbers` like 0-3, 7."""
+    """Formats ascending `numbers` as ranges, such as "0-3, 7"."""
     present = set(numbers)
     firsts = [each for each in numbers if each - 1 not in present]
     lasts = [each for each in numbers if each + 1 not in present]

@@ -40,7 +40,7 @@ _SWITCHES: Final = ("if-absent", "previous", "quiet")
 _UNITS_MS: Final = {"": 1000, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _KEY_BYTES_MAX: Final = 4096
 _VALUE_BYTES_MAX: Final = 1 << 20
-"""Larger keys and values fall back to the client, which checks the cluster's actual limits."""
+"""Larger keys and values are left to the full client, which checks the cluster's limits."""
 INPUT_BYTES_MAX: Final = 16 << 20
 """No cluster takes larger values, so reading more from standard input is pointless."""
 _HISTORY: Final = ("version", "create_revision", "mod_revision", "expiry_ms")
@@ -173,7 +173,7 @@ def _change(action: int, options: dict[str, str]) -> Change:
 
 
 def _standard_input() -> bytes:
-    """Reads a value from standard input, and keeps it there for a fallback to read again."""
+    """Reads a value from standard input, and preserves it for the full CLI to read again."""
     data = sys.stdin.buffer.read(INPUT_BYTES_MAX + 1)
     sys.stdin = io.TextIOWrapper(io.BytesIO(data))
     return data

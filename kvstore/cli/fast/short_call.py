@@ -29,7 +29,10 @@ if TYPE_CHECKING:
     from typing import Final
 
 TIMEOUT_S: Final = 1.0
-"""A slower node may be paused or cut off. The client then takes over, and tries other nodes."""
+"""The fast path's timeout.
+
+A slower node may be paused or cut off, so the full client takes over and tries other nodes.
+"""
 _MAP_TIMEOUT_S: Final = 0.25
 
 _CHECK: Final = "/grpc.health.v1.Health/Check"
@@ -41,7 +44,7 @@ _READ: Final = 2
 _OK: Final = b"\x01"
 
 Node = tuple[str, int]
-"""Host and port."""
+"""A node's host and port."""
 
 
 class Door:

@@ -139,8 +139,10 @@ def _text_in(path: str) -> str:
 
 
 def _regular_file(path: str) -> str:
-    """Returns `path` with a leading ~ expanded. Raises NotDone unless it is a regular file, because
-    the fallback could not read a pipe a second time.
+    """Returns `path` with a leading ~ expanded.
+
+    Raises NotDone unless it is a regular file, because the full CLI could not read a pipe a second
+    time.
     """
     if not os.path.exists(path):
         path = os.path.expanduser(path)

@@ -31,8 +31,11 @@ class Row(NamedTuple):
 
 
 class Importer:
-    """Puts rows in batches: each has the rows that were read during the previous one. If several
-    rows have the same key, the last one wins."""
+    """Puts rows in batches.
+
+    Each batch has the rows that were read while the previous batch was written. If several rows
+    have the same key, the last row wins.
+    """
 
     def __init__(self, rows: Iterator[Row], advance: Callable[[int], None], file: str = "") -> None:
         """`rows` may raise KVStoreError. `advance` is called with the number of finished rows.
@@ -44,7 +47,7 @@ class Importer:
         self._file = file
 
     async def run(self, client: AsyncClient) -> None:
-        """Puts all rows. At the first error, raises it after putting the rows before it."""
+        """Puts all rows. On an error, puts the rows that precede it, and then raises the error."""
         source = _ReadAhead(self._rows)
         while rows := await source.take():
             latest = {row.key: row for row in rows}

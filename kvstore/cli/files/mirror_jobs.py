@@ -47,7 +47,7 @@ async def follow(source: AsyncClient, to: Options, options: Options, typed: Name
 
 
 async def _continue_revisions(source: AsyncClient, target: AsyncClient, prefix: bytes) -> None:
-    """Keeps the target's fencing tokens above the source's, for programs that switch over."""
+    """Keeps the target's fencing tokens above the source's, for programs that fail over."""
     with naming("source"):
         highest = max((await current_revisions(source, prefix)).values())
     try:

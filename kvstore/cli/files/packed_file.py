@@ -28,7 +28,7 @@ DAMAGED: Final = (EOFError, gzip.BadGzipFile, lzma.LZMAError, zlib.error)
 _GZIP: Final = b"\x1f\x8b"
 _XZ: Final = b"\xfd7zXZ\0"
 _XZ_MEMORY_BYTES_MAX: Final = 256 << 20
-"""Four times what files of `xz -9` need. A file can ask for gigabytes."""
+"""The memory limit for xz: four times what `xz -9` needs. A file could demand gigabytes."""
 
 
 class PackedFile:

@@ -22,7 +22,7 @@ from kvstore.security.access import Access
 
 
 class Added(NamedTuple):
-    """How many users and roles a restore has added."""
+    """The numbers of users and roles that a restore has added."""
 
     users: int = 0
     roles: int = 0
@@ -35,7 +35,7 @@ class Added(NamedTuple):
 async def continue_revisions(
     client: AsyncClient, footer: Footer, *, refuse_older_tokens: bool
 ) -> None:
-    """Raises all partitions above every revision that the cluster of the backup has given out."""
+    """Raises the revisions of all partitions above every revision of the backed-up cluster."""
     highest = max(section.start.revision for section in footer.sections)
     floor = revision_floor(highest, time.time_ns() // 1000)
     try:
@@ -75,7 +75,7 @@ async def try_restore_users(client: AsyncClient, saved: Access | None) -> Added:
 
 
 async def restore_users(client: AsyncClient, saved: Access) -> Added:
-    """Adds the users and roles whose names are free, and warns of the consequences."""
+    """Adds the users and roles whose names are unused, and warns of the consequences."""
     await _require_upgrade(client)
     before = await Users(client).restore(saved)
     _warn_of_clashes("users", saved.users, before.users)

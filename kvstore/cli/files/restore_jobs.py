@@ -42,7 +42,7 @@ def restore(options: Options, typed: Namespace) -> int:
 
 
 def _read_backup(file: BinaryIO, name: str) -> None:
-    """Reads a backup to its end, and raises at its first wrong byte."""
+    """Reads a backup to its end, and raises an error at the first invalid byte."""
     with BackupReader(file, name) as reader:
         for _chunk in reader.chunks():
             pass
@@ -103,7 +103,7 @@ def _restore_missing(options: Options, file: Path, typed: Namespace) -> int:
 
 
 def _restore(options: Options, file: Path, typed: Namespace) -> int:
-    """Restores `file`, which may be a copy of `typed.file`."""
+    """Restores `file`, which may be a temporary copy of the file that the user named."""
     started_s = time.monotonic()
     with BackupReader.open(file) as reader:  # refuse a foreign file before asking the cluster
         settings = options.run(lambda client: _prepare(client, reader.header, typed))
@@ -131,7 +131,7 @@ def _restore(options: Options, file: Path, typed: Namespace) -> int:
 
 
 async def _prepare(client: AsyncClient, header: Header, typed: Namespace) -> ClusterSettings:
-    """Refuses an unfit cluster before the file is read, and returns the cluster's settings."""
+    """Checks the cluster before the file is read, and returns the cluster's settings."""
     try:
         if not typed.resume:
             await refuse_non_empty(client)

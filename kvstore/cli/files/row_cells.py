@@ -15,7 +15,7 @@ from kvstore.cli.files.row_json import LineError, Record, from_text
 from kvstore.cli.files.row_layout import COLUMNS_MAX, PACKED, TTL, Format, Layout, RowShape, shown
 
 ROW_CHARACTERS_MAX: Final = 34 << 20
-"""Fits the largest value (16 MiB) made of double quotes, with its key and the framing."""
+"""The size limit of a row. It fits a 16 MiB value of double quotes, with key and framing."""
 _SNIFFED_CHARACTERS: Final = 1 << 20
 _TOLD: Final = re.compile(r'"?sep=([^"])"?\s*', re.IGNORECASE)
 """A first line that tells Excel the delimiter."""
@@ -56,7 +56,7 @@ def cell_rows(
 def _without_apostrophes(
     rows: Iterator[tuple[int, list[str]]], layout: Layout, warn: Callable[[str], None]
 ) -> Iterator[tuple[int, list[str]]]:
-    """Undoes `export --spreadsheet` if the layout says so, and else warns of escaped cells."""
+    """Undoes the escaping of `export --spreadsheet` if asked to, or else warns of escaped cells."""
     for line, row in rows:
         original = [unescaped(cell) if "'" in cell else cell for cell in row]
         if original != row and not layout.spreadsheet:
@@ -163,7 +163,7 @@ class _RowReader:
 
 
 def _delimiter(first: str, line: int) -> str:
-    """Detects the delimiter in the first line. A tab always wins, because no name has tabs."""
+    """Detects the delimiter in the first line. A tab wins, since column names contain no tabs."""
     bare = _QUOTED.sub("", first[:_SNIFFED_CHARACTERS])
     found = "\t" if "\t" in bare else "".join(each for each in ",;|" if each in bare)
     if len(found) > 1:
@@ -193,7 +193,7 @@ def _names(row: list[str], line: int, shape: RowShape) -> list[str]:
 
 
 def _unpacked(cell: str) -> object:
-    """Reads the form in which `row_writer` writes bytes that are not UTF-8."""
+    """Decodes the notation that `row_writer` uses for bytes that are not UTF-8."""
     if cell.startswith(PACKED) and _PACKED.fullmatch(cell):
         with suppress(ValueError):
             return from_text(cell)

@@ -89,7 +89,7 @@ def _row(line: int, entry: object, dump: Dump, warn: Callable[[str], None]) -> d
 
 
 def _dump_of_entry(fields: Mapping[str, object]) -> Dump | None:
-    """Returns the store whose entries have exactly these field names, or None."""
+    """Returns the store (etcd or Consul) whose dumps have exactly these fields, or None."""
     for dump, required in _REQUIRED.items():
         if fields.keys() - _OPTIONAL[dump] == required:
             return dump
@@ -107,7 +107,7 @@ def _no_dump(line: int, dump: Dump, fields: Mapping[str, object]) -> LineError:
 
 
 def dump_hint(fields: Mapping[str, object], besides: Dump | None = None) -> str:
-    """Returns a hint at --format if `fields` come from a dump other than `besides`, else ""."""
+    """Suggests --format if `fields` come from a dump other than `besides`. Otherwise returns ""."""
     is_response = "kvs" in fields and fields.keys() <= _ETCD_RESPONSE
     dump = Dump.ETCD if is_response else _dump_of_entry(fields)
     if dump is None or dump is besides:

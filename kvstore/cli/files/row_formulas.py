@@ -1,4 +1,4 @@
-"""Keeps spreadsheets from evaluating cells as formulas, by an apostrophe in front of the cell."""
+"""Prefixes cells with an apostrophe, so that spreadsheets do not evaluate them as formulas."""
 
 from __future__ import annotations
 

@@ -11,12 +11,12 @@ from decimal import Decimal
 from typing import Final
 
 ROW_CHARACTERS_MAX: Final = 100 << 20
-"""Fits the largest value (16 MiB) written as \\u00xx escapes, with its key and the framing."""
+"""The size limit of a row. It fits a 16 MiB value of \\u00xx escapes, with key and framing."""
 ROW_ITEMS_MAX: Final = 2_000_000
-"""The most arrays, objects and entries in one row. Each takes memory, however short it is."""
+"""The most arrays, objects and entries in one row. Even an empty item takes memory."""
 _SCALAR_CHARACTERS: Final = 32
 _EXACT_CHARACTERS: Final = 15
-"""A float holds every decimal number of this length."""
+"""A float represents every decimal number of up to this many characters without losing digits."""
 _VALUE: Final = re.compile(r"[^\s\ufeff]")
 """Finds the next value. Joined files may have byte-order marks between values."""
 _TOKEN: Final = re.compile(r'"(?:[^"\\]++|\\.)*+(?:"|(?P<cut>\\?)\Z)|[][{},]', re.DOTALL)
@@ -111,7 +111,7 @@ def json_rows(pieces: Iterator[str]) -> Iterator[Record]:
 
 
 class JsonStream:
-    """JSON text that arrives in pieces. Holds one piece, or one value. Methods raise LineError."""
+    """Reads JSON text in chunks, buffering one chunk or one value. Methods raise LineError."""
 
     def __init__(self, pieces: Iterator[str]) -> None:
         self.line = 1
@@ -174,7 +174,7 @@ class JsonStream:
         self._at = end
 
     def _complete_scalar(self) -> None:
-        """Reads on if the piece may end within a number or a word."""
+        """Reads more text if the current chunk may end in the middle of a number or keyword."""
         while len(self._text) - self._at < _SCALAR_CHARACTERS and not self._text.endswith("\n"):
             if not (piece := next(self._pieces, "")):
                 return
@@ -205,7 +205,7 @@ class JsonStream:
 
 
 class _Extent:
-    """Follows the brackets and strings of one JSON value through the pieces of a text."""
+    """Tracks brackets and strings across chunks of text, to find the end of one JSON value."""
 
     def __init__(self) -> None:
         self._depth = self._items = self._characters = 0
@@ -213,7 +213,7 @@ class _Extent:
         """The text that reopens the string in which the last piece ended."""
 
     def ends_in(self, piece: str) -> bool:
-        """Takes the next piece, and returns whether the value ends there."""
+        """Scans the next chunk, and returns whether the value ends in it."""
         self._characters += len(piece)
         for token in _TOKEN.finditer(self._open_string + piece):
             if token["cut"] is not None:

@@ -18,7 +18,7 @@ from kvstore.errors import ConfigurationError
 
 TTL: Final = "ttl_ms"
 PACKED: Final = '{"base64":'
-"""The start of a cell that holds bytes which are not UTF-8."""
+"""The prefix of a cell that encodes bytes which are not UTF-8."""
 COLUMNS_MAX: Final = 65_536
 _SHOWN_CHARACTERS_MAX: Final = 100
 _LISTED_MAX: Final = 50
@@ -64,14 +64,14 @@ class Layout:
 
     format: Format | None = None
     key: str | None = None
-    """The field that holds the key, or text with fields in braces."""
+    """The field that holds the key, or a template with field names in braces."""
     value: str | None = None
     """The field that holds the value. If None and `key` is given, the whole row is the value."""
     encoding: str | None = None
     delimiter: str | None = None
     header: bool = True
     quotes: bool | None = None
-    """Whether double quotes enclose cells. If None they do, but an ambiguous file is refused."""
+    """Whether double quotes enclose cells. None means yes, but an ambiguous file is refused."""
     spreadsheet: bool = False
     """Cells that look like formulas have an apostrophe in front."""
     dump: Dump | None = None
@@ -217,7 +217,7 @@ def _pattern(parts: Sequence[tuple[bytes, str | None]]) -> re.Pattern[bytes]:
 
 
 def _field(fields: Mapping[str, object], name: str) -> object:
-    """Returns the field `name`, ignoring case if needed. Else a.b is field b of the object a."""
+    """Returns the field `name`, ignoring case if needed. "a.b" may name field b of object a."""
     if name in fields:
         return fields[name]
     alike = [each for each in fields if each.casefold() == name.casefold()]
@@ -267,7 +267,7 @@ def _check_own(fields: Mapping[str, object]) -> None:
 
 
 def _listed(fields: Mapping[str, object]) -> str:
-    """Lists the fields for a message, and points out one that holds rows, as web APIs send them."""
+    """Lists the fields for a message, and points out any with nested rows, as from a web API."""
     names = []
     for whole_name, value in islice(fields.items(), _LISTED_MAX):
         name = shown(whole_name)
@@ -282,7 +282,7 @@ def shown(text: str) -> str:
 
 
 def _as_bytes(value: object, name: str) -> bytes:
-    """Encodes text as it is, decodes {"base64": …}, and writes anything else as JSON."""
+    """Converts a field to bytes: text unchanged, {"base64": …} decoded, anything else as JSON."""
     if isinstance(value, str) or (isinstance(value, dict) and value.keys() == {"base64"}):
         return from_json(value, name)
     return as_json(value).encode()

@@ -1,4 +1,4 @@
-"""Reads rows from JSON, CSV and TSV, in the forms in which people and programs save them."""
+"""Reads rows from JSON, CSV and TSV, including the variants that common programs write."""
 
 from __future__ import annotations
 

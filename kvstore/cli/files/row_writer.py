@@ -28,7 +28,7 @@ _QUOTED: Final = re.compile(r'^([\s\ufeff{\[]|sep=)|[\t\r\n",;|]|\s$', re.IGNORE
 
 @contextmanager
 def row_writer(path: Path, layout: Layout = Layout()) -> Iterator[RowWriter]:  # noqa: B008 - frozen
-    """Opens a writer. A file appears when it is complete; a stream gets rows as they come.
+    """Opens a writer. A file appears only when complete; a stream gets each row immediately.
 
     The exception is CSV or TSV without a value field. Its columns are the fields of all rows, so it
     is written at the end.

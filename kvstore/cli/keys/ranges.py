@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 _TABLE_ROWS: Final = 500
 _PIECE_BYTES: Final = 4096
-"""A pipe that is ready for writing takes this much without blocking (PIPE_BUF of Linux)."""
+"""A writable pipe accepts this many bytes without blocking (Linux's PIPE_BUF)."""
 
 
 def add_scan(parser: Parser) -> None:
@@ -164,8 +164,7 @@ class ScanPrinter:
 
 
 async def write_patiently(lines: bytearray, bytes_min: int = 1) -> None:
-    """Prints and removes `lines` until under `bytes_min` remain, without blocking the event
-    loop."""
+    """Prints and removes `lines` until fewer than `bytes_min` bytes remain, without blocking."""
     while len(lines) >= bytes_min:
         end = lines.rfind(b"\n", 0, _PIECE_BYTES) + 1 or _whole_characters(lines)
         await _room()
@@ -289,7 +288,7 @@ def _delete_range(options: Options, typed: Namespace) -> int:
 
 
 def _is_confirmed(start: bytes | None, end: bytes | None) -> bool:
-    """Asks the user; raises ConfigurationError if standard input is no terminal."""
+    """Asks the user to confirm. Raises ConfigurationError if standard input is not a terminal."""
     if not sys.stdin.isatty():
         raise ConfigurationError(
             "without --prefix, delete-range needs --yes when it is not run on a terminal"

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 KEPT_MAX: Final = 4096
-"""The most receipts that a long scan keeps; more than any cluster has partitions."""
+"""The most receipts that a long scan keeps. This exceeds any cluster's partition count."""
 
 
 def add_read_options(parser: Parser) -> None:
@@ -101,7 +101,7 @@ class Receipts:
             say("receipt: " + ", ".join(f"{name} {value}" for name, value in said))
 
     def shorten(self) -> None:
-        """Keeps only the last receipt of each partition once there are many."""
+        """Keeps only each partition's last receipt, once many receipts have accumulated."""
         if self.taken is not None and len(self.taken) > KEPT_MAX:
             self.taken[:] = self._last()
 

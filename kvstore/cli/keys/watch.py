@@ -169,7 +169,7 @@ def _json_line(change: Change, typed: Namespace) -> bytes:
 
 
 def _end_at_sigterm() -> None:
-    """Makes SIGTERM cancel this task once, even if it arrives twice, as from `timeout`."""
+    """Makes SIGTERM cancel this task only once, since `timeout` may send the signal twice."""
     import asyncio  # noqa: PLC0415 - not for --help
 
     task = asyncio.current_task()

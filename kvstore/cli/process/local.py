@@ -102,7 +102,7 @@ def _up(options: Options, typed: Namespace) -> None:
 
 
 def _start_redis(cluster: local.LocalCluster, typed: Namespace) -> dict[str, str]:
-    """Starts a Redis gateway if it was asked for, and returns its field of the JSON output."""
+    """Starts a Redis gateway if requested, and returns the gateway's field for the JSON output."""
     if not typed.redis and typed.redis_port is None:
         return {}
     url = cluster.start_redis(_REDIS_PORT if typed.redis_port is None else typed.redis_port)
@@ -252,13 +252,13 @@ def _folder(typed: Namespace) -> Path:
 
 
 def attach(typed: Namespace, show: Callable[[str], None] | None = None) -> local.LocalCluster:
-    """Attaches to the cluster in --data-dir. `show` receives what it is waiting for."""
+    """Attaches to the cluster in --data-dir. `show` receives status messages during waits."""
     return local.LocalCluster.attach(_folder(typed), progress=show)
 
 
 @contextmanager
 def waiting_for_nodes() -> Iterator[Callable[[str], None]]:
-    """Shows what the command waits for."""
+    """Shows a status line while the command waits for nodes."""
     with waiting() as show:
         try:
             yield show

@@ -24,7 +24,7 @@ METRICS: Final = {
     "conflicts_total": "Attempts that conflicted with other gateways or clients.",
     "command_seconds": "The duration of commands, except for blocking ones.",
 }
-"""Each name begins with `kvstore_redis_`."""
+"""The gateway's metrics. Each name begins with `kvstore_redis_`."""
 
 
 class GatewayEndpoint(HttpPort):

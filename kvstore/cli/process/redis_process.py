@@ -83,7 +83,7 @@ async def _serve(
 
 
 async def _reach_cluster(gateway: Gateway, endpoints: str) -> bool:
-    """Waits until the cluster answers, and returns whether it serves callers without a token."""
+    """Waits until the cluster responds, and returns whether it accepts callers without a token."""
     while True:
         try:
             return await gateway.shared.users.is_cluster_open()

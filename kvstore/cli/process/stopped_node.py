@@ -54,8 +54,7 @@ class GroupSurvey:
     applied_index: int | None = None
     """The last index that the engine has applied; None if unknown."""
     member_epoch: MemberEpoch | None = None
-    """The last member epoch in the log; None if the node is a founder of the
-    group."""
+    """The map epoch at which the node last joined the group; None for an initial member."""
 
     def begin_member_epoch(self, member_epoch: MemberEpoch) -> None:
         """Discards the group's earlier records when a member epoch begins or ends. A repeated
@@ -120,7 +119,7 @@ class StoppedNode:
             )
 
     def read(self) -> None:
-        """Reads everything, and keeps all but the entries' payload."""
+        """Reads the whole directory, and keeps everything except the payloads of log entries."""
         self.log = self._surveyor.survey(self._visit)
         self.findings += self.log.findings
         if not self.log.segments and (self.identity is None or self.identity.replica_id is None):

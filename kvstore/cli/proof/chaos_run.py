@@ -181,7 +181,7 @@ def _report_folder(typed: Namespace) -> Path:
 
 
 def _prefix(target: Target, seed: int) -> bytes:
-    """Returns the prefix of the run's keys. Only a shared cluster needs one, to keep them apart."""
+    """Returns the prefix of the run's keys. Only a shared cluster needs a prefix."""
     return b"chaos/%d-%s/" % (seed, os.urandom(4).hex().encode()) if target.is_shared else b""
 
 

@@ -145,7 +145,7 @@ def _failure(report: Report) -> dict[str, object]:
 
 
 def _explain(report: Report) -> None:
-    """Says which promise broke, shows the last events, and names the command that repeats it."""
+    """Prints the violated guarantee, the last events, and the command that reproduces the run."""
     failure = report.failure
     if failure is None:
         return

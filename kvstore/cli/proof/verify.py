@@ -99,7 +99,7 @@ def _verify(options: Options, typed: Namespace) -> int:
 
 
 def exit_code_of_verdict(judgement: Judgement) -> ExitCode:
-    """Returns 0 if the history keeps all promises, 1 if it breaks one, and 7 if undecided."""
+    """Returns 0 if the history meets all guarantees, 1 if it violates one, and 7 if undecided."""
     codes = {"fine": ExitCode.DONE, "violation": ExitCode.NO, "undecided": ExitCode.UNDECIDED}
     return codes[judgement.verdict.value]
 
@@ -182,7 +182,7 @@ def _limits(timeout_s: float) -> Iterator[tuple[Limits, list[int]]]:
 
 
 def print_judgement(judgement: Judgement, output: Output | None) -> None:
-    """Prints the verdict, the result of each promise, and the evidence for violations."""
+    """Prints the verdict, the result for each guarantee, and the evidence for violations."""
     draws_tables = output is Output.TABLE or sys.stdout.isatty()
     write_line(f"{judgement.verdict.value}: {judgement.operations} operations")
     rows = [

@@ -40,8 +40,9 @@ class Screen:
     """A context manager that takes over the terminal. Its callbacks run on the event loop."""
 
     def __init__(self, typed: Callable[[str], None], redraw: Callable[[], None]) -> None:
-        """`typed` receives each key, including Ctrl-C, as which SIGTERM is delivered too. `redraw`
-        is called when the terminal is resized or the process resumes.
+        """`typed` receives each key press, including Ctrl-C; SIGTERM is delivered as Ctrl-C.
+
+        `redraw` is called when the terminal is resized or the process resumes.
         """
         self._typed = typed
         self._redraw = redraw
@@ -79,7 +80,7 @@ class Screen:
         return columns or _COLUMNS, lines or _LINES
 
     def draw(self, lines: Sequence[Line]) -> None:
-        """Shows `lines` from the top. Only those that have changed are sent."""
+        """Shows `lines` from the top of the screen. Only changed lines are sent to the terminal."""
         encoded = [self._encoded(line) for line in lines]
         before = self._shown
         sent = [_BEGIN]
@@ -139,7 +140,7 @@ class Screen:
         self._go_on()
 
     def _go_on(self) -> None:
-        """Retakes the terminal on resuming, also after SIGSTOP, which cannot be caught."""
+        """Takes over the terminal again on resuming, even after an uncatchable SIGSTOP."""
         self._take_keys()
         self._redraw_all()
 
@@ -152,7 +153,8 @@ def _send(data: bytes) -> None:
 def _open_terminal() -> int:
     """Opens the terminal behind standard output, to read keys whatever standard input is.
 
-    It needs its own descriptor: the event loop makes it non-blocking, which would harm the shell's.
+    A separate descriptor is needed, because the event loop makes it non-blocking, which would break
+    the shell.
     """
     try:
         name = os.ttyname(sys.stdout.fileno())

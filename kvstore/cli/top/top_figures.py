@@ -30,7 +30,7 @@ class NodeFigures:
     free_bytes: int | None
     """The free space on the node's disk."""
     reads_per_s: float | None = None
-    """This and the following rates cover the time since the previous poll."""
+    """Reads per second. This and the following rates cover the time since the previous poll."""
     read_p99_ms: float | None = None
     writes_per_s: float | None = None
     write_p99_ms: float | None = None
@@ -75,9 +75,9 @@ class Look:
     scans: Pace | None
     refused_per_s: float | None
     nodes: Sequence[NodeFigures]
-    """Sorted by name."""
+    """The figures of each node, sorted by name."""
     partitions: Sequence[PartitionFigures]
-    """Leaderless partitions first, then the busiest."""
+    """The figures of each partition: leaderless partitions first, then the busiest."""
     hot_by: HotBy
     hot_keys: Sequence[HotKey]
     hot_keys_problem: str | None
@@ -125,7 +125,7 @@ def look_of(view: View, status: ClusterStatus, moment: Moment | None, hot_by: Ho
 
 
 def _unanswered(status: ClusterStatus, problem: str) -> ClusterStatus:
-    """Returns the part of a status that still holds once no node responds."""
+    """Returns the part of a status that remains valid when no node responds."""
     nodes = (
         NodeStatus(node.node_id, node.replica, node.address, node.problem or problem)
         for node in status.nodes

@@ -35,7 +35,7 @@ class LiveView:
         self._hot_by = hot_by
         """The measure by which the next poll ranks hot keys."""
         self._is_wanted = asyncio.Event()
-        """Set to poll at once."""
+        """An event that triggers an immediate poll."""
         self._task: asyncio.Task[None] | None = None
         """The polling task. Quitting cancels it, since a poll may take seconds."""
 

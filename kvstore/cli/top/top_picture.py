@@ -58,7 +58,7 @@ class Column:
 
 
 def picture(look: Look, width: int, height: int, keys: str = "") -> list[Line]:
-    """Lays out one poll in `height` lines. `keys` is the help on keys for the last line."""
+    """Lays out one poll in `height` lines. `keys` is the keyboard help for the last line."""
     foot = [Line(keys, Style.QUIET)] if keys else []
     rows = max(height - len(foot) - LINES_BESIDE_ROWS, 3 * _ROWS_MIN)
     node_rows = min(len(look.nodes), max(rows // 2, _ROWS_MIN))
@@ -110,7 +110,7 @@ def _pace(pace: Pace | None) -> str:
 
 
 def _nodes(nodes: Sequence[NodeFigures], rows: int, width: int) -> Iterator[Line]:
-    """Yields the node table. If not all nodes fit, unhealthy ones come first."""
+    """Yields the node table. If not all nodes fit, unhealthy nodes come first."""
     if len(nodes) <= rows:
         yield from _table(_NODES, nodes, width, lambda node: node.is_well)
         return

@@ -1,4 +1,4 @@
 """Calls for operators: status, leaders, nodes, scrubs, users, backups and metrics.
 
-Each module implements one of them. Start with `status`, which most others build on.
+Each module implements one topic. Start with `status`, which most others build on.
 """

@@ -30,8 +30,9 @@ CHANGE_ACCESS: Final = Method(pb.ChangeAccessRequest, pb.ChangeAccessResponse)
 _STATUS_TIMEOUT_S: Final = 0.5
 _LOOK_S: Final = 0.05
 _LOOK_S_MAX: Final = 2.0
-"""How long to wait for a change to reach all nodes. That takes a heartbeat or two; lagging nodes
-learn of it when they catch up.
+"""How long to wait for a change of users or roles to reach all nodes.
+
+That takes a heartbeat or two; lagging nodes get the change when they catch up.
 """
 
 Q = TypeVar("Q", bound=Message)
@@ -94,7 +95,9 @@ class Users:
         return Access(said.epoch, map(_role_of, said.roles), map(_user_of, said.users))
 
     async def restore(self, saved: Access) -> Access:
-        """Adds the roles and users of `saved` whose names are free, and returns the state before.
+        """Adds the saved users and roles whose names are unused.
+
+        Returns the users and roles from before the call.
 
         Each user arrives together with its roles and tokens, so an interrupted call can be
         repeated. Needs feature level 2.
@@ -106,7 +109,7 @@ class Users:
         return first
 
     async def _add_missing(self, saved: Access, present: Access) -> int | None:
-        """Returns the epoch after the last change, or None if a concurrent change came between."""
+        """Returns the epoch after the last addition, or None if a concurrent change interfered."""
         requests = [
             pb.ChangeAccessRequest(set_role=_role_message(role))
             for role in saved.roles.values()
@@ -177,7 +180,7 @@ class Users:
             raise InvalidArgument(f"nothing was removed: there is no role {role!r}")
 
     async def _change(self, request: pb.ChangeAccessRequest) -> pb.GetAccessResponse:
-        """Makes a change, and returns the users and roles from before it."""
+        """Changes users or roles, and returns their previous state."""
         while True:
             before = await self._ask(GET_ACCESS, pb.GetAccessRequest(omit_prefixes=True))
             request.seen_epoch = before.epoch

@@ -1,9 +1,9 @@
 """Streams the data for a backup: of one partition, or of all partitions at one moment.
 
-A partition's stream comes from one node. If it breaks, the partition restarts from its beginning,
-because halves of two views would not be consistent. If a snapshot of the whole cluster is lost, all
-partitions restart. Each stream has its own connection, so that bulk data and operations do not
-delay each other.
+A partition's stream comes from one node. If the stream breaks, it restarts from the beginning,
+because parts of two different snapshots would not be consistent. If a snapshot of the whole cluster
+is lost, all partitions restart. Each stream has its own connection, so that bulk data and
+operations do not delay each other.
 """
 
 from __future__ import annotations
@@ -46,18 +46,24 @@ SILENCE_S_MIN: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class BrokenOff:
-    """The stream broke: discard everything since the partition's start event. A new one follows."""
+    """The stream broke: discard the rows since the partition's start event.
+
+    A new start event follows.
+    """
 
     reason: str
 
 
 BackupEvent = SectionStart | bytes | BrokenOff | SectionEnd
-"""A start, the rows of each chunk (codec/backup.py), and an end. All are already verified."""
+"""A partition's start, the rows of one chunk (codec/backup.py), or its end. Already verified."""
 
 
 @dataclass(frozen=True, slots=True)
 class StartOver:
-    """The snapshot is lost: discard all partitions. Partition 0 of a later moment follows."""
+    """The snapshot was lost: discard all partitions.
+
+    The backup restarts at partition 0 of a newer snapshot.
+    """
 
     reason: str
 
@@ -68,7 +74,7 @@ async def snapshot_events(
     """Yields the data of all partitions in order, as they were at one moment after the call.
 
     `timeout_s` applies to taking the snapshot, and then as in `partition_events`. Raises
-    Unavailable, also below feature level 2, and ResourceExhausted.
+    Unavailable and ResourceExhausted. A cluster below feature level 2 counts as unavailable.
     """
     for attempt in count(1):
         views = await take_snapshot(core, timeout_s, PATIENCE_S)

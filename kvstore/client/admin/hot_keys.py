@@ -29,7 +29,7 @@ LIMIT_MAX: Final = 64
 
 _TIMES_ITS_SHARE: Final = 4
 _SHARE_MIN: Final = 0.1
-"""A partition with a smaller share of all operations is never hot, however many there are."""
+"""A partition with a smaller share of all operations never counts as hot."""
 _PER_S_MIN: Final = 100
 """Below this total rate no partition is hot, because a few operations prove nothing."""
 _STANDS_OUT: Final = 0.3

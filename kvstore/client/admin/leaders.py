@@ -71,7 +71,7 @@ class ChangeRun:
         self._may_be_taken = False
 
     async def _taken(self, ask: Callable[[ClusterMap], Awaitable[T | None]]) -> T:
-        """Calls `ask` with the newest map until it gives a response. Raises at the deadline."""
+        """Calls `ask` with the newest map until it returns a response. Raises at the deadline."""
         while True:
             self._problems.clear()
             answer = await ask(await self._newest_map())

@@ -1,7 +1,7 @@
 """Recovers a cluster that has lost a majority: surveys, freezes and thaws the surviving nodes.
 
 Each run freezes all survivors under a higher attempt number, and plans from what they report then.
-So a run may end at any point and be repeated, and late calls of an earlier run are refused.
+So a run may be interrupted at any point and repeated, and late calls of an earlier run are refused.
 """
 
 from __future__ import annotations
@@ -34,19 +34,19 @@ THAW: Final = Method(pb.ThawRequest, pb.ThawResponse)
 STEP_S_MAX: Final = 120.0
 """How long a node may take to freeze or thaw, which includes replaying its commit log."""
 _MAP_S_MAX: Final = 3.0
-"""How long to wait for the client's own map, which only helps to reach nodes through endpoints."""
+"""The timeout for fetching the cluster map, which is only used to reach nodes via endpoints."""
 _POLL_S: Final = 0.2
 _REPEAT: Final = "run the command again"
 
 Reports = dict[str, pb.SurveyResponse]
 """The reports of nodes, by the address at which they responded."""
 Tell = Callable[[str], None]
-"""Shows a line of progress."""
+"""A callback that prints a progress message."""
 
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """The nodes that are left, before a recovery changes anything."""
+    """The state of the surviving nodes, before a recovery changes anything."""
 
     reports: Reports
     map: ClusterMap
@@ -71,7 +71,7 @@ class _Wait:
     tell: Tell
 
     async def until(self, waiting: Callable[[], Awaitable[Sequence[str]]]) -> None:
-        """Calls `waiting` until it names nothing. Raises OutcomeUnknown after STEP_S_MAX."""
+        """Polls `waiting` until nothing is pending. Raises OutcomeUnknown after STEP_S_MAX."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + STEP_S_MAX
         while left := ", ".join(await waiting()):
@@ -180,7 +180,7 @@ class Recovery:
     # Finding the survivors
 
     async def _discover(self) -> Reports:
-        """Surveys the endpoints, and all nodes in the newest map that those lead to."""
+        """Queries the endpoints, and then all nodes in the newest map that they report."""
         reports: Reports = {}
         asked: set[str] = set()
         addresses = list(self._core.endpoints)

@@ -21,7 +21,7 @@ class ReshapeRun(ChangeRun):
     """One request to drain or remove a node, or to pause or resume rebalancing."""
 
     async def run(self, change: ShapeChange, node_id: str, *, dry_run: bool) -> bool:
-        """Requests the change. Returns False while others still take over the node's partitions."""
+        """Sends the request. Returns False while other nodes are still taking over partitions."""
         known = get_args(ShapeChange)
         if change not in known:
             raise InvalidArgument(f"change is {change!r}; it must be one of {known}")

@@ -19,7 +19,7 @@ RAISE_REVISIONS: Final = Method(pb.RaiseRevisionsRequest, pb.RaiseRevisionsRespo
 async def raise_revisions(
     client: ClientView[bytes], floor: int, *, refuse_older_tokens: bool = False
 ) -> None:
-    """Makes every partition continue above revision `floor`. Safe to repeat.
+    """Raises the revision of every partition above `floor`. Safe to repeat.
 
     With `refuse_older_tokens`, writes with a fencing token below `floor` raise Fenced from now on.
     Raises PermissionDenied, and InvalidArgument if the cluster is below feature level 2.
@@ -42,7 +42,7 @@ class _RaiseRun(ChangeRun):
     async def _ask_all(
         self, request: pb.RaiseRevisionsRequest, raised: set[int], cluster_map: ClusterMap
     ) -> bool | None:
-        """Adds partitions to `raised`. Returns True once it has all, and otherwise None."""
+        """Adds the finished partitions to `raised`. Returns True if all are done, else None."""
         timeout_s = self._left_s() / 2  # a silent node must leave time to ask its successors
         calls = [
             asyncio.ensure_future(self._answer_of(node, RAISE_REVISIONS, request, timeout_s))

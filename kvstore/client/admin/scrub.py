@@ -91,8 +91,8 @@ _VERDICTS: Final[Mapping[int, ScrubVerdict]] = {
 class ScrubRun:
     """One scrub of `groups`.
 
-    It waits as long as leaders are working on it, but gives up on a group that has had no such
-    leader for `timeout_s`.
+    The run waits as long as leaders are scrubbing. It gives up on a group that no leader has
+    scrubbed for `timeout_s`.
     """
 
     def __init__(

@@ -58,12 +58,12 @@ class NodeStatus:
     """The 99th percentile of the event loop's lag over the last minute."""
     loop_lag_ms_max: float | None = None
     round_ms_p99: float | None = None
-    """The 99th percentile of each tick's longest round, over the last minute."""
+    """The 99th percentile, over the last minute, of the longest Raft processing round per tick."""
     round_ms_max: float | None = None
     log_write_ms_max: float | None = None
     """The slowest recent commit log write, including one still in progress."""
     unfit_reason: str | None = None
-    """Why the node should not lead for now. Empty if its disk is healthy."""
+    """Why the node should currently not be a leader. Empty if its disk is healthy."""
     scrubs: int | None = None
     """The number of completed scrubs that the node has seen since it started."""
     scrub_mismatches: int | None = None
@@ -106,7 +106,7 @@ _TOLD: Final = [
 
 @dataclass(frozen=True, slots=True)
 class NodeShape:
-    """The placement of partitions on one node, and any moves in progress."""
+    """The partitions on one node, and the moves in progress."""
 
     zone: str
     weight: int
@@ -121,7 +121,7 @@ class NodeShape:
     silent_s: float
     """The time since the other nodes last heard from this node."""
     waiting: str
-    """Why a change to this node is blocked. Empty if none is."""
+    """Why a change to this node is blocked. Empty if nothing is blocked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +136,7 @@ class Shape:
     is_settled: bool
     """Whether all changes are complete."""
     waiting: str
-    """Why a cluster-wide change is blocked. Empty if none is."""
+    """Why a cluster-wide change is blocked. Empty if nothing is blocked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,7 +175,7 @@ class ClusterStatus:
     partitions: tuple[GroupStatus, ...]
     """The status of each partition, by partition number."""
     level: int = 0
-    """The cluster's feature level. It rises automatically once all nodes support the next one."""
+    """The cluster's feature level. It rises automatically once all nodes support a higher level."""
     shape: Shape | None = None
     """The placement of partitions, or None if no responding node leads the meta group."""
     hot_spots: tuple[HotSpot, ...] = ()

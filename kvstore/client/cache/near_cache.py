@@ -1,8 +1,8 @@
 """A client-side cache of reads, invalidated by the change stream.
 
 A session has seen each partition up to a log index, its *floor*. Once the stream has reached the
-floor, the cache holds what a replica would return that has applied the log up to the floor and no
-further. So reads from the cache and from replicas form one session.
+floor, the cache returns the same data as a replica that has applied the log exactly up to the
+floor. So reads from the cache and from replicas form one session.
 
 An entry that was read at the floor is fresh enough even before the stream gets there, unless the
 stream is behind the session's writes. Such a write may have prepared a transaction that has since
@@ -49,8 +49,9 @@ _LINEARIZABLE: Final = Consistency.LINEARIZABLE
 _SESSION: Final = Consistency.SESSION
 
 Entry = tuple[bytes | None, bytes, int, NearPartition]
-"""A key's value (None if the key does not exist), the header of its record, the log index at which
-it was read, and its partition."""
+"""A cached value (None for an absent key), its record header, the log index at which it was read,
+and its partition.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,8 +70,10 @@ class NearCacheStatus:
 
 
 class NearCache:
-    """Caches the results of reads, and serves session and stale reads from them. All views of a
-    client share one cache."""
+    """Caches the results of reads, and serves session and stale reads from them.
+
+    Clients made by `prefixed` or `with_codec` share their parent's cache.
+    """
 
     def __init__(self, core: Core, size_bytes: int) -> None:
         """Creates a cache that holds about `size_bytes`."""
@@ -86,7 +89,7 @@ class NearCache:
         self.hits = 0
         self.misses = 0
         self.pause_at = HITS_IN_A_ROW_MAX
-        """The value of `hits` at which the caller should `pause`."""
+        """The value of `hits` at which the caller should call `pause`."""
 
     @property
     def status(self) -> NearCacheStatus:

@@ -10,7 +10,7 @@ from kvstore.client.watch.key_index import KeyRange
 from kvstore.codec.scan import after_prefix
 
 PREFIXES_MAX: Final = 32
-"""Beyond this number, the two most similar prefixes are replaced by their common prefix."""
+"""With more prefixes than this, the two most similar are replaced by their common prefix."""
 
 
 class Prefixes:

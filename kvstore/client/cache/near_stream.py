@@ -69,7 +69,7 @@ class NearPartition:
         self.known_s = -math.inf
         """All changes acknowledged before this time have been processed."""
         self.next_known = (0, -math.inf)
-        """A log index, and the value that `known_s` takes once the stream reaches it."""
+        """A log index, and the value that `known_s` gets when the stream reaches that index."""
         self.complete_from = self.next_complete_from = revision
         """`NearStream.has_changed` remembers every key that changed after this revision."""
 
@@ -96,7 +96,7 @@ class NearStream:
         self.partitions: list[NearPartition] = []
         """Empty while the stream is not running."""
         self.turns = 0
-        """The number of updates received, by which other threads detect a concurrent update."""
+        """The number of updates received. Other threads use it to detect a concurrent update."""
         self._core = core
         self._clock_s = core.boot_time
         self._drop = drop
@@ -133,8 +133,11 @@ class NearStream:
         return False
 
     def hurry(self) -> None:
-        """Polls the partitions for their progress soon. Changes to unwatched keys advance them too,
-        and nodes do not report those immediately."""
+        """Schedules a poll for the partitions' progress.
+
+        Changes to unwatched keys also advance a partition, and nodes do not report such changes
+        immediately.
+        """
         now_s = self._clock_s()
         if self._following is not None and now_s - self._hurried_s > HURRY_S:
             self._hurried_s = now_s
@@ -190,7 +193,7 @@ class NearStream:
                 self._following = None
 
     def _widen(self, feed: Feed, failed: Future[None]) -> None:
-        """Resubscribes at the current positions, adding the keys that were read since."""
+        """Resubscribes at the current positions, adding the keys that are not watched yet."""
         for key in self._others:
             self._prefixes.add(key)
         self._others.clear()

@@ -1,4 +1,4 @@
-"""The state that a client and its views share: connection settings, dispatcher and shutdown."""
+"""The state shared by a client and its derived clients: settings, dispatcher and shutdown."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ ENDINGS_S_MAX: Final = 1.0
 resolve whatever is left."""
 
 Begun = tuple[Dispatcher, float]
-"""A dispatcher that has a map, and the deadline of a call on its loop's clock."""
+"""A dispatcher that has the cluster map, and a call's deadline on the event loop's clock."""
 
 
 class Closable(Protocol):
-    """A part of a client that uses the dispatcher in the background, and is closed before it."""
+    """A background component of a client, which must be closed before the dispatcher."""
 
     async def close(self) -> None:
-        """Ends the part's tasks, and waits for them."""
+        """Cancels the component's tasks, and waits for them."""
 
 
 C = TypeVar("C", bound=Closable)
@@ -79,8 +79,9 @@ class Core:
     ) -> None:
         """Validates and stores the options of AsyncClient, without connecting.
 
-        The last two are for `Client`. `behind_callers` schedules a function to run after the woken
-        threads have called again. With `survives_forks`, a forked child reconnects on a new loop.
+        `behind_callers` and `survives_forks` are for `Client`. `behind_callers` schedules a
+        function to run after the threads that just got results have made their next calls. With
+        `survives_forks`, a forked child reconnects on a new loop.
         """
         login = NO_LOGIN if token is None else with_token(token)
         self.endpoints = parsed_endpoints(endpoints)
@@ -117,7 +118,7 @@ class Core:
         self._is_inherited = False
         """True in a forked child whose connections belong to the parent."""
         self._seen: tuple[str, list[int]] | None = None
-        """The parent's cluster id and session floors at the time of the fork."""
+        """The parent process's cluster id and highest seen log indexes at the time of the fork."""
         self._thread = 0
         """The thread on which the dispatcher's event loop was last seen."""
         self._is_closed = False
@@ -178,9 +179,10 @@ class Core:
         return self.timeout_s if timeout_s is None else checked_timeout_s(timeout_s)
 
     def shared(self, kind: type[C], *arguments: object) -> C:
-        """Returns the instance of `kind` that all views share, made from `arguments` on first use.
+        """Returns the client's single instance of `kind`, created from `arguments` on first use.
 
-        The instance is closed with the client. A forked child makes its own.
+        The instance is closed with the client. Derived clients share it, but a forked child creates
+        its own.
         """
         if kind not in self._shared:
             self._shared[kind] = kind(*arguments)
@@ -188,7 +190,7 @@ class Core:
         return part
 
     async def close(self, first: Closable | None) -> None:
-        """Closes `first` and the shared parts, ends all calls and disconnects. Idempotent."""
+        """Closes `first` and the shared components, ends all calls and disconnects. Idempotent."""
         if self.dispatcher is not None and not self._is_inherited:
             _check_loop(self.dispatcher, get_running_loop())
             if first is not None:

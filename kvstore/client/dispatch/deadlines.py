@@ -30,7 +30,7 @@ class Deadlines:
         self._timer: TimerHandle | None = None
         self._not_before_s = -math.inf
         self.next_s = math.inf
-        """When the timer runs, on the loop's clock. Only earlier deadlines need be noted."""
+        """When the timer fires, on the loop's clock. Only earlier deadlines require `note`."""
 
     def note(self, deadline_s: float) -> None:
         """Ensures that a sweep happens once `deadline_s` has passed."""

@@ -54,7 +54,7 @@ HELD_S_MAX: Final = 0.03
 """Bounds on the retry delay of a write whose key is locked by an intent, before 50% jitter. A
 leader keeps new readers away from such a key only briefly, so the write must be retried soon."""
 _IDLE: Final = QueueState.IDLE
-"""Every operation reads it, and looking up an enum member is slow."""
+"""A cached enum member: every operation reads it, and enum lookups are slow."""
 
 
 class Dispatcher:
@@ -76,10 +76,10 @@ class Dispatcher:
         seen: tuple[str, list[int]] | None,
         behind_callers: Schedule | None,
     ) -> None:
-        """`seen` is a cluster id and the session floors with which to start in that cluster."""
+        """`seen` is a cluster id, and the log indexes that the session has already seen there."""
         self.loop = asyncio.get_running_loop()
         self.behind_callers: Schedule = behind_callers or self.loop.call_soon
-        """Schedules a function to run after the callers just woken have queued more operations."""
+        """Schedules a function to run after the just-woken callers have queued more work."""
         self.connections = Connections(suspects, open_channel)
         self.routing = Routing(random, self.loop.time, self.connections.is_down)
         self.refresher = Refresher(self.connections, self._addresses, self.adopt, random)
@@ -97,7 +97,7 @@ class Dispatcher:
         self._outboxes: dict[type[Section], Outbox[Any]] = {}
         self._lanes: dict[tuple[ReplicaId, type[Section]], Lane] = {}
         self._retiring: dict[Lane, asyncio.Task[None]] = {}
-        """Lanes to nodes that left the map."""
+        """The lanes to nodes that were removed from the cluster map."""
         self._deadlines = Deadlines(self.loop, self._sweep)
         self._held: dict[asyncio.Future[Any], int] = {}
         """How often each write, identified by its future, has found its key locked by an intent."""
@@ -106,7 +106,7 @@ class Dispatcher:
 
     @property
     def lanes(self) -> list[Lane]:
-        """All lanes, including the retiring ones."""
+        """All lanes (per-node send queues), including lanes to removed nodes."""
         return [*self._lanes.values(), *self._retiring]
 
     @property
@@ -165,7 +165,7 @@ class Dispatcher:
             self._lane_for(queue).enlist(queue)
 
     def _send_by(self, queue: Queue, due_s: float) -> None:
-        """Schedules `queue` for `due_s`, unless it is already due sooner or is backing off."""
+        """Schedules `queue` to be sent at `due_s`, unless it is due sooner or is backing off."""
         if queue.state is QueueState.PARKED and not queue.failures and due_s < queue.due_s:
             queue.unpark()
         if queue.state is _IDLE:
@@ -344,7 +344,10 @@ class Dispatcher:
         return list(dict.fromkeys((*self._endpoints, *nodes)))
 
     def adopt(self, message: map_pb2.ClusterMap) -> str | None:
-        """Adopts a map if it is newer, and its leader hints. Returns why it is unusable, if so."""
+        """Adopts a map if newer, and its leader hints.
+
+        Returns the reason if the map is unusable.
+        """
         before = self.routing.header
         problem = self.routing.adopt(message)
         if problem is None:
@@ -387,7 +390,7 @@ class Dispatcher:
 
     @property
     def seen(self) -> tuple[str, list[int]] | None:
-        """The cluster id and session floors, with which a successor of this dispatcher starts."""
+        """The cluster id and highest seen log indexes, from which a new dispatcher can continue."""
         return (self.routing.header[0], self.routing.floors) if self.partitions else self._seen
 
     # --- deadlines and closing
@@ -406,7 +409,7 @@ class Dispatcher:
         return earliest_s
 
     async def _release_results(self) -> None:
-        """Waits briefly while partitions drop the large results that they keep for this client."""
+        """Briefly waits for partitions to free the large write results stored for this client."""
         sessions, self.other_sessions = self.other_sessions, []
         sessions += [
             (each.partition, each.session) for each in self._queues if isinstance(each, WriteQueue)

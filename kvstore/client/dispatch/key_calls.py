@@ -1,4 +1,4 @@
-"""What operations on keys need from the rest of a client.
+"""The interfaces that key operations need from the rest of a client.
 
 The protocols have a module of their own, which is not compiled: mypyc would turn them into traits.
 """
@@ -34,7 +34,7 @@ class KeyDispatcher(Protocol):
         deadline_s: float,
         bound: Bound,
     ) -> Awaitable[Any]:
-        """Reads a key from a replica as fresh as `bound`. `kind` defines the result."""
+        """Reads a key from a replica that satisfies `bound`. `kind` determines the result type."""
 
     def read(self, key: bytes, deadline_s: float) -> Awaitable[bytes | None]:
         """Returns the stored record of `key`, or None. The read is linearizable."""

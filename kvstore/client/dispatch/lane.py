@@ -37,7 +37,7 @@ READ_ANSWER_BYTES_AIM: Final = 8 << 20
 OVERDUE_S_MIN: Final = 0.02
 OVERDUE_S_MAX: Final = 0.5
 OVERDUE_FACTOR: Final = 4
-"""A call is overdue at this multiple of the usual latency, so that busy is not taken for stuck."""
+"""A call is overdue at this multiple of the usual latency, so a busy node does not seem stuck."""
 LAST_TRY_S: Final = 0.1
 """A write that was definitely refused is not retried with less time left than this, or than a call
 may take: timing out in flight would turn a definite outcome into an unknown one. A write whose
@@ -54,10 +54,10 @@ WRITE_BYTES_PER_S: Final = 1 << 20
 """The assumed bandwidth to a node, by which the timeout of a large call is extended."""
 
 Schedule = Callable[[Callable[[], object]], object]
-"""Has the event loop call a function soon."""
+"""Schedules a function on the event loop."""
 Queue = PartitionQueue[Any]
 Parts = list[tuple[Queue, Section]]
-"""The contents of a call: sections, each with its queue."""
+"""The contents of a call: per-partition batches (sections), each with its queue."""
 
 
 def batch_request(
@@ -108,13 +108,13 @@ class Lane(ABC):
         self.operations_max = CALL_OPERATIONS_MAX
         """The most operations in one call. For reads and scans it adapts to the response size."""
         self._bytes_max = CALL_BYTES_MAX
-        """The size limit of a call, unless its only section cannot be split."""
+        """The size limit of a call. A single section that cannot be split may exceed it."""
         self._small_until_s = 0.0
         self._queues: dict[PartitionId, Queue] = {}
         self._calls: dict[Call, None] = {}
         self._main: Call | None = None
         self._suspects: dict[PartitionId, Call | None] = {}
-        """The suspect partitions, each with its probe in flight, if any."""
+        """The partitions that may be stuck, each with its separate call in flight, if any."""
         self._usual_s = 0.0
         self._watch: asyncio.TimerHandle | None = None
         self._connecting: asyncio.Task[None] | None = None
@@ -147,7 +147,7 @@ class Lane(ABC):
 
     @abstractmethod
     def _unreachable(self, queues: list[Queue]) -> None:
-        """Handles a failure to connect. `queues` are off the lane, and nothing was sent."""
+        """Handles a failure to connect. `queues` were removed from the lane and not sent."""
 
     @abstractmethod
     def _slow(self, parts: Parts) -> None:
@@ -356,7 +356,7 @@ class Lane(ABC):
     # --- call sizes
 
     def _learn_request_too_large(self, parts: Parts) -> bool:
-        """Lowers the size limit after a proxy refused a call. Returns whether it can be split."""
+        """Lowers the size limit after a proxy refusal. Returns whether the call can be split."""
         first = parts[0][1]
         if len(parts) == 1 and (len(first) == 1 or first.doubt is not None):
             return False

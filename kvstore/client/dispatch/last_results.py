@@ -1,7 +1,7 @@
 """Releases the large results that partitions keep for a client that is being closed.
 
-A partition keeps a result, with any values in it, until a later command of the same session says
-that the client has it (docs/exactly-once.md). After the last write, that takes one more command.
+A partition keeps a result, with any values in it, until a later command of the same session
+acknowledges the result (docs/exactly-once.md). After the last write, that takes one more command.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from kvstore.codec.transaction import (
 )
 
 RELEASE_TIMEOUT_S: Final = 1.0
-"""If the command fails, a leader drops the results some minutes later."""
+"""The timeout for releasing results. If that fails, the leader drops them minutes later."""
 
 
 def releasing_write(session: Session, loop: AbstractEventLoop) -> WriteSection | None:
-    """Returns a sealed no-op command that releases the session's large result, if it has one."""
+    """Returns a no-op command, ready to send, that releases the session's large result, if any."""
     if session.large is None or session.open:
         return None
     _, key = session.large

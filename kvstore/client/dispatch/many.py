@@ -25,7 +25,7 @@ from kvstore.operations.arguments import as_bytes, checked_ttl_ms
 from kvstore.operations.operation import encoded, result_of
 
 AT_ONCE_BYTES: Final = OUTBOX_BYTES_MAX // 8
-"""The bytes of keys and values that one call has pending at a time, leaving space for others."""
+"""The most bytes of keys and values that one call queues at a time, to leave room for others."""
 
 _PUT: Final = int(OperationKind.PUT)
 _DELETE: Final = int(OperationKind.DELETE)
@@ -190,7 +190,7 @@ async def for_each(
 
 
 async def _collect(asked: dict[bytes, Future[Any]], outcomes: dict[bytes, Any]) -> None:
-    """Waits for each of `asked`, and puts its answer or KVStoreError into `outcomes`.
+    """Waits for each future in `asked`, and adds its result or KVStoreError to `outcomes`.
 
     One response settles many futures, so this wakes about once for each node. `asyncio.gather`
     would cost a callback of the event loop for every key.

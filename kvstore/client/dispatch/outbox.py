@@ -16,13 +16,13 @@ from kvstore.errors import ResourceExhausted
 S = TypeVar("S", bound=Section)
 
 OUTBOX_BYTES_MAX: Final = 64 << 20
-"""The limit for one kind. With OPERATION_COST_BYTES, it allows about half a million operations."""
+"""The size limit of the queues for one kind of operation: about half a million operations."""
 COMPACT_INTERVAL_S: Final = 0.05
 """Compacting a full outbox takes milliseconds, so it is done at most once in this interval."""
 
 
 class Carrier(Protocol):
-    """The part of a lane that a queue uses."""
+    """The interface that a partition's queue needs from its lane (the send queue to a node)."""
 
     def enlist(self, queue: PartitionQueue[Any]) -> None:
         """Adds `queue` to the lane, to be sent soon."""
@@ -32,20 +32,24 @@ class Carrier(Protocol):
 
 
 class QueueState(Enum):
-    """The party responsible for sending a queue's operations."""
+    """Whether a partition's queue is empty, about to be sent, or waiting for a timer."""
 
     IDLE = auto()
-    """Nobody: the queue is empty."""
+    """The queue is empty."""
     ON_LANE = auto()
-    """A lane, with its next call."""
+    """The queue is assigned to a lane, which sends it with its next call."""
     PARKED = auto()
-    """A timer: after a failure, or for background writes. Operations added meanwhile wait too."""
+    """The queue waits for a timer, after a failure or for background writes.
+
+    New operations wait too.
+    """
 
 
 class PartitionQueue(Generic[S]):
     """The operations of one kind on one partition that wait to be sent.
 
-    `join` and `park` end the state IDLE, and `leave` and `unpark` return to it.
+    An IDLE queue becomes ON_LANE by `join`, or PARKED by `park`. `leave` and `unpark` make it IDLE
+    again.
     """
 
     __slots__ = (
@@ -72,7 +76,7 @@ class PartitionQueue(Generic[S]):
         self.due_s = 0.0
         """For parked background writes, when the timer fires."""
         self.failures = 0
-        """Consecutive failures since the partition last served this kind."""
+        """The number of consecutive failures since this queue's last success."""
         self.failure: Failure | None = None
         """The most recent failure."""
         self.operations_max = 0
@@ -84,15 +88,15 @@ class PartitionQueue(Generic[S]):
         return bool(self.section.futures)
 
     def join(self, lane: Carrier) -> None:
-        """Records that `lane` has enlisted this queue."""
+        """Records that this queue was added to `lane`."""
         self.state, self.lane = QueueState.ON_LANE, lane
 
     def leave(self) -> None:
-        """Records that the queue's lane has unlisted it."""
+        """Records that this queue was removed from its lane."""
         self.state, self.lane = QueueState.IDLE, None
 
     def park(self, timer: TimerHandle, due_s: float = 0.0) -> None:
-        """Leaves this idle queue to `timer`, whose callback must call `unpark`."""
+        """Parks this idle queue until `timer` fires. The timer's callback must call `unpark`."""
         self.state, self._timer, self.due_s = QueueState.PARKED, timer, due_s
 
     def unpark(self) -> None:
@@ -102,7 +106,7 @@ class PartitionQueue(Generic[S]):
             self.state, self._timer = QueueState.IDLE, None
 
     def least_cost_bytes(self) -> int:
-        """Returns the minimum cost of the next section."""
+        """Returns the minimum size, as counted against limits, of the next batch to send."""
         return self.section.first_cost_bytes()
 
     def take(self, cost_bytes_max: int, count_max: int) -> S | None:
@@ -122,7 +126,7 @@ class PartitionQueue(Generic[S]):
         return section
 
     def give_back(self, section: S) -> None:
-        """Requeues operations that were taken but not applied, ahead of newer ones."""
+        """Requeues operations that were dequeued but not applied, ahead of newer operations."""
         section.drop_done()
         if section.futures:
             self.outbox.cost_bytes += section.cost_bytes()
@@ -145,7 +149,7 @@ class PartitionQueue(Generic[S]):
     def returned(self, section: S, doubt: str | None) -> bool:
         """Records a failed attempt, and returns whether the caller must retry or fail `section`.
 
-        `doubt` says why the attempt may have been applied, if it may have been.
+        `doubt` is the reason why the attempt may have been applied, or None if it was not.
         """
         return True
 
@@ -176,7 +180,7 @@ class PartitionQueue(Generic[S]):
 
 
 class Outbox(Generic[S]):
-    """The queues of one kind, by partition."""
+    """The per-partition queues for one kind of operation."""
 
     __slots__ = ("_compacted_s", "cost_bytes", "kind", "queues")
 
@@ -188,7 +192,10 @@ class Outbox(Generic[S]):
     ) -> None:
         self.kind = kind
         self.cost_bytes = 0
-        """The total cost of all queues. Only requeued operations can exceed OUTBOX_BYTES_MAX."""
+        """The total size of all queues.
+
+        Only requeued operations can push it over OUTBOX_BYTES_MAX.
+        """
         self._compacted_s = -math.inf
         self.queues = [make_queue(PartitionId(i), self) for i in range(partitions)]
 

@@ -21,7 +21,9 @@ from kvstore.operations.arguments import checked_whole
 
 Bound = int | Mapping[int, int] | None
 """The freshness that a read requires: a log index, an age in milliseconds, or indexes by partition.
-None stands for the index that the client has seen."""
+
+None means the highest index that the client has seen.
+"""
 
 
 class ReadSection(Section):
@@ -68,7 +70,7 @@ class TtlReads(ReceiptReads):
 
 
 class SessionReads(ReceiptReads):
-    """Session reads. `bounds` are minimum log indexes, and the highest is sent for all."""
+    """Session reads. `bounds` are minimum log indexes; the request carries the highest."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_READ_SESSION
     timeout_s: ClassVar[float] = 1.0
@@ -95,7 +97,7 @@ class AheadReads(SessionReads):
 
 
 class StaleReads(SessionReads):
-    """Stale reads. `bounds` are maximum ages in milliseconds, and the lowest is sent for all."""
+    """Stale reads. `bounds` are maximum ages in milliseconds; the request carries the lowest."""
 
     wire: ClassVar[int] = kv_pb2.SECTION_KIND_READ_STALE
     level: ClassVar[Consistency] = Consistency.STALE
@@ -110,7 +112,7 @@ class StaleReads(SessionReads):
         return super().answer(records)
 
     def put_lenient_first(self, age_ms: int) -> int:
-        """Moves the reads that allow more than `age_ms` to the front, and returns their number."""
+        """Moves reads that accept an age above `age_ms` to the front; returns their count."""
         lenient = [place for place, bound in enumerate(self.bounds) if bound > age_ms]
         strict = [place for place, bound in enumerate(self.bounds) if bound <= age_ms]
         for column in self.columns():
@@ -137,7 +139,7 @@ class ScanSection(Section):
 
 
 class IndexScans(ScanSection):
-    """Scans that only ask for a partition's position. They do not raise the session's floor."""
+    """Scans that only ask for a partition's position, and do not affect later session reads."""
 
     timeout_s: ClassVar[float] = 2.0
 
@@ -187,7 +189,7 @@ AHEAD: Final[dict[type[Section], type[Section]]] = {
     SessionReads: AheadReads,
     SessionScans: AheadScans,
 }
-"""The kind to use instead when the required index is beyond what the client has seen."""
+"""Maps a section class to its variant for an index beyond what the client has seen."""
 
 _SCANS: Final[dict[type[Section], type[Section]]] = {
     ReceiptReads: ScanSection,
@@ -225,7 +227,8 @@ def kind_of_reads(consistency: object, min_index: object = None) -> tuple[type[S
 def kind_of_scans(consistency: object, *, consistent: bool) -> tuple[type[Section], Bound]:
     """Returns the section class and the bound for scans at a consistency level.
 
-    Raises InvalidArgument if a `consistent` scan is not linearizable: only a leader opens a view.
+    Raises InvalidArgument if a `consistent` scan is not linearizable: only a leader can open a
+    snapshot.
     """
     kind, bound = kind_of_reads(consistency)
     if consistent and kind is not ReceiptReads:

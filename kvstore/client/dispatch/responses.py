@@ -46,7 +46,10 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.status import CallFailed
 
 REDIRECTS_MAX: Final = 2
-"""Consecutive redirects followed at once. Further ones back off, to spare nodes that disagree."""
+"""How many consecutive redirects are followed immediately.
+
+After that the client backs off, to protect nodes that disagree about the leader.
+"""
 
 _OK: Final = int(kv_pb2.SECTION_STATUS_OK)
 _VERDICTS: Final[dict[int, Verdict]] = {
@@ -168,7 +171,7 @@ class AnsweredLane(Lane):
                 self._dispatcher.resubmit(queue)
 
     def _note_index(self, partition: PartitionId, index: int) -> None:
-        """Raises the session floors, so that later reads see nothing older than this response."""
+        """Records the response's log indexes, so that later session reads see nothing older."""
         if self.kind is not IndexScans:
             self._routing.note_index(partition, index)
         if self.kind.is_write:
@@ -237,8 +240,10 @@ class AnsweredLane(Lane):
             self._section_failed(queue, section, Failure(said, Verdict.INVALID))
 
     def _regroup(self, queue: Queue, section: Section) -> None:
-        """Retries the operations of an attempt that was not applied, at once. They go into new
-        sections, unless an earlier attempt may have been applied."""
+        """Immediately retries the operations of an attempt that was not applied.
+
+        They are put into new sections, unless an earlier attempt may have been applied.
+        """
         if not queue.returned(section, None):
             return
         if section.doubt is None:
@@ -343,7 +348,7 @@ class AnsweredLane(Lane):
             self._dispatcher.park(queue, failure.again_in_s)
 
     def _end(self, queue: Queue, section: Section, error: Callable[[], KVStoreError]) -> None:
-        """Fails a section permanently: with `error`, or with OutcomeUnknown if it is in doubt."""
+        """Fails a section with `error`, or with OutcomeUnknown if it may have been applied."""
         if section.doubt is not None:
             problem = error()
             if not isinstance(problem, OutcomeUnknown):

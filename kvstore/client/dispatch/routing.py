@@ -19,8 +19,10 @@ BEHIND_S: Final = 0.25
 SILENT_S: Final = 2.0
 """How long a node that failed to serve is skipped for reads of all partitions."""
 REPLACED_S: Final = 3.0
-"""The cluster counts as replaced when only nodes of another one have answered for so long. A single
-foreign answer proves nothing: an address may have been reused."""
+"""The cluster counts as replaced once only nodes of another cluster have responded for this long.
+
+A single such response proves nothing: an address may have been reused.
+"""
 
 
 class Route:
@@ -44,7 +46,7 @@ class Route:
 
 
 class Routing:
-    """A client's cluster map, known leaders and session floors. Empty until a map is adopted."""
+    """A client's map, known leaders and highest seen log indexes. Empty until it gets a map."""
 
     def __init__(
         self, random: Random, now_s: Callable[[], float], is_down: Callable[[str], bool]
@@ -57,20 +59,22 @@ class Routing:
         self.nodes: dict[ReplicaId, NodeInfo] = {}
         self._silent_until_s: dict[ReplicaId, float] = {}
         self.routes: list[Route] = []
-        """By partition."""
+        """The route to each partition."""
         self.floors: list[int] = []
         """By partition, the highest log index in any response. Session reads see at least this."""
         self.write_floors: list[int] = []
-        """By partition, the highest log index of this client's writes and merged tokens. A
-        transaction prepared up to there may have committed in another partition, which does not
-        raise the floor here."""
+        """By partition, the highest log index of this client's writes and merged tokens.
+
+        A transaction that was prepared at or before this index may have committed in another
+        partition, without raising this partition's entry in `floors`.
+        """
         self._noting = Lock()
         """Guards `floors`, which other threads update too (client/sync/direct.py)."""
         self.limits = Limits()
         self.header = ("", 0)
         """Cluster id and map epoch, for requests."""
         self._foreign_since_s: float | None = None
-        """When a node of another cluster first responded; reset when one of ours responds."""
+        """When a node of another cluster first responded. Reset by a response from our cluster."""
         self._replaced_by = ""
 
     @property
@@ -138,13 +142,13 @@ class Routing:
                 route.leader = None
 
     def note_index(self, partition: PartitionId, index: int) -> None:
-        """Raises the floor of `partition` to `index`, so that session reads see nothing older."""
+        """Records that the client has seen `index`, so that session reads see nothing older."""
         if index > self.floors[partition]:
             with self._noting:
                 self.floors[partition] = max(self.floors[partition], index)
 
     def note_write(self, partition: int, index: int) -> None:
-        """Raises the write floor of `partition` to `index`. Only the event loop calls this."""
+        """Records a write at log `index` of `partition`. Only the event loop calls this."""
         self.write_floors[partition] = max(self.write_floors[partition], index)
 
     def learn(self, leaders: Mapping[PartitionId, ReplicaId]) -> list[PartitionId]:
@@ -185,8 +189,9 @@ class Routing:
     # --- requests for any replica
 
     def reader(self, partition: PartitionId) -> NodeInfo:
-        """Returns the replicas round-robin from a random start, skipping those that failed
-        recently. If none is left, returns the leader, which is the most up to date."""
+        """Returns the next replica for a read: round-robin from a random start, skipping replicas
+        that failed recently. If none is left, returns the leader, which is the most up to date.
+        """
         route = self.routes[partition]
         if route.reader_turn is None:
             route.reader_turn = self._random.randrange(len(route.replicas))

@@ -57,14 +57,14 @@ class Section(ABC):
     """
 
     wire: ClassVar[int]
-    """The section kind."""
+    """The section kind in the protobuf request."""
     timeout_s: ClassVar[float]
     """The timeout of one attempt. Every kind can be retried, so a hung node need not use up the
     caller's whole timeout."""
     is_single: ClassVar[bool] = False
-    """Each section carries a single operation: a page, or a read that may never be answered."""
+    """Whether a section holds only one operation: a page, or a read that may get no response."""
     is_anywhere: ClassVar[bool] = False
-    """Any replica may serve this kind. A replica that cannot says so quickly."""
+    """Whether any replica may serve this kind. A replica that cannot serve it refuses quickly."""
     is_write: ClassVar[bool] = False
     """The section becomes a log entry, and may be resent only under its request id."""
     level: ClassVar[Consistency] = Consistency.LINEARIZABLE
@@ -73,7 +73,7 @@ class Section(ABC):
         self.keys: list[bytes] = []
         self.futures: list[Future[Any]] = []
         self.deadlines: list[float] = []
-        """On the event loop's clock, in seconds."""
+        """The deadline of each operation, in seconds on the event loop's clock."""
         self.bounds: list[int] = []
         """Each caller's bound: a minimum log index, or a maximum age in milliseconds."""
         self.wants_receipt = False
@@ -106,11 +106,11 @@ class Section(ABC):
 
     @property
     def doubt(self) -> str | None:
-        """Why an earlier attempt may have been applied, or None if none was."""
+        """Why an earlier attempt may have been applied, or None if no attempt was applied."""
         return None
 
     def columns(self) -> tuple[list[Any], ...]:
-        """Returns the parallel lists."""
+        """Returns the section's parallel lists, which have one item per operation."""
         return (self.keys, self.futures, self.deadlines, self.bounds)
 
     def cost_bytes(self) -> int:
@@ -132,13 +132,13 @@ class Section(ABC):
         return before - self.cost_bytes()
 
     def put_before(self, newer: Section) -> None:
-        """Appends the operations of `newer`, which is left as it is."""
+        """Appends the operations of `newer`, without changing `newer`."""
         for mine, theirs in zip(self.columns(), newer.columns(), strict=True):
             mine.extend(theirs)
         self.wants_receipt |= newer.wants_receipt
 
     def count_that_fits(self, count_max: int) -> int:
-        """Lowers `count_max` if a node would not take that many of the operations at once."""
+        """Returns `count_max`, reduced to the number of operations that a node accepts at once."""
         return count_max
 
     def split(self, cost_bytes_max: int, count_max: int) -> Self:
@@ -186,8 +186,8 @@ class Section(ABC):
 class WriteSection(Section):
     """A batch of writes that becomes one log entry.
 
-    Each caller gets the revision of its write, or 0 for a delete of a missing key. Callers of
-    changes and transactions get a pair: the revision and the encoded result.
+    Each caller gets the revision of its write, or 0 for a delete of a missing key. For writes with
+    options and for transactions, the caller gets a pair: the revision and the encoded result.
 
     The section is *sealed* when it is first sent (`Session.seal`). It then stays unchanged even if
     callers give up, so that every attempt sends the same command, byte for byte.
@@ -212,7 +212,7 @@ class WriteSection(Section):
         self.under_way = 0
         """The number of attempts in flight."""
         self.lost: str | None = None
-        """Why a finished attempt may have been applied; None if all of them were refused."""
+        """Why a finished attempt may have been applied; None if all attempts were refused."""
         self.resent: str | None = None
         """Why the section was resent while another attempt was in flight."""
         self.is_settled = False
@@ -222,7 +222,7 @@ class WriteSection(Section):
         self.was_held = False
         """An intent locked the key of one of the operations. Such a lock is short-lived."""
         self.has_large_result = False
-        """The partition keeps a result for it that the client should release before it closes."""
+        """Whether the partition stores a large result that the client should release on closing."""
 
     @property
     def doubt(self) -> str | None:
@@ -259,9 +259,9 @@ class WriteSection(Section):
         """Resolves the callers from the write results in `result`, or returns the refusal in it.
 
         Returns the operations that had no effect and must be retried: those whose keys were locked
-        by an intent, and those refused because earlier operations had used up what one command may
-        rewrite or return. The first operation is never retried for the latter reason, so every
-        command makes progress.
+        by an intent, and those refused because earlier operations had reached the command's limit
+        on rewritten or returned bytes. The first operation is never retried for the latter reason,
+        so every command makes progress.
         """
         results = decode_results(result)
         if isinstance(results, Refusal):
@@ -294,7 +294,7 @@ class WriteSection(Section):
         return rest
 
     def columns(self) -> tuple[list[Any], ...]:
-        """Returns the parallel lists."""
+        """Returns the section's parallel lists, which have one item per write."""
         return (self.keys, self.futures, self.deadlines, self.codes, self.arguments)
 
     def cost_bytes(self) -> int:
@@ -302,7 +302,7 @@ class WriteSection(Section):
         return super().cost_bytes() + sum(map(len, self.arguments))
 
     def count_that_fits(self, count_max: int) -> int:
-        """Lowers `count_max` to a command's limit, which also counts a transaction's parts."""
+        """Returns `count_max` capped at a command's limit, which counts transaction parts too."""
         if len(self.codes) == 1:
             return count_max
         return count_that_fits(bytes(self.codes[:count_max]), self.arguments[:count_max])

@@ -23,14 +23,15 @@ from kvstore.codec.tokens import decode_session_token, encode_session_token
 from kvstore.errors import InvalidArgument, Unavailable
 
 LEADERS_S_MAX: Final = 1.0
-"""Only leaders are asked for this long, because they can reject a false claim at once. Then any
-replica is asked, because any of them may be able to confirm a true claim."""
+"""For this long only leaders are asked to confirm a token, because they can reject a false index
+immediately. After that all replicas are asked, because any replica may confirm a true index.
+"""
 NOTHING: Final = encode_scan(Scan(b"", b"\0", 1, 1, keys_only=True))
 """A scan that matches no key. Its response reports only the partition's position."""
 
 
 def token_of(dispatcher: Dispatcher | None) -> str:
-    """Returns a token for all that the client has seen; an empty one if it has no dispatcher."""
+    """Returns the client's session token, which is empty if the client has never connected."""
     if dispatcher is None:
         return encode_session_token("", {})
     routing = dispatcher.routing
@@ -61,7 +62,7 @@ async def merge_token(dispatcher: Dispatcher, deadline_s: float, token: object) 
 async def confirm(
     dispatcher: Dispatcher, claims: Mapping[PartitionId, int], deadline_s: float
 ) -> None:
-    """Raises the session's floors to `claims` once the partitions have confirmed them."""
+    """Adds the log indexes in `claims` to the session, once the partitions confirm them."""
     now_s = dispatcher.loop.time()
     soon_s = min(now_s + LEADERS_S_MAX, (now_s + deadline_s) / 2)
     found = await _ask(dispatcher, claims, IndexScans, soon_s)

@@ -21,9 +21,9 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 SPAN_BYTES: Final = 24
 """The size of a trace id plus a span id."""
 TRACED_MAX: Final = 64
-"""The most spans that one call names."""
+"""The most spans that one request identifies."""
 FOLLOWED_MAX: Final = 4096
-"""The most pending traced operations. Further ones run without the nodes being told."""
+"""The most pending traced operations. Nodes are not told about traces beyond this limit."""
 
 
 class CallerSpan(Protocol):
@@ -62,7 +62,7 @@ class Followed:
         self.sent.discard(future)
 
     def name_in(self, request: kv_pb2.BatchRequest, parts: Parts, address: str) -> None:
-        """Names the spans of `parts` in the request that carries them to `address`."""
+        """Adds the span ids of `parts` to the request that carries them to `address`."""
         for place, (queue, section) in enumerate(parts):
             named: dict[bytes, None] = {}
             for future in section.futures:

@@ -58,16 +58,16 @@ class Session:
         """The unsettled sections, by sequence number in ascending order."""
         self._next_sequence = 1
         self.large: tuple[int, bytes] | None = None
-        """The sequence and a key of the latest large result that the partition still keeps."""
+        """The sequence number and one key of the latest large result that the partition stores."""
 
     @property
     def lowest(self) -> int:
-        """The lowest open sequence number, or the next one if none is open."""
+        """The lowest unfinished sequence number, or the next number if all are finished."""
         return next(iter(self.open), self._next_sequence)
 
     @property
     def oldest(self) -> WriteSection | None:
-        """The section that has the lowest open sequence."""
+        """The unfinished section with the lowest sequence number."""
         return next(iter(self.open.values()), None)
 
     def has_room(self) -> bool:
@@ -87,7 +87,7 @@ class Session:
             self.large = None
 
     def settle(self, request_id: RequestId) -> None:
-        """Records that the result of the request id `request_id` is no longer needed."""
+        """Records that the result of `request_id` is no longer needed."""
         if request_id.client == self.client:
             section = self.open.pop(request_id.sequence, None)
             if section is not None and section.has_large_result:
@@ -127,7 +127,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
         self._random = random
         self.session = Session(random)
         self.again: list[WriteSection] = []
-        """Sections to retry: at most the session's open ones, plus those of earlier sessions."""
+        """The sections to retry: at most this session's unfinished ones, plus earlier sessions'."""
         self._last_order = 0
         self._is_blocked = False
         """Nothing may be sent until an older section is settled."""
@@ -144,7 +144,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
         return self.again[0].cost_bytes() if self.again else self.section.first_cost_bytes()
 
     def take(self, cost_bytes_max: int, count_max: int) -> WriteSection | None:
-        """Takes the next section to send, sealed. A retry is never split, whatever the limits."""
+        """Dequeues the next section, with its request id. A retry is never split to fit limits."""
         self._drop_abandoned()
         # Settle abandoned sections that are still in flight, so their results are not kept.
         while (oldest := self.session.oldest) is not None and oldest.is_abandoned:
@@ -226,7 +226,10 @@ class WriteQueue(PartitionQueue[WriteSection]):
         self._unseal_if_refused(section)
 
     def recall(self, section: WriteSection, doubt: str) -> bool:
-        """Requeues a section in flight to be sent elsewhere too. Returns whether it did."""
+        """Requeues a section in flight, to also send it to another node.
+
+        Returns True if requeued.
+        """
         is_over = section.is_settled or section.is_abandoned
         if is_over or section.under_way != 1 or section in self.again:
             return False
@@ -246,7 +249,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
             self.lane.enlist(self)
 
     def renew(self, section: WriteSection, index: int) -> None:
-        """Starts a new session: the partition, at `index`, has forgotten that of `section`."""
+        """Starts a new session, because the partition at `index` no longer knows `section`'s."""
         if section.request_id is None or section.request_id.client != self.session.client:
             return
         self.session = Session(self._random, opened_after=index)
@@ -301,7 +304,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
         self.outbox.cost_bytes -= section.drop_done()
 
     def _unseal_if_refused(self, section: WriteSection) -> None:
-        """Unseals `section` if its session has been replaced and it was definitely not applied."""
+        """Clears the request id of `section` if its session was replaced and it was not applied."""
         request_id = section.request_id
         if (
             request_id is not None

@@ -43,7 +43,7 @@ _OWNER_BYTES: Final = 16
 _TTL_MS_MIN: Final = 100
 """The shortest TTL. A third of it must leave time for a few calls to renew the lock."""
 _RELEASE_S_MAX: Final = 2.0
-"""How long to try releasing a lock. If that fails, the lock expires with its TTL."""
+"""How long to try releasing a lock. If the release fails, the lock expires with its TTL."""
 _CALL_S_MIN: Final = 0.001
 
 
@@ -107,9 +107,9 @@ class Lock:
         self._owner = b""
         self._token: int | None = None
         self._ahead: Task[Head | None] | None = None
-        """Looks up the next waiter in advance, so that the release does not have to."""
+        """Looks up the next waiter in advance, to make the release faster."""
         self._renewed_s = (0.0, 0.0)
-        """When the key's TTL was last renewed, on both clocks of `_now_s`."""
+        """When the lock's TTL was last renewed, as event loop time and boot time."""
         self._lost: str | None = None
         self._keeper: Task[None] | None = None
         self._is_inherited = False
@@ -155,7 +155,7 @@ class Lock:
         return max(now - then for now, then in zip(self._now_s(), self._renewed_s, strict=True))
 
     def _now_s(self) -> Moment:
-        """Returns the event loop's time and the boot time. The former supports virtual time."""
+        """Returns the event loop's time, which simulations control, and the boot time."""
         return self._loop.time(), self._boot_time()
 
     def check(self) -> None:
@@ -267,7 +267,10 @@ class Lock:
         await self._queue.pass_on(owner, Head() if ahead is None else await ahead)
 
     async def _finish(self, last_word: Callable[[], Awaitable[None]]) -> None:
-        """Finishes `last_word` even if cancelled, then re-raises. A second cancel ends the wait."""
+        """Awaits `last_word` despite a cancellation, then re-raises.
+
+        A second cancel stops waiting.
+        """
         task = asyncio.get_running_loop().create_task(_tried(last_word))
         try:
             await asyncio.shield(task)

@@ -1,4 +1,4 @@
-"""What a lock needs from AsyncClient."""
+"""The interface that a lock needs from AsyncClient."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvstore.operations import Compare, Operation, TransactionResult
 
 
 class LockClient(Protocol):
-    """The methods of an AsyncClient without a codec from which locks are built."""
+    """The AsyncClient methods that locks use. The client must have no codec."""
 
     _core: Core
 

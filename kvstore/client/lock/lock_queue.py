@@ -43,8 +43,10 @@ if TYPE_CHECKING:
     from kvstore.client.lock.lock_client import LockClient
 
 SIGN_TTL_S_MIN: Final = 10.0
-"""The marker's minimum TTL. Waiters renew it more often than this, so a waiter with a short TTL
-cannot make it expire while others still wait.
+"""The minimum TTL of the queue's marker key.
+
+Waiters renew the marker more often than this, so a waiter with a short TTL cannot make it expire
+while others still wait.
 """
 _MARK: Final = b"/queue/"
 _ARRIVAL_DIGITS: Final = 16
@@ -52,7 +54,7 @@ _OWNER_DIGITS: Final = 32
 _GIVEN: Final = b"given"
 _FREE: Final = b"free"
 _KNOWN_MAX: Final = 8
-"""The number of entries that one lookup reads."""
+"""The number of queue entries that one lookup reads."""
 _TRIES_MAX: Final = 5
 
 
@@ -71,7 +73,7 @@ class Head:
     """The front of the queue, as read at some point."""
 
     sign_revision: int = 0
-    """The marker's revision, or 0 if it was absent and so there were no waiters."""
+    """The revision of the queue's marker key, or 0 if it was absent (there were no waiters)."""
     places: tuple[Place, ...] = ()
     """The first entries. Empty if there were no waiters."""
 
@@ -117,7 +119,7 @@ class LockQueue:
         return [Compare.mod_revision(self._sign, "==", sign_revision)] if self._sign else []
 
     def get_sign(self) -> list[Operation]:
-        """Returns a Get of the marker, if the lock can have one. Its version counts renewals."""
+        """Returns a Get of the queue's marker key, if there is one. Its version counts renewals."""
         return [Get(self._sign)] if self._sign else []
 
     def full(self, place: bytes) -> bytes:
@@ -125,7 +127,7 @@ class LockQueue:
         return self._prefix + place
 
     def keeping(self, place: bytes, ttl_s: float) -> list[Operation]:
-        """Returns the writes that create or renew the entry `place` and the marker."""
+        """Returns the writes that create or renew the queue entry `place` and the marker key."""
         return [Put(place, _kept(ttl_s), ttl_s), Put(self._sign, b"", max(ttl_s, SIGN_TTL_S_MIN))]
 
     async def give_to_first(self, head: Head, timeout_s: float) -> None:
@@ -201,7 +203,7 @@ def _kept(ttl_s: float) -> bytes:
 
 
 def _sign(prefix: bytes, name: bytes) -> bytes:
-    """Returns the marker's key without `prefix`. Empty if the lock's name allows no queue."""
+    """Returns the queue's marker key without `prefix`. Empty if the name allows no queue."""
     full = prefix + name
     sign = name + _MARK
     if routing_key(full) == full:

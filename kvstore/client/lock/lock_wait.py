@@ -54,8 +54,10 @@ _QUEUED_PAUSE_S_MAX: Final = SIGN_TTL_S_MIN / 2
 _SHORT_QUEUE: Final = 8
 """In a longer queue, the polling interval grows with the number of waiters."""
 PLACES_MAX: Final = 32
-"""Queue entries per client and lock. It is well above the number of entries that a holder looks
-ahead, so the next waiter has its entry before its turn is planned.
+"""The most queue entries per client and lock.
+
+This is well above the number of entries that a holder reads ahead, so the next waiter has its entry
+before the handover is planned.
 """
 _CALL_S_MIN: Final = 0.001
 _CONFIRM_S_MIN: Final = 1.0
@@ -91,9 +93,9 @@ class Waiter:
         self._revision = 0
         """The partition's revision at the last failed attempt, or soon after."""
         self._sign_version = 0
-        """The version of the queue's marker key at that attempt, or 0 if it was absent."""
+        """The version of the queue's marker key at the last failed attempt, or 0 if absent."""
         self._waiters = 1
-        """Estimates the queue's length: the renewals between this waiter's last two attempts."""
+        """An estimate of the queue's length: the marker renewals between the last two attempts."""
         self._news = LockNews(queue, self._give_up)
         self._interruption = asyncio.timeout(None)
         self._replaced: ClusterReplaced | None = None
@@ -111,7 +113,7 @@ class Waiter:
         self.ahead: Head | None = None
         """The next waiters, if known."""
         self.may_hold = False
-        """Whether this waiter may hold the lock, or may be handed it until it calls `leave`."""
+        """Whether this waiter may hold the lock, or could still receive it before `leave`."""
 
     @property
     def _left_s(self) -> float:
@@ -205,7 +207,7 @@ class Waiter:
         return await self._found(*cast("list[Record | None]", result.results[:2]))
 
     async def _found(self, lock: Record | None, sign: Record | None = None) -> int:
-        """Handles what a failed attempt read. Returns the token if the lock is ours, or 0."""
+        """Handles the reads of a failed attempt. Returns the token if we hold the lock, else 0."""
         before, self._sign_version = self._sign_version, 0 if sign is None else sign.version
         self._waiters = self._sign_version - before if before else 1
         if lock is None:
@@ -222,7 +224,7 @@ class Waiter:
         return 0
 
     async def _serve_first(self) -> None:
-        """Hands the free lock to the first waiter, or prepares to take it if none is ahead."""
+        """Hands the free lock to the first waiter, or prepares to take it if we are first."""
         head = await self._queue.head(self._left_s)
         if not head.places:
             self._turn = self._queue.is_empty(head.sign_revision)
@@ -279,7 +281,10 @@ class Waiter:
         return min(self._random.uniform(0.5, 1.0) * pause_s, self._left_s)
 
     async def _confirm(self, token: int) -> bool:
-        """Renews the lock with its fence and leaves the queue. Returns False if already lost."""
+        """Renews the lock with its fence and leaves the queue.
+
+        Returns False if the lock is lost.
+        """
         name = self._queue.name
         renews: list[Operation] = [Touch(name, self._ttl_s)]
         if self.had_place:

@@ -31,7 +31,7 @@ COUNTED_BYTES_MAX: Final = 1 << 20
 COUNTED_AT_ONCE: Final = 8
 """The number of partitions that are counted concurrently."""
 DELETED_KEYS_MAX: Final = 1000
-"""Keys per page."""
+"""The most keys that are deleted per page."""
 TRIES_MAX: Final = 5
 """Attempts per page, while some of its deletes have an unknown outcome."""
 
@@ -50,7 +50,7 @@ async def count_keys(
     receipts: list[Receipt] | None,
     timeout_s: float | None,
 ) -> int:
-    """Returns the number of keys in `wanted`. `timeout_s` applies to each page."""
+    """Returns the number of keys in the range `wanted`. `timeout_s` applies to each page."""
     effective_timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, _ = await core.begin(effective_timeout_s)
     pages = Asking(effective_timeout_s, ScanSection, 0, receipts)
@@ -60,7 +60,7 @@ async def count_keys(
 async def count_pages(
     dispatcher: Dispatcher, wanted: Range, pages: PageSource, progress: CountProgress
 ) -> int:
-    """Returns the number of keys that `pages` has in `wanted`."""
+    """Returns the number of keys in the range `wanted`, read from `pages`."""
     if wanted.is_empty:
         return 0
     left = iter(wanted.partitions(dispatcher.partitions))

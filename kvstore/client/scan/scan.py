@@ -198,7 +198,7 @@ class Merge:
 
 
 def interrupted() -> ScanExpired:
-    """Returns the error for reading on after a cancellation.
+    """Returns the error for continuing a scan after it was cancelled.
 
     Ending silently instead would make the scan look complete.
     """
@@ -326,7 +326,7 @@ def begin_scan(
 
 
 def only_key(key: bytes, _record: bytes) -> bytes:
-    """Returns just the key, as the entry of `scan_keys`."""
+    """Converts a row to an entry of `scan_keys`, which is just the key."""
     return key
 
 

@@ -18,7 +18,10 @@ from kvstore.codec.scan import Page, Scan, ViewAction, encode_scan
 from kvstore.errors import ResourceExhausted, ScanExpired, Unavailable
 
 PAUSE_S_MIN: Final = 0.05
-"""A failed prefetch is retried only if the reader paused this long; else little time is left."""
+"""A failed prefetch is retried only if the reader paused this long.
+
+Otherwise little of the timeout remains.
+"""
 LAST_WORD_S: Final = 1.0
 """The timeout for closing or renewing a snapshot. A node that misses the request lets it expire."""
 
@@ -41,7 +44,7 @@ class PageSource(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Asking:
-    """The `PageSource` of a client's own scans and counts, with their options."""
+    """The `PageSource` for scans and counts that use the dispatcher, with their options."""
 
     timeout_s: float
     """The timeout for each page."""
@@ -86,7 +89,7 @@ class Part:
         self.revision = revision
         """The snapshot's revision. None until the first page has arrived."""
         self.has_view = query.view != 0
-        """Whether a snapshot was requested and still has pages to fetch."""
+        """Whether a snapshot of this partition was requested, and has pages left to fetch."""
         self.rows: Iterator[Row] = iter(())
         """The remaining rows of the current page."""
         self._asked_s = self._since_s = 0.0

@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class _Pages:
-    """Implements `PageSource` with the views of a snapshot."""
+    """Implements `PageSource` by reading from a snapshot."""
 
     views: Views
     timeout_s: float

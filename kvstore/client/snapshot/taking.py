@@ -23,7 +23,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed
 
 STEP_S_MAX: Final = 2.0
-"""The timeout of one step. Nodes end their pauses sooner, whatever the client does."""
+"""The timeout of one step. Nodes resume writes sooner than this, whatever the client does."""
 
 
 class _AttemptFailed(Exception):
@@ -33,10 +33,10 @@ class _AttemptFailed(Exception):
 
 
 async def take_snapshot(core: Core, timeout_s: float | None, patience_s: float = 0.0) -> Views:
-    """Returns the open views of one moment, which the caller must close.
+    """Takes a snapshot, and returns its per-partition views, which the caller must close.
 
-    Nodes make a snapshot wait after an earlier one. Up to `patience_s` of that does not count
-    against `timeout_s`. Raises Unavailable, ResourceExhausted and PermissionDenied.
+    Nodes enforce a delay between snapshots. Up to `patience_s` of that delay does not count against
+    `timeout_s`. Raises Unavailable, ResourceExhausted and PermissionDenied.
     """
     dispatcher, deadline_s = await core.begin(timeout_s)
     await _require_level(dispatcher, deadline_s)
@@ -74,9 +74,9 @@ async def _require_level(dispatcher: Dispatcher, deadline_s: float) -> None:
 
 
 async def _check(views: Views, deadline_s: float) -> float:
-    """Connects to all leaders, and returns how long they want the pause to wait.
+    """Connects to all leaders, and returns the delay that they require before pausing writes.
 
-    Hears every node out, because each may know of leaders that have changed.
+    Waits for every node's response, because each may report leader changes.
     """
     checks = [_check_node(views, node, deadline_s) for node in views.partitions]
     waits_s: list[float] = []

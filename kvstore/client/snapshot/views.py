@@ -1,4 +1,4 @@
-"""The views of one snapshot, each on the node that led its partition when it was taken.
+"""The per-partition views of a snapshot, each on the node that was leader when it was taken.
 
 A view stays on its node when leadership changes. So requests go straight to that node, and not
 through the dispatcher's queues, which follow the leaders.
@@ -44,10 +44,10 @@ _VERDICTS: Final[dict[int, Verdict]] = {
 
 
 class Views:
-    """Calls the nodes of one attempt at a snapshot, and reads from it once it has succeeded."""
+    """Sends the steps of one snapshot attempt to the nodes, and then reads from the snapshot."""
 
     def __init__(self, dispatcher: Dispatcher, random: Random) -> None:
-        """Draws a new snapshot id, and assigns each partition to its presumed leader."""
+        """Generates a snapshot id, and assigns each partition to its presumed leader."""
         self.dispatcher: Final = dispatcher
         self.snapshot_id: Final = random.getrandbits(63) + 1
         self.partitions: Final[dict[NodeInfo, list[PartitionId]]] = {}
@@ -69,7 +69,7 @@ class Views:
     async def send(
         self, node: NodeInfo, step: pb.SnapshotStep, timeout_s: float, ticket: int = 0
     ) -> pb.SnapshotResponse:
-        """Has `node` perform `step`. Raises CallFailed and ClientClosed."""
+        """Asks `node` to perform `step`. Raises CallFailed or ClientClosed."""
         self.dispatcher._check_open()
         request = pb.SnapshotRequest(
             cluster_id=self.dispatcher.routing.header[0],
@@ -96,7 +96,7 @@ class Views:
             await self._tell_all(pb.SNAPSHOT_STEP_KEEP, KEEP_EVERY_S)
 
     async def close(self) -> None:
-        """Asks the nodes to end their pauses and close their views. Idempotent."""
+        """Asks the nodes to resume writes and release the snapshot. Idempotent."""
         if self._is_closed:
             return
         self._is_closed = True

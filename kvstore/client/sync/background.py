@@ -1,6 +1,6 @@
-"""An event loop in a thread of its own, for callers that have none.
+"""Runs an event loop in a background thread, for synchronous callers.
 
-A forked child has lost that thread and cannot use that loop, so its first call starts new ones.
+A forked child cannot use its parent's thread or loop, so its first call starts its own.
 """
 
 from __future__ import annotations
@@ -65,7 +65,10 @@ class Background:
         return result
 
     def behind_callers(self, function: Callable[[], object]) -> None:
-        """Calls `function` after the threads just woken could call again. For the loop only."""
+        """Calls `function` once the woken threads had time to call again.
+
+        Event loop thread only.
+        """
         if self.handover is not None:
             self.handover.behind_callers(function)
 

@@ -6,7 +6,7 @@ only the operation over to the event loop.
 
 A handover wakes two threads, which costs a third of a get. So a thread that calls alone blocks on a
 socket of its own instead (direct.py). All unusual cases are left to the real dispatcher. A write
-without a response goes there with the same request id, so it takes effect once.
+that gets no response is passed to the dispatcher with the same request id, so it takes effect once.
 
 This module is compiled, so arguments are typed Any: invalid ones must reach their checks.
 """
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from kvstore.client.sync.background import Background
 
 CALLS_BEFORE: Final = 8
-"""The first calls use the event loop, so that short programs open no extra connections."""
+"""This many initial calls use the event loop, so short programs open no extra connections."""
 CROWDED_S: Final = 0.1
 """For this long after two threads have called at once, all calls use the event loop."""
 
@@ -58,7 +58,7 @@ class BlockingCalls:
         """The idle session of each partition. A write takes its session out while it runs."""
 
     def on_fork(self) -> None:
-        """Leaves the connections and sessions to the parent process."""
+        """Abandons the connections and sessions in a forked child, since the parent owns them."""
         self._sockets.on_fork()
         self._sessions = {}
 
@@ -99,7 +99,7 @@ class BlockingCalls:
         return self, time.monotonic() + effective_timeout_s
 
     async def begin(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
-        """Implements `KeyCalls.begin` like `begun`, without ever suspending."""
+        """Implements `KeyCalls.begin`: does the same as `begun`, and never suspends."""
         return self.begun(timeout_s)
 
     # --- KeyDispatcher
@@ -150,7 +150,7 @@ class BlockingCalls:
         deadline_s: float,
         receipts: list[Receipt] | None = None,
     ) -> Any:
-        """Implements `KeyDispatcher.write`: directly if alone, else through the event loop."""
+        """Implements `KeyDispatcher.write`: directly for a lone thread, else via the event loop."""
         now_s = time.monotonic()
         try:
             if receipts is None and self._is_alone(now_s):

@@ -1,8 +1,8 @@
 """Connections on which the threads of a `Client` block directly, without the event loop.
 
-One thread at a time has the turn to use them. They handle only the usual case; every other case
-raises NotDone or InDoubt, and is left to the dispatcher. An exception such as KeyboardInterrupt may
-come at any moment, and a connection that it interrupts is not used again.
+Only one thread at a time may use the connections. They handle only the common case; every other
+case raises NotDone or InDoubt, and is left to the dispatcher. An exception such as
+KeyboardInterrupt may come at any moment, and a connection that it interrupts is not used again.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 TROUBLE_S: Final = 1.0
 """For this long after a failure, all calls use the event loop, which finds the right node."""
 TIMEOUT_S: Final = 0.5
-"""A node that takes longer may be paused or cut off."""
+"""The timeout of a direct call. A slower node may be paused or cut off."""
 _FAILURES: Final = (OSError, ValueError, DecodeError)
 """The errors of a broken connection or a malformed response."""
 _CONNECT_S: Final = 0.25
@@ -57,15 +57,15 @@ _REFUSED: Final = frozenset(
         kv_pb2.SECTION_STATUS_DENIED,
     )
 )
-"""After any other status, a write may have been applied."""
+"""The statuses that mean a write was not applied. After any other, it may have been."""
 
 
 class NotDone(Exception):
-    """An operation was not carried out, and the dispatcher may do it."""
+    """The operation was not executed, so the dispatcher may retry it."""
 
 
 class InDoubt(Exception):
-    """A request was sent, and may have been carried out."""
+    """The request was sent, and may have been executed."""
 
 
 class OwnSockets:
@@ -80,7 +80,7 @@ class OwnSockets:
         self._connections: dict[tuple[str, tuple[str, int]], BlockingConnection] = {}
         """Keyed by a node's address and the socket address that reaches it, maybe a proxy's."""
         self.turn = RLock()
-        """The thread that acquires it has to call `end_turn`."""
+        """The lock on the connections. The thread that acquires it must call `end_turn`."""
 
     def are_usable(self, now_s: float) -> bool:
         """Returns whether a thread should try these connections now."""
@@ -93,12 +93,12 @@ class OwnSockets:
         self.turn.release()
 
     def drop_turn(self) -> None:
-        """Ends the turn if this thread has it. An interrupt may have come before `end_turn`."""
+        """Releases the connections if this thread holds them: an interrupt may skip `end_turn`."""
         with suppress(RuntimeError):
             self.turn.release()
 
     def on_fork(self) -> None:
-        """Leaves the connections to the parent."""
+        """Abandons the connections in a forked child, since the parent owns them."""
         cut_off([each.fileno() for each in self._connections.values() if each.fileno() >= 0])
         self._drop_connections()
         self.turn = RLock()
@@ -160,7 +160,10 @@ class OwnSockets:
         return response
 
     def _connection_to(self, dispatcher: Dispatcher, node: NodeInfo) -> BlockingConnection:
-        """Returns a connection to where the event loop reaches `node`. Raises NotDone."""
+        """Returns a connection to `node` at the address that the event loop uses.
+
+        Raises NotDone.
+        """
         place = dispatcher.connections.place_of(node.address)
         if place is None:
             raise NotDone
@@ -184,7 +187,7 @@ class OwnSockets:
         return connection
 
     def _connect(self, endpoint: str, place: tuple[str, int]) -> BlockingConnection:
-        """Connects to `place` under the name in `endpoint`, as the event loop has done."""
+        """Connects to socket address `place` with the name in `endpoint`, as the loop did."""
         tls = self._core.tls
         secure = None if tls is None else partial(encrypted_to_node, tls.calling())
         host = endpoint.rpartition(":")[0].strip("[]")

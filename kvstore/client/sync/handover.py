@@ -27,8 +27,9 @@ from typing import Any, Final
 from kvstore.errors import ClientClosed
 
 LOOK_S: Final = 0.002
-"""How long the event loop waits for a thread to call again, or to wake the next one, which an
-interrupted thread fails to do. The time counts from the last wake-up of a thread."""
+"""How long the event loop waits for a thread to call again or to wake the next thread, which an
+interrupted thread fails to do. The time counts from the last wake-up of a thread.
+"""
 LOOKS_MAX: Final = 10
 """While threads keep waking each other, new calls wait at most this many times LOOK_S."""
 RECHECK_S: Final = 0.25
@@ -47,7 +48,7 @@ class Call:
         """The error that kept the call from starting."""
         self.is_done = False
         self.arrived = Lock()
-        """Held until there is a result."""
+        """A lock that is held until the call has a result."""
         self.arrived.acquire()
 
 
@@ -66,15 +67,15 @@ class Handover:
         self._done: deque[Call] = deque()
         """Finished calls whose threads have not been woken yet."""
         self._is_called = False
-        """The event loop will look at `_begun` soon."""
+        """Whether the event loop is already scheduled to process `_begun`."""
         self._is_waking = False
         """A thread was woken, and will wake the next one."""
         self._awaited_since_s: float | None = None
-        """When threads were woken that have not called again; None if there are none."""
+        """When threads were woken whose next calls are still awaited; None if there are none."""
         self._woken_s = 0.0
         """When the last thread was woken."""
         self._are_prompt = False
-        """The threads that were last woken called again within LOOK_S."""
+        """Whether the most recently woken threads called again within LOOK_S."""
         self._postponed: list[Callable[[], object]] = []
         """Functions to run after the next calls of the woken threads."""
         self._timer: TimerHandle | None = None
@@ -82,7 +83,10 @@ class Handover:
     # --- threads
 
     def ask(self, begin: Callable[[], Future[Any]]) -> Any:
-        """Has the event loop call `begin`, and waits for the result. An interruption cancels it."""
+        """Runs `begin` on the event loop and waits for the result.
+
+        An interrupt cancels the call.
+        """
         if get_ident() == self.loop_thread:
             raise RuntimeError("Client must not be called from its own thread; use AsyncClient")
         call = Call(begin)
@@ -94,7 +98,7 @@ class Handover:
             raise
 
     def begin(self, begin: Callable[[], Future[Any]]) -> Call:
-        """Has the event loop call `begin`. Raises ClientClosed."""
+        """Schedules `begin` on the event loop. Raises ClientClosed."""
         call = Call(begin)
         self._submit(call)
         return call
@@ -130,7 +134,7 @@ class Handover:
                     self._call_loop()  # else with its next call
 
     def close(self) -> None:
-        """Refuses further calls. The event loop starts the accepted ones before any later work."""
+        """Refuses further calls. The event loop starts the accepted calls before any later work."""
         with self._lock:
             self._is_closed = True
         self._loop.call_soon_threadsafe(self.take)
@@ -215,7 +219,7 @@ class Handover:
             self._timer = self._loop.call_later(LOOK_S, self._make_up)
 
     def _make_up(self) -> None:
-        """Stops waiting for threads that neither call again nor wake the next one."""
+        """Stops waiting for woken threads that neither call again nor wake the next thread."""
         self._timer = None
         now_s, since_s = monotonic(), self._awaited_since_s
         if since_s is not None:

@@ -31,7 +31,7 @@ class SyncSnapshot(Generic[V]):
 
     def __init__(self, source: AsyncSnapshot[V], background: Background, owner: object) -> None:
         self._owner = owner
-        """Keeps the Client alive, which closes when it is garbage collected."""
+        """Keeps the Client alive, because garbage collection would close it."""
         self._snapshot = source
         self._background = background
         self._process = background.process
@@ -83,7 +83,10 @@ class SyncSnapshot(Generic[V]):
         return self._background.run(self._source.get_many(keys, timeout_s=timeout_s))
 
     def ttl(self, key: bytes | str, *, timeout_s: float | None = None) -> float | None:
-        """Returns the TTL in seconds that `key` had left: None without one, 0.0 without the key."""
+        """Returns the remaining TTL of `key` in seconds, or None if the key did not expire.
+
+        Returns 0.0 if the key did not exist.
+        """
         return self._background.run(self._source.ttl(key, timeout_s=timeout_s))
 
     def scan(

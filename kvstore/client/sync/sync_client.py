@@ -45,7 +45,7 @@ T = TypeVar("T")
 
 
 class Client(ThreadedClient[V]):
-    """A kvstore cluster, for any number of threads.
+    """A blocking client for a kvstore cluster. Any number of threads may share it.
 
     ```python
     with Client("127.0.0.1:7001,127.0.0.1:7002") as kv:
@@ -55,9 +55,10 @@ class Client(ThreadedClient[V]):
 
     Has the methods and exceptions of AsyncClient. An event loop runs in a background thread, which
     also calls `progress` callbacks. That thread ends on `close`, at exit, or when the client and
-    its scans, watches, locks and transactions are garbage collected. A thread that calls alone
-    talks to the nodes directly, which is faster. After a fork the client works in both processes:
-    the child gets its own thread and connections. Scans, watches and locks stay with the parent.
+    its scans, watches, locks and transactions are garbage collected. While only one thread makes
+    calls, it talks to the nodes directly, which is faster. After a fork the client works in both
+    processes: the child gets its own thread and connections. Scans, watches and locks stay with the
+    parent.
 
     The client stays usable after Ctrl-C. An interrupted write may have been applied, an interrupted
     `acquire` leaves the lock free, and an interrupted scan raises ScanExpired if you continue it.
@@ -190,7 +191,7 @@ class Client(ThreadedClient[V]):
         return self._client.encode(value)
 
     def decode(self, stored: Record | bytes | None) -> V | None:
-        """Returns the value in a record or in stored bytes, as `get` would. None stays None.
+        """Decodes a record's value or stored bytes, as `get` would. Returns None for None.
 
         Use it with a codec, for the results of `wait_for`, `get_record` and `transaction`:
         `orders.decode(orders.wait_for("order/7"))`.
@@ -333,7 +334,7 @@ class Client(ThreadedClient[V]):
         )
 
     def unpin(self, cursor: str, *, timeout_s: float | None = None) -> None:
-        """Releases the snapshots that the scan's `pin` kept, which invalidates `cursor`."""
+        """Releases the snapshots that a scan's `pin` kept open, which invalidates `cursor`."""
         return self._background.run(self._client.unpin(cursor, timeout_s=timeout_s))
 
     def count(
@@ -432,7 +433,8 @@ class Client(ThreadedClient[V]):
         Applying all changes to a dict in order keeps a mirror of the cluster's data. During a large
         snapshot, the watch also delivers changes to keys that it has already delivered.
 
-        The watch's `cursor` works as in `watch`, even during the snapshot. So do the arguments.
+        The arguments and the watch's `cursor` work as in `watch`. The cursor is valid even during
+        the snapshot.
         """
         return SyncWatch(
             self._client.snapshot_and_watch(
@@ -679,7 +681,7 @@ class Client(ThreadedClient[V]):
         An absent key counts as `initial`. Numbers are signed 64-bit integers, stored as decimal
         digits. The call raises NotANumber if the key holds something else, and CounterOverflow if
         the sum does not fit. `ttl` resets the key's TTL on every call; without it the expiry is
-        unchanged. With `keep_ttl`, only a new key gets `ttl`, as a rate limiter needs it. `fence`
+        unchanged. With `keep_ttl`, only a new key gets `ttl`, which suits a rate limiter. `fence`
         and `receipts` work as in `put`.
         """
         return self._do(

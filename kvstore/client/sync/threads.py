@@ -48,7 +48,7 @@ WAIT_STEP_S: Final = 1.0
 
 
 class ThreadedClient(Generic[V]):
-    """A kvstore cluster, for any number of threads.
+    """A blocking client for a kvstore cluster. Any number of threads may share it.
 
     ```python
     with Client("127.0.0.1:7001,127.0.0.1:7002") as kv:
@@ -58,9 +58,10 @@ class ThreadedClient(Generic[V]):
 
     Has the methods and exceptions of AsyncClient. An event loop runs in a background thread, which
     also calls `progress` callbacks. That thread ends on `close`, at exit, or when the client and
-    its scans, watches, locks and transactions are garbage collected. A thread that calls alone
-    talks to the nodes directly, which is faster. After a fork the client works in both processes:
-    the child gets its own thread and connections. Scans, watches and locks stay with the parent.
+    its scans, watches, locks and transactions are garbage collected. While only one thread makes
+    calls, it talks to the nodes directly, which is faster. After a fork the client works in both
+    processes: the child gets its own thread and connections. Scans, watches and locks stay with the
+    parent.
 
     The client stays usable after Ctrl-C. An interrupted write may have been applied, an interrupted
     `acquire` leaves the lock free, and an interrupted scan raises ScanExpired if you continue it.
@@ -93,7 +94,10 @@ class ThreadedClient(Generic[V]):
         self._client: AsyncClient[V] = AsyncClient._of(core, near_cache_bytes, traces)
         is_plain = metrics is None and traces is None and not near_cache_bytes
         self._calls = BlockingCalls(core, self._background) if is_plain else None
-        """None with metrics, traces or a near cache, which all work on the event loop."""
+        """The direct path for single keys.
+
+        None with metrics, traces or a near cache, which need the event loop.
+        """
         self._here = _here(self._client, self._calls)
         """A copy of `_client` that runs in the calling thread."""
         self._owner: ThreadedClient[Any] | None = None
@@ -111,8 +115,8 @@ class ThreadedClient(Generic[V]):
         """Returns a client for a URL such as "kvstore://a:7001,b:7001/app/".
 
         The path is a prefix for all keys, as in `prefixed`; here it is "app/". The query may give
-        `timeout`, `tls_ca`, `tls_cert`, `tls_key` and `token_file`, as the options of the command
-        line do. `arguments` go to the constructor, and override the URL.
+        `timeout`, `tls_ca`, `tls_cert`, `tls_key` and `token_file`, which work like the
+        command-line options. `arguments` go to the constructor, and override the URL.
         """
         given, prefix = parse_url(url)
         client = cls(**given | arguments)
@@ -122,9 +126,9 @@ class ThreadedClient(Generic[V]):
 
     @classmethod
     def from_env(cls, **arguments: Any) -> Self:
-        """Returns a client that is configured by the variables of the command line.
+        """Returns a client that is configured by the same environment variables as the CLI.
 
-        They are KVSTORE_ENDPOINTS, KVSTORE_TIMEOUT, KVSTORE_TLS_CA, KVSTORE_TLS_CERT,
+        The variables are KVSTORE_ENDPOINTS, KVSTORE_TIMEOUT, KVSTORE_TLS_CA, KVSTORE_TLS_CERT,
         KVSTORE_TLS_KEY, and KVSTORE_TOKEN_FILE or KVSTORE_TOKEN. `arguments` go to the constructor,
         and override the variables.
         """
@@ -175,11 +179,12 @@ class ThreadedClient(Generic[V]):
         left = kv.run(move)
         ```
 
-        All its reads and writes take effect at one moment, or none does (docs/transactions.md).
-        `function` runs again, in this thread, if others change what it has read, so it should
-        have no side effects. An attempt that is retried may see inconsistent reads. If `function`
-        raises an error, nothing is written. The call raises TransactionConflict if conflicts
-        persist until `timeout_s` has passed. `fence` applies to every write.
+        All reads and writes take effect at a single point in time, or not at all
+        (docs/transactions.md). `function` runs again, in this thread, if others change what it has
+        read, so it should have no side effects. An attempt that is retried may see inconsistent
+        reads. If `function` raises an error, nothing is written. The call raises
+        TransactionConflict if conflicts persist until `timeout_s` has passed. `fence` applies to
+        every write.
         """
         if not callable(function):
             raise InvalidArgument(f"function is {function!r}; it must be a function")
@@ -260,7 +265,7 @@ class Transaction(TransactionWrites[V]):
         self, source: AsyncTransaction[V], background: Background, owner: object = None
     ) -> None:
         self._owner = owner
-        """Keeps the Client alive, which closes when it is garbage collected."""
+        """Keeps the Client alive, because garbage collection would close it."""
         self._source = source
         self._background = background
         self._client = source._client
@@ -277,7 +282,7 @@ class Transaction(TransactionWrites[V]):
         return self._background.run(self._source.get(key))
 
     def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
-        """Returns the values of `keys` by key, in their order, without those that do not exist."""
+        """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
         return self._background.run(self._source.get_many(keys))
 
     def get_many_records(self, keys: Iterable[bytes | str]) -> ByKey[Record]:
@@ -285,7 +290,10 @@ class Transaction(TransactionWrites[V]):
         return self._background.run(self._source.get_many_records(keys))
 
     def ttl(self, key: bytes | str) -> float | None:
-        """Returns the remaining TTL of `key` in seconds: None without one, 0.0 if it is absent."""
+        """Returns the remaining TTL of `key` in seconds, or None if the key does not expire.
+
+        Returns 0.0 if the key does not exist.
+        """
         return self._background.run(self._source.ttl(key))
 
     def scan(
@@ -322,7 +330,7 @@ class Transaction(TransactionWrites[V]):
         self._source.delete_range(prefix=prefix, start=start, end=end)
 
     def do(self, operation: Write[Any]) -> None:
-        """Does one operation: Put, Delete, Increment, Append or Touch."""
+        """Adds a Put, Delete, Increment, Append or Touch to the transaction."""
         self._source.do(operation)
 
 
@@ -339,12 +347,12 @@ class SyncScan(Generic[E]):
         owner: object = None,
     ) -> None:
         self._owner = owner
-        """Keeps the Client alive, which closes when it is garbage collected."""
+        """Keeps the Client alive, because garbage collection would close it."""
         self._source = source
         self._entries = iterate(source)
         self._last: bytes | None = None
         self._is_stepping = False
-        """Stays True if a step is interrupted, as by Ctrl-C."""
+        """Stays True if fetching entries is interrupted, as by Ctrl-C."""
 
     def __iter__(self) -> Self:
         return self
@@ -387,13 +395,13 @@ class SyncWatch(Generic[V]):
             print(change.kind, change.key, change.value)
     ```
 
-    Without `with`, the watch starts at the first step of the loop. A step interrupted by Ctrl-C
-    leaves its changes for the next step, and `cursor` stays before them.
+    Without `with`, the watch starts at the first iteration. An iteration that Ctrl-C interrupts
+    leaves its changes for the next iteration, and `cursor` stays before them.
     """
 
     def __init__(self, source: AsyncWatch[V], background: Background, owner: object = None) -> None:
         self._owner = owner
-        """Keeps the Client alive, which closes when it is garbage collected."""
+        """Keeps the Client alive, because garbage collection would close it."""
         self._source = source
         self._background = background
         self._process = background.process
@@ -492,7 +500,7 @@ class ThreadedLock:
 
     def __init__(self, lock: Lock, background: Background, owner: object = None) -> None:
         self._owner = owner
-        """Keeps the Client alive, which closes when it is garbage collected."""
+        """Keeps the Client alive, because garbage collection would close it."""
         self.name = lock.name
         self._lock = lock
         self._background = background
@@ -519,7 +527,7 @@ class ThreadedLock:
         self._release_if_interrupted(self._lock.release())
 
     def _release_if_interrupted(self, job: Coroutine[Any, Any, T]) -> T:
-        """Runs `job`, and releases the lock after Ctrl-C: the event loop would renew it forever."""
+        """Runs `job`. After Ctrl-C, releases the lock, which would otherwise be renewed forever."""
         try:
             return self._background.run(job)
         except (KVStoreError, RuntimeError):

@@ -22,7 +22,7 @@ _BACKOFF_S_MIN: Final = 0.1
 _BACKOFF_S_MAX: Final = 1.0
 IDLE_S: Final = 20.0
 ANSWER_S: Final = 5.0
-"""A node that vanished without closing its connections is noticed in less than half a minute."""
+"""The keep-alive timeout, which detects a vanished node in less than half a minute."""
 
 BATCH: Final = Method(kv_pb2.BatchRequest, kv_pb2.BatchResponse)
 GET_MAP: Final = Method(admin_pb2.GetMapRequest, admin_pb2.GetMapResponse)
@@ -57,7 +57,7 @@ class DirectChannel:
     def __init__(
         self, address: str, tls: Credentials | None = None, login: Login = NO_LOGIN
     ) -> None:
-        """Without `tls` the connection is not encrypted. Each call presents `login`."""
+        """Without `tls` the connection is not encrypted. Each call sends `login` as credentials."""
         self._login = login
         self._dialer = Dialer(
             address,
@@ -71,7 +71,7 @@ class DirectChannel:
         tell_in_child(self, DirectChannel._on_fork)
 
     def _on_fork(self) -> None:
-        """Detaches the parent's socket, so that closing it in the child does not affect it."""
+        """Detaches the inherited socket, so that the child cannot close the parent's connection."""
         link = self._dialer.link
         if link is not None:
             cut_off([link.transport.get_extra_info("socket").fileno()])

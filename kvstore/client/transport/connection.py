@@ -21,7 +21,7 @@ LOOK_BACK_S: Final = 5.0
 _LOOPBACK: Final = re.compile(r"127\.|localhost:|\[::1\]:")
 
 Suspects = Callable[[str], bool]
-"""Returns whether the node at an address is suspected to be down, so nothing should be sent."""
+"""Returns whether the node at an address is suspected to be down and should be avoided."""
 
 
 def suspects_nobody(_address: str) -> bool:

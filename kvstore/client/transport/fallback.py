@@ -32,9 +32,11 @@ is more. Behind a load balancer, each connection may reach a different node."""
 COMPOSE_ENDPOINTS: Final = tuple(f"127.0.0.1:{port}" for port in range(7001, 7010))
 """The ports that docker-compose.yml publishes: first its three nodes, then nodes that join."""
 _COMPOSE_FIRST: Final = frozenset({COMPOSE_ENDPOINTS[0], "localhost:7001"})
-"""Either of these implies all COMPOSE_ENDPOINTS, because the default endpoint is only the first."""
+"""Either of these endpoints implies all COMPOSE_ENDPOINTS, since the default lists only one."""
 REPEATS_MAX: Final = 6
-"""An endpoint that reached the same node this many times in a row is assumed to reach no other."""
+"""After reaching the same node this many times in a row, an endpoint is assumed to reach no other
+node.
+"""
 TRIES_PER_NODE: Final = 12
 """The most attempts of a call, per node in the cluster. A proxy that chooses at random then misses
 the right node in fewer than one in 100,000 calls."""
@@ -113,7 +115,7 @@ class FallbackRoutes:
         self._dials: dict[str, asyncio.Task[bool]] = {}
         """Connection attempts in progress, by endpoint."""
         self._repeats: dict[str, tuple[str, int]] = {}
-        """For each endpoint: the last node behind it, and how many times in a row."""
+        """For each endpoint: the node that it last reached, and how many times in a row."""
         self._ending: set[asyncio.Task[None]] = set()
         self._is_closed = False
         self.are_needed = False
@@ -124,7 +126,7 @@ class FallbackRoutes:
         return address in self._replaceable
 
     def follow(self, endpoints: Collection[str], cluster_map: ClusterMap) -> None:
-        """Adopts a new map. Routes are sought through the `endpoints` that are not in it."""
+        """Adopts a new map. The `endpoints` that are not in the map are candidates for routes."""
         self._cluster_id = cluster_map.cluster_id
         before = self._addresses
         self._addresses = {node.node_id: node.address for node in cluster_map.nodes}
@@ -160,7 +162,7 @@ class FallbackRoutes:
         return self.to(address)
 
     async def address_behind(self, channel: Channel) -> str | None:
-        """Returns the map address of the node behind `channel`; None if it is unknown or silent."""
+        """Returns the map address of the node that `channel` reaches; None if unknown or silent."""
         if not await channel.connected(CONNECT_TIMEOUT_S):
             return None
         try:

@@ -1,4 +1,4 @@
-"""Fetches the cluster map from the nodes, in one round at a time that all callers share."""
+"""Fetches the cluster map from the nodes. Concurrent callers share one refresh."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ ASK_TIMEOUT_S: Final = 1.0
 STAGGER_S: Final = 0.1
 """The next node is asked after this long without a response. The first usable response wins."""
 INTERVAL_S_MIN: Final = 0.1
-"""The minimum interval between two rounds of one client."""
+"""The minimum interval between two map refreshes of one client."""
 
 Adopt = Callable[[map_pb2.ClusterMap], str | None]
 """Adopts a received map. Returns why the map is unusable, or None."""
 
 
 class Refresher:
-    """Runs rounds of Admin.GetMap over the user's endpoints and the nodes of the map."""
+    """Refreshes the map by calling Admin.GetMap on the user's endpoints and the known nodes."""
 
     def __init__(
         self,
@@ -47,10 +47,10 @@ class Refresher:
         self.problems: dict[str, str] = {}
         """For each address, why its last request yielded no usable map."""
         self.refusal: KVStoreError | None = None
-        """The authentication or permission error of the last round, if any."""
+        """The authentication or permission error of the last refresh, if any."""
 
     def request(self, avoid: str | None = None) -> asyncio.Task[bool]:
-        """Returns the running round or starts one. Its result says whether a map was accepted.
+        """Returns the running refresh or starts one. Its result says whether a map was accepted.
 
         `avoid` is an address to ask last, because its node probably knows the least.
         """
@@ -61,7 +61,7 @@ class Refresher:
         return self._round
 
     async def close(self) -> None:
-        """Cancels the running round."""
+        """Cancels the running refresh."""
         if self._round is not None:
             self._round.cancel()
             await asyncio.wait((self._round,))

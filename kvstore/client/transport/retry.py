@@ -50,7 +50,7 @@ class Verdict(Enum):
     INVALID = auto()
     """Nothing was applied; the request breaks a rule."""
     EXPIRED = auto()
-    """The view of a consistent scan is gone."""
+    """The snapshot of a consistent scan is gone."""
     REFUSED = auto()
     """Nothing was applied, and trying again would not help."""
     STRANGER = auto()
@@ -171,7 +171,7 @@ def expired_while_held() -> KVStoreError:
 
 
 def expired_in_doubt(doubt: str) -> KVStoreError:
-    """Returns the error for a write in doubt whose deadline passed before a retry was answered."""
+    """Returns the error for a write that may have been applied, and timed out during a retry."""
     return OutcomeUnknown(
         f"{doubt}; the deadline passed before another try was answered; the write may have been "
         "applied"
@@ -179,7 +179,7 @@ def expired_in_doubt(doubt: str) -> KVStoreError:
 
 
 def expired_under_way(node: str, is_write: bool, failure: Failure | None) -> KVStoreError:
-    """Returns the error for an operation whose deadline passed while `node` had it.
+    """Returns the error for an operation that timed out while in flight to `node`.
 
     An earlier `failure` is reported, because it says more than the timeout of the last attempt.
     """

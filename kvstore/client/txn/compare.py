@@ -178,7 +178,7 @@ async def read_records(
 
 
 async def read_ttl_ms(dispatcher: Dispatcher, key: bytes, deadline_s: float) -> int:
-    """Returns the remaining TTL of a key that was read with one; 1 if it has changed since."""
+    """Returns the remaining TTL of a key that had a TTL when read; 1 if it changed since."""
     head, _receipt = (await _read(dispatcher, TtlReads, 0, [key], deadline_s))[key]
     return max(1, 0 if head is None else decode_record(head).expiry_ms)
 
@@ -226,7 +226,7 @@ async def _read(
 def parts_read(
     dispatcher: Dispatcher, found: Mapping[bytes, Record | None]
 ) -> dict[PartitionId, Part]:
-    """Returns parts whose comparisons require all `found` records to be unchanged."""
+    """Returns per-partition comparisons that require all `found` records to be unchanged."""
     parts: dict[PartitionId, Part] = {}
     for key, record in found.items():
         part = parts.setdefault(dispatcher.partition_of(key), Part())

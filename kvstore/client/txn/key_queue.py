@@ -20,7 +20,7 @@ from typing import Final
 TIMEOUT_S: Final = 1.0
 
 Lines = dict[bytes, deque["Turn"]]
-"""The queue for each key. The first transaction in a queue has the turn."""
+"""The queue of transactions for each key. Only the first in a queue may proceed."""
 
 
 class Turn:
@@ -31,12 +31,15 @@ class Turn:
     def __init__(self, lines: Lines) -> None:
         self._lines = lines
         self._keys: dict[bytes, None] = {}
-        """The keys that it is queued for. Ordered, so that simulations are deterministic."""
+        """The keys that the transaction is queued for.
+
+        Ordered, to keep simulations deterministic.
+        """
         self._moved: Future[None] | None = None
         """Completes when this transaction reaches the head of a queue. None unless waiting."""
 
     def __bool__(self) -> bool:
-        """Returns whether this transaction has the turn."""
+        """Returns whether this transaction is first in all its queues."""
         return bool(self._keys)
 
     def is_wanted(self, keys: Iterable[bytes]) -> bool:
@@ -44,7 +47,10 @@ class Turn:
         return any(key in self._lines for key in keys)
 
     async def take(self, keys: Iterable[bytes], deadline_s: float) -> None:
-        """Waits for the turn on all `keys`. Gives up if the queues stall, or at the deadline."""
+        """Waits until first in the queues of all `keys`.
+
+        Gives up on a stall, or at the deadline.
+        """
         wanted = dict.fromkeys(keys)
         if wanted.keys() <= self._keys.keys():
             return
@@ -68,7 +74,7 @@ class Turn:
                 self.end()
 
     def _ahead(self) -> Turn | None:
-        """Returns the head of a queue that this transaction waits in; None if it has the turn."""
+        """Returns a transaction that heads a queue in which this one waits, or None."""
         for key in self._keys:
             first = self._lines[key][0]
             if first is not self:

@@ -40,7 +40,7 @@ class Part:
     arguments: list[bytes] = field(default_factory=list)
     ranges: list[RangeCheck] = field(default_factory=list)
     anchor: bytes = b""
-    """Identifies the partition of a part that has only ranges."""
+    """A key that identifies the partition, for a part that has only range checks."""
 
     @property
     def key(self) -> bytes:
@@ -50,7 +50,7 @@ class Part:
         return self.comparisons[0].key if self.comparisons else self.anchor
 
     def key_at(self, place: int) -> bytes:
-        """Returns the key of the refused operation at `place`. A part without any has its `key`."""
+        """Returns the key of the operation at `place`, or `key` if there are no operations."""
         return self.keys[place] if self.keys else self.key
 
     @property
@@ -70,7 +70,7 @@ Parts = Mapping[PartitionId, Part]
 
 
 def anchor_of(partition: PartitionId, partitions: int) -> bytes:
-    """Returns a made-up key that belongs to `partition`, one of this many `partitions`."""
+    """Returns a synthetic key that hashes to `partition`. `partitions` is the partition count."""
     return _anchors(partitions)[partition]
 
 

@@ -34,7 +34,7 @@ class ProvisionalRevisions:
                     self.records[key] = record
 
     def last_revision(self, stored: Mapping[bytes, Record]) -> int:
-        """Returns the final revision of the part's last write, or 0 if `stored` does not prove it.
+        """Returns the final revision of the last write, or 0 if `stored` does not determine it.
 
         `stored` holds the keys of `records` as they were read after the commit.
         """

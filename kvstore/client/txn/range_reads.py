@@ -44,7 +44,7 @@ class RangePage:
 
     @property
     def check(self) -> RangeCheck:
-        """The check that holds while the page's range is unchanged."""
+        """The condition that the page's range is unchanged."""
         revision = max((each.mod_revision for each in self.records.values()), default=0)
         return RangeCheck(self.start, self.end, len(self.records), revision)
 
@@ -59,13 +59,13 @@ class RangeReads:
 
     def __init__(self) -> None:
         self._checks: dict[PartitionId, dict[RangeCheck, int]] = {}
-        """Each check with the size of the records that it covers."""
+        """The range checks, each with the size of the records that it covers."""
 
     def __bool__(self) -> bool:
         return bool(self._checks)
 
     def add(self, pages: Sequence[RangePage]) -> None:
-        """Adds the checks of `pages`. Beyond a limit, adds none and raises InvalidArgument."""
+        """Adds the range checks of `pages`, or raises InvalidArgument if they exceed a limit."""
         added: dict[PartitionId, dict[RangeCheck, int]] = {}
         for page in pages:
             if page.start < page.end:
@@ -76,14 +76,14 @@ class RangeReads:
         self._checks |= added
 
     def add_to(self, parts: dict[PartitionId, Part], partitions: int) -> None:
-        """Makes the checks conditions of `parts`. The cluster has this many `partitions`."""
+        """Adds the range checks to `parts` as conditions. `partitions` is the partition count."""
         for partition, checks in self._checks.items():
             part = parts.setdefault(partition, Part(anchor=anchor_of(partition, partitions)))
             part.ranges = list(checks)
 
 
 def bounds_of(wanted: Range) -> tuple[bytes, bytes]:
-    """Returns the start and the end of `wanted`, with KEYS_END in place of no end."""
+    """Returns the start and end of the range `wanted`. An unbounded end becomes KEYS_END."""
     return wanted.start, KEYS_END if wanted.end is None else min(wanted.end, KEYS_END)
 
 
@@ -96,9 +96,9 @@ def records_in(pages: Sequence[RangePage]) -> Iterator[tuple[bytes, Record]]:
 async def read_pages(
     dispatcher: Dispatcher, wanted: Range, writes: WriteBuffer, deadline_s: float
 ) -> list[RangePage]:
-    """Reads `wanted` in all its partitions. The pages may be outdated until a commit checks them.
+    """Reads the range `wanted` in all its partitions. The commit must validate the pages.
 
-    With a limit, each partition stops after that many keys that `writes` do not concern.
+    With a limit, each partition stops after that many keys that `writes` do not affect.
     """
     reads = [
         _read_partition(dispatcher, PartitionId(number), wanted, writes, deadline_s)

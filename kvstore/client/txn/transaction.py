@@ -82,7 +82,7 @@ class AsyncTransaction(TransactionWrites[V]):
         """The records read from the cluster, by key."""
         self._ranges = RangeReads()
         self._range_starts: list[bytes] = []
-        """The starts of the ranges that were read, under which the transaction queues."""
+        """The start keys of the ranges that were read. The transaction uses them as queue keys."""
         self._writes = WriteBuffer(fence, len(client._prefix))
         self._is_over = False
         self._may_commit = turn is None
@@ -168,7 +168,7 @@ class AsyncTransaction(TransactionWrites[V]):
 
         The list is in byte order, or descending with `reverse`, and has at most `limit` entries.
         The transaction commits only if no other write has changed, added or removed a key in the
-        range. With `limit`, that concerns the range up to the last key returned.
+        range. With `limit`, this applies only to the range up to the last key returned.
         """
         wanted = asked_range(self._client._prefix, prefix, start, end, limit)
         values = await self._scan(replace(wanted, reverse=checked_flag("reverse", reverse)))
@@ -215,7 +215,10 @@ class AsyncTransaction(TransactionWrites[V]):
         return await read_pages(dispatcher, wanted, self._writes, deadline_s)
 
     async def _read_named(self, keys: Iterable[bytes | str]) -> dict[bytes, bytes]:
-        """Reads the `keys` that are not known yet. Maps each key to its form with the prefix."""
+        """Reads the `keys` that were not read yet.
+
+        Returns a dict from each key to its prefixed key.
+        """
         if isinstance(keys, bytes | str):
             raise InvalidArgument(f"keys must be a list or another iterable, not {keys!r}")
         named = {as_bytes("key", key): self._client._full(key) for key in keys}
@@ -276,8 +279,8 @@ class AsyncTransaction(TransactionWrites[V]):
     ) -> None:
         """Deletes the keys with start ≤ key < end that begin with `prefix`.
 
-        At least one of the three is required. The commit reads the range as `scan` does, and each
-        key that it finds counts as a write.
+        At least one of `prefix`, `start` and `end` is required. The commit reads the range as
+        `scan` does, and each key that it finds counts as a write.
         """
         dispatcher, _ = self._open()
         if prefix is None and start is None and end is None:
@@ -361,7 +364,7 @@ class AsyncTransaction(TransactionWrites[V]):
         await self._send(parts, in_order=in_order)
 
     def _parts_read(self, dispatcher: Dispatcher) -> dict[PartitionId, Part]:
-        """Returns parts that require all keys and ranges that were read to be unchanged."""
+        """Returns per-partition conditions that all keys and ranges read are unchanged."""
         parts = parts_read(dispatcher, self._found)
         self._ranges.add_to(parts, dispatcher.partitions)
         return parts
@@ -414,7 +417,7 @@ class AsyncTransaction(TransactionWrites[V]):
         return self._begun or self._open()
 
     async def changed(self) -> bytes | None:
-        """Returns a key that has changed since the transaction read it by name, or None."""
+        """Returns a key that has changed since the transaction read it directly, or None."""
         if self._begun is None:
             return None
         dispatcher, deadline_s = self._begun
@@ -422,7 +425,7 @@ class AsyncTransaction(TransactionWrites[V]):
         return None if changed is None else self._named(changed)
 
     async def _surely_changed(self) -> bytes | None:
-        """Returns the key behind a conflict that the partition reported, or None if unknown."""
+        """Returns the key that caused a conflict reported by the partition, or None if unknown."""
         if len(self._found) == 1 and not self._ranges:
             return self._named(*self._found)
         try:

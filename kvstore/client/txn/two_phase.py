@@ -43,9 +43,9 @@ from kvstore.errors import KVStoreError, OutcomeUnknown, TransactionConflict, Un
 from kvstore.operations.operation import refusal, unreadable
 
 TIMEOUT_MS_MAX = INTENT_MS_MAX
-"""Others may abort a transaction that is still undecided this long after its first step."""
+"""Other parties may abort a transaction that is undecided this long after its first step."""
 _FORGET_EVERY_S: Final = 0.25
-"""How often primaries are told to forget finished transactions, many in one log entry."""
+"""How often primary partitions are told to forget finished transactions, in one batch."""
 _MANY: Final = 8
 """With more open transactions than this, resolves are batched every _PARTS_EVERY_S. That saves
 calls and log entries, but keeps the keys locked for longer.
@@ -209,7 +209,7 @@ class TwoPhase:
     def _send_late(
         self, kind: OperationKind, partition: PartitionId, step: bytes, beat_s: float
     ) -> Future[Any]:
-        """Sends a step after the decision, with its own deadline, batched every `beat_s`."""
+        """Sends a step that follows the decision, with its own deadline, batched every `beat_s`."""
         self._dispatcher._check_open()
         deadline_s = self._dispatcher.loop.time() + _END_S
         key = self._parts[partition].key
@@ -242,7 +242,7 @@ class TwoPhase:
     async def _do_parts(
         self, answers: Mapping[PartitionId, StepAnswer], writes: int, index: int
     ) -> None:
-        """Resolves the intents in the other partitions, then has the primary forget the status.
+        """Resolves the other partitions' intents, then tells the primary to forget the transaction.
 
         If `answers` is empty, the intents are discarded.
         """

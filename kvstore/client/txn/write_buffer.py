@@ -28,14 +28,17 @@ class WriteBuffer:
         """The kind, key and argument of each write."""
         self.by_key: dict[bytes, list[Mutation]] = {}
         self.deleted_ranges: dict[tuple[bytes, bytes], None] = {}
-        """The start and end of each deleted range. Only the keys of `by_key` have their deletes in
-        `operations`; the commit must look up the other keys and pass them to `delete`."""
+        """The start and end of each deleted range.
+
+        `operations` contains deletes only for the keys in `by_key`; the commit must look up the
+        other keys and pass them to `delete`.
+        """
 
     def __bool__(self) -> bool:
         return bool(self.operations or self.deleted_ranges)
 
     def __contains__(self, key: bytes) -> bool:
-        """Whether the writes concern `key`."""
+        """Whether a buffered write affects `key`."""
         return key in self.by_key or self._is_in_deleted_range(key)
 
     def add(self, kind: OperationKind, key: bytes, argument: bytes, limits: Limits) -> None:

@@ -49,11 +49,11 @@ class Following:
         self.problem: Exception | None = None
         """The error that was passed to `fail`."""
         self.is_in_doubt = False
-        """The subscriber may lack permission for its keys, so it polls alone before it rejoins."""
+        """Whether the subscriber may lack permission, and so polls alone before it rejoins."""
         self._started: Future[None] = asyncio.get_running_loop().create_future()
 
     async def started(self, timeout_s: float) -> None:
-        """Waits until every partition has responded once, or the subscriber is full.
+        """Waits until every partition has responded once, or the subscriber's buffer is full.
 
         Raises the error that ended the subscription, if any, and Unavailable after `timeout_s`.
         """
@@ -104,7 +104,7 @@ class Feed:
         self._long_polls: dict[ReplicaId, LongPoll] = {}
         self._arranging: TimerHandle | None = None
         self._arranging_s = 0.0
-        """When `_arranging` fires. The handles of uvloop do not always report that."""
+        """When the timer `_arranging` fires. uvloop's handles do not always report their time."""
         self._followings: dict[Subscriber, Following] = {}
         self._readers: dict[Subscriber, Task[None]] = {}
         """The catch-up tasks of subscribers that are behind."""
@@ -112,7 +112,7 @@ class Feed:
 
     @property
     def problem(self) -> str:
-        """The reason why the last failed poll failed."""
+        """The cause of the most recent poll failure."""
         return self._sources.problem
 
     def follow(
@@ -298,8 +298,11 @@ class Feed:
             self._read_to_each(partition)
 
     def _read_to_each(self, partition: int) -> None:
-        """Makes each subscriber read `partition` separately. The feed's position may have left the
-        history while a subscriber's own position has not."""
+        """Makes each subscriber read `partition` separately.
+
+        The history may have been truncated past the feed's position, but still contain a
+        subscriber's own position.
+        """
         for who in self.subscribers.current(partition):
             self.subscribers.leave(who, [partition])
             self.resume(self._followings[who])

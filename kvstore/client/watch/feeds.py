@@ -1,4 +1,4 @@
-"""What the watches of one client share: its feeds, and lookups of the current revisions."""
+"""The state shared by a client's watches: change feeds, and lookups of current revisions."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kvstore.cluster.ids import PartitionId
 from kvstore.errors import ClientClosed
 
 SNAPSHOTS_MAX: Final = 4
-"""The limit on concurrent initial scans. Each keeps a view of every partition open on the nodes."""
+"""The limit on concurrent initial scans. Each keeps a snapshot of every partition open."""
 _SAME_S: Final = 0.05
 """Deadlines that differ by less than this count as equal."""
 

@@ -60,7 +60,7 @@ class Inbox:
         self.on_room: Callable[[], None] | None = None
         """Called when a full inbox has space again."""
         self.note_index: Callable[[PartitionId, int], None] | None = None
-        """Tells the session the log index of each change that the reader takes."""
+        """A callback that records in the session the log index of each change that is read."""
         self._loop = asyncio.get_running_loop()
         self._items: deque[Item] = deque()
         self._checkpoint: Checkpoint | None = None
@@ -96,7 +96,7 @@ class Inbox:
         return not self._is_full
 
     def mark(self, place: Place) -> None:
-        """Moves the reader to `place` once it has taken everything that is queued now."""
+        """Queues a marker that sets the reader's position to `place` after all queued items."""
         self._items.append(place)
 
     def open(self) -> None:
@@ -169,12 +169,12 @@ class Inbox:
         self._items.popleft()
 
     def checkpoint(self) -> Checkpoint:
-        """Records what the reader takes from now on, for `roll_back`."""
+        """Starts recording the items that the reader takes, for `roll_back` to restore."""
         self._checkpoint = Checkpoint(self.place.copy(), self._taken_bytes)
         return self._checkpoint
 
     def roll_back(self, checkpoint: Checkpoint) -> None:
-        """Puts back what the reader has taken since `checkpoint`, because it was interrupted."""
+        """Restores the items taken since `checkpoint`, after the reader was interrupted."""
         taken = checkpoint.items
         if taken and self._items and taken[-1] is self._items[0]:
             taken.pop()  # the interrupt came in the middle of `_pop`

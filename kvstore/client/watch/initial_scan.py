@@ -32,9 +32,9 @@ from kvstore.errors import ResourceExhausted, ScanExpired, Unavailable
 
 STINT_S: Final = 10.0
 PAUSE_S: Final = 0.2
-"""The delay after an interrupted stint."""
+"""The delay before an interrupted initial scan continues."""
 SMALL_BYTES: Final = 1 << 20
-"""A range below this size is read with one page per partition, and needs no view."""
+"""A range below this size is read with one page per partition, and needs no snapshot."""
 
 Row = tuple[bytes, bytes]
 """A key and its stored record, which is empty with `keys_only`."""
@@ -131,7 +131,7 @@ class Snapshot:
     async def _read_large(
         self, rest: Range, timeout_s: float, on_begin: Callable[[], None]
     ) -> bool:
-        """Reads from a view of each partition for one stint. Returns False if keys remain."""
+        """Reads from one snapshot of each partition for a while. Returns False if keys remain."""
         loop = self._dispatcher.loop
         scan = begin_scan(
             self._core,

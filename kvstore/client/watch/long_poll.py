@@ -10,8 +10,11 @@ from kvstore.client.watch.key_index import KeyRange, are_within
 
 SETTLE_S: Final = 0.01
 SETTLE_S_MAX: Final = 0.1
-"""A poll that lacks the keys of a new subscriber is restarted. Each restart without a response
-lengthens the grace period, so that a flood of new subscribers cannot starve the others."""
+"""The longest grace period before a poll is restarted to include a new subscriber's keys.
+
+Each restart without a response lengthens the period, so that a flood of new subscribers cannot
+starve the others.
+"""
 
 
 class LongPoll:

@@ -87,8 +87,10 @@ class PollRequests:
     def _failed(
         self, replica: ReplicaId, address: str, positions: Mapping[int, int], error: Exception
     ) -> list[PartitionAnswer]:
-        """Records a failed poll, so that other replicas are tried next. If that would not help,
-        raises or reports that the history is gone."""
+        """Records a failed poll, so that other replicas are tried next.
+
+        If another replica would not help, raises the error or reports that the history is gone.
+        """
         routing = self._dispatcher.routing
         failure = judge(error, address)
         if failure.verdict in _REFUSALS:
@@ -162,7 +164,7 @@ class PollRequests:
 
 
 def rolled_back(partition: int, revision: int, position: int) -> str:
-    """Explains a watch whose `position` is ahead of the partition's `revision`."""
+    """Returns the message for a watch whose `position` is ahead of the partition's `revision`."""
     return (
         f"partition {partition} is at revision {revision}, and the watch has come to {position}: "
         "the cluster's data were rolled back"

@@ -28,7 +28,7 @@ class Sources:
         """The number of consecutive failed polls, by partition."""
         self._not_before_s: dict[int, float] = {}
         self.problem = "no node has answered yet"
-        """The reason why the last failed poll failed."""
+        """The cause of the most recent poll failure."""
 
     def of(self, partitions: Iterable[int]) -> tuple[dict[ReplicaId, list[int]], float]:
         """Returns the partitions to poll now, by node, and the shortest backoff of the others."""
@@ -62,7 +62,7 @@ class Sources:
             self._pause(partition, AT_ONCE)
 
     def not_yet(self, partition: int, problem: str) -> None:
-        """Backs off because `partition` has not begun to keep a history yet. Blames no replica."""
+        """Backs off because `partition` keeps no history yet. No replica is marked as failed."""
         self.problem = problem
         self._pause(partition, 0)
 

@@ -22,8 +22,10 @@ NARROW_RANGES_MAX: Final = 1024
 """The limit on ranges for users who may not read the keys between them. No user has more separate
 prefixes than this."""
 _SUBSCRIBERS_PER_REMOVED: Final = 8
-"""The ranges are recomputed only once one subscriber has left for this many that remain. So the
-amortized cost of leaving does not grow with the number of subscribers."""
+"""The ranges are recomputed only after one subscriber has left per this many remaining subscribers.
+
+So the amortized cost of leaving does not grow with the number of subscribers.
+"""
 
 _KINDS: Final = {
     int(OperationKind.PUT): ChangeKind.PUT,
@@ -51,7 +53,10 @@ class PartitionProgress:
 
 
 Deliver = Callable[[PartitionProgress], bool]
-"""Accepts an update without blocking. False means: accepted, but send no more until `resume`."""
+"""A non-blocking callback for updates.
+
+Returning False accepts the update, but pauses further updates until `resume`.
+"""
 
 
 @dataclass(slots=True)
@@ -66,7 +71,7 @@ class PartitionAnswer:
     index: int
     """The log index up to which the events are complete, or 0 if more events follow at once."""
     gone: str = ""
-    """Why the next events are not in the partition's history; empty if they are."""
+    """Why the next events are missing from the partition's history; empty if they are present."""
     keeps_some: bool = True
     """Whether the partition keeps any history."""
     applied_index: int = 0
@@ -96,8 +101,10 @@ class Subscriber:
         self.deliver = deliver
         self.events_only = events_only
         self.seen = dict(positions)
-        """By partition, the revision up to which all events were delivered. Where the subscriber is
-        up to date, the feed's position may be further."""
+        """By partition, the revision up to which all events were delivered.
+
+        In partitions where the subscriber is up to date, the feed's position may be further ahead.
+        """
         self.behind = set(positions)
         self.is_full = False
         """The subscriber accepts no updates until it resumes."""
@@ -139,7 +146,7 @@ class Subscribers:
         return self._ranges
 
     def narrow(self, everybody: Iterable[Subscriber]) -> bool:
-        """Stops requesting the keys between subscribed ranges. Returns False if already done."""
+        """Stops requesting the keys between subscribed ranges. Returns False if already stopped."""
         if self.ranges_max == NARROW_RANGES_MAX:
             return False
         self.ranges_max, self._ranges = NARROW_RANGES_MAX, None
@@ -148,7 +155,7 @@ class Subscribers:
         return True
 
     def progress(self, who: Subscriber) -> dict[int, int]:
-        """Returns, by partition, the revision up to which all events were delivered to `who`."""
+        """Returns, by partition, the revision up to which the subscriber has all events."""
         # Copy first: other threads call this too, and must not count a delivery in progress.
         through, seen = self.through.copy(), who.seen.copy()
         behind = who.behind.copy()
@@ -160,7 +167,7 @@ class Subscribers:
     # --- joining and leaving
 
     def join(self, who: Subscriber, partition: int) -> bool:
-        """Adds `who` to the shared stream of `partition`. Returns False if the stream is ahead."""
+        """Adds a subscriber to the shared stream of `partition`. Returns False if it is behind."""
         seen = who.seen[partition]
         if seen < self.through.setdefault(partition, seen):
             return False
@@ -176,7 +183,7 @@ class Subscribers:
         return True
 
     def leave(self, who: Subscriber, partitions: Iterable[int] | None = None) -> None:
-        """Takes `who` off the shared stream of `partitions`, or of all partitions."""
+        """Removes a subscriber from the shared stream of `partitions`, or of all partitions."""
         progress = self.progress(who)
         for partition in list(progress if partitions is None else partitions):
             if partition in who.behind:
@@ -195,7 +202,10 @@ class Subscribers:
                 self._ranges = None
 
     def part_with_full(self) -> None:
-        """Takes full subscribers off the shared stream. They catch up once they `resume`."""
+        """Removes subscribers with full buffers from the shared stream.
+
+        They catch up after `resume`.
+        """
         full, self._full = self._full, []
         for who in full:
             self.leave(who)
@@ -281,7 +291,10 @@ class Subscribers:
     def _events(
         self, answer: PartitionAnswer, after: int, whose: Callable[[bytes], tuple[Subscriber, ...]]
     ) -> dict[Subscriber, list[Change[bytes]]]:
-        """Returns the events after revision `after`, by subscriber. `whose` maps keys to them."""
+        """Returns the events after revision `after`, by subscriber.
+
+        `whose` finds a key's subscribers.
+        """
         found: dict[Subscriber, list[Change[bytes]]] = {}
         for record in answer.records:
             events = decode_events(record)

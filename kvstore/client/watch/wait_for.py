@@ -98,5 +98,5 @@ async def _happens(
 
 
 def _created(change: Change[bytes]) -> Record:
-    """Reconstructs the record of a key that was gone again before it could be read."""
+    """Reconstructs the record of a key that was deleted again before it could be read."""
     return Record(change.value or b"", 1, change.revision, change.revision)

@@ -172,7 +172,7 @@ class AsyncWatch(Generic[V]):
 
 
 def _let_go(known: weakref.ref[WatchRun]) -> None:
-    """Closes the run of a watch that was garbage collected. May be called on any thread."""
+    """Stops the background work of a garbage-collected watch. May be called on any thread."""
     run = known()
     if run is not None:  # otherwise the run has ended, and there is nothing to close
         with suppress(RuntimeError):  # the event loop has ended, too

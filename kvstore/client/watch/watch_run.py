@@ -152,7 +152,7 @@ class WatchRun:
         return following
 
     def _probe(self, feed: Feed, positions: Mapping[int, int]) -> Following:
-        """Subscribes only to check that the partitions keep a history, and to make them start."""
+        """Subscribes only to check that the partitions keep a history, or to start one."""
         keys = (self._since.start, self._since.end)
         return feed.follow([keys], positions, lambda _news: True, lambda _problem: None)
 
@@ -185,7 +185,7 @@ async def _from_now(
 
 
 def _checked(since: WatchCursor, dispatcher: Dispatcher) -> WatchCursor:
-    """Returns `since` with this cluster's id. Raises InvalidArgument if it does not fit here."""
+    """Returns `since` with this cluster's id. Raises InvalidArgument for a mismatched cursor."""
     cluster_id = dispatcher.routing.header[0]
     if since.cluster_id not in ("", cluster_id):
         raise InvalidArgument(

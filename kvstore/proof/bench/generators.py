@@ -128,12 +128,12 @@ class KeyCounter:
         """The number of keys that may be drawn."""
 
     def number(self, place: int) -> int:
-        """Returns the number of the key at `place`."""
+        """Returns the key number for position `place` among the keys that this client knows."""
         beyond = place - self._loaded
         return place if beyond < 0 else self._loaded + self._first + beyond * self._stride
 
     def insert(self) -> int:
-        """Begins an insert, and returns the place of the new key."""
+        """Begins an insert, and returns the new key's position, for `number` and `end_insert`."""
         place = self._loaded + self._inserted
         self._inserted += 1
         return place

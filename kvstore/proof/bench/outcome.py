@@ -109,7 +109,7 @@ class Outcome:
 
     def __init__(self, kinds: Sequence[Kind], seconds: float, batch: int = 1) -> None:
         self.batch = batch
-        """Keys that one call writes."""
+        """The number of keys that one call writes."""
         self.by_kind = {kind: Histogram() for kind in kinds}
         self.per_second = [0] * (int(seconds) + 2)
         """The calls that ended in each measured second. The last item includes all later ones."""

@@ -71,7 +71,7 @@ async def run_processes(
 
 
 def together(outcomes: Sequence[Outcome]) -> Outcome:
-    """Adds all outcomes to the first, and returns it."""
+    """Adds all other outcomes to the first outcome, and returns the sum."""
     first, *others = outcomes
     for each in others:
         first.add(each)

@@ -59,7 +59,7 @@ class Workload:
 
     name: str
     mix: Mapping[Kind, float]
-    """The proportion of each kind of operation. They add up to 1."""
+    """The proportion of each kind of operation. The proportions add up to 1."""
     choice: KeyChoice
     batch: int = 1
     """Puts in one operation of kind BATCH."""

@@ -1,4 +1,4 @@
-"""Runs system commands (`ip`, `iptables`, `docker`) and other work that would block the loop."""
+"""Runs system commands (`ip`, `iptables`, `docker`) and other blocking work."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def output_of(
 
 
 def missing() -> str | None:
-    """Returns a clause that says why network namespaces are unavailable, or None."""
+    """Returns the reason why network namespaces are unavailable, or None."""
     if sys.platform != "linux":
         return "they are made by Linux only"
     if os.geteuid() != 0:

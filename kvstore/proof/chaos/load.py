@@ -43,7 +43,7 @@ class Load:
 
         `rate` limits the operations per second of all clients together; 0 means no limit.
         `timeout_s` is the timeout of each operation. `token_of` returns the token of a client by
-        its number; number 0 serves all other clients.
+        its number; number 0 is used for all clients outside the load.
         """
         self._endpoints = endpoints
         self._open_channel = open_channel

@@ -40,7 +40,7 @@ _POLL_S: Final = 0.2
 
 
 class LocalTarget(ProcessTarget):
-    """A local cluster that the run starts itself, and may break in every way."""
+    """A local cluster that the run starts itself, and on which it may inject any fault."""
 
     name = "local"
 
@@ -223,7 +223,7 @@ class LocalTarget(ProcessTarget):
         return settings
 
     def _around(self, node: str) -> list[Pair]:
-        """Returns all directions to and from `node`."""
+        """Returns the (sender, receiver) pairs for all traffic to and from `node`."""
         others = [other for other in (*self.nodes, CLIENTS) if other != node]
         return [pair for other in others for pair in both_ways(node, other)]
 

@@ -1,4 +1,4 @@
-"""The network between nodes and clients, as faults see it."""
+"""The interface through which faults control the network between nodes and clients."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvstore.local import Place
 from kvstore.proof.chaos.proxy import HOST, Direction, Link
 
 CLIENTS: Final = "clients"
-"""The mesh's name for the load. It connects to nodes, and no node connects to it."""
+"""The name of the load's clients in the mesh. They connect to nodes, never the reverse."""
 
 Pair = tuple[str, str]
 """A direction: a sender and a receiver."""
@@ -43,7 +43,7 @@ class Mesh(ABC):
         return {}
 
     def ways(self, dialler: str) -> dict[str, str]:
-        """Returns, by node, the address that `dialler` must use instead of the node's own."""
+        """Returns, by node, the address at which `dialler` must connect to that node."""
         return {}
 
     @abstractmethod

@@ -85,7 +85,7 @@ class NamespaceMesh(Mesh):
         raise InvariantViolation("asked to slow links, which iptables cannot")
 
     async def reset(self, one: str, other: str) -> None:
-        """Resets the pair's connections that are used or opened within the next moment."""
+        """Briefly resets all connections between the pair that are used or opened."""
         rules = self._plan.resetting(one, other)
         try:
             await in_thread(self._add, rules)

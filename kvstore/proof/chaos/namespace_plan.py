@@ -148,14 +148,14 @@ def grouped(rules: Iterable[Rule]) -> list[list[Rule]]:
 
 @dataclass(frozen=True, slots=True)
 class Remains:
-    """The remains of one run's network."""
+    """The namespaces and links that one chaos run has left behind."""
 
     pid: int
     namespaces: tuple[str, ...]
     links: tuple[str, ...]
 
     def removing(self) -> list[Command]:
-        """Returns the commands that remove the remains.
+        """Returns the commands that remove these namespaces and links.
 
         A namespace and its links disappear once no process is left in it.
         """

@@ -24,9 +24,9 @@ _NEVER_S: Final = float("-inf")
 HOST: Final = "127.0.0.1"
 _CHUNK_BYTES: Final = 16 << 10
 _CHUNKS_MAX: Final = 64
-"""Per connection and direction. With the streams' own buffers, this is about 1.2 MiB."""
+"""The most buffered chunks per connection and direction: about 1.2 MiB with stream buffers."""
 _CONNECTIONS_MAX: Final = 64
-"""Per link. Further connections are refused."""
+"""The most connections per link. Further connections are refused."""
 _RESET: Final = struct.pack("ii", 1, 0)
 """A linger time of zero, which closes the connection with RST."""
 

@@ -56,7 +56,7 @@ class Summary:
     operations: int = 0
     done: int = 0
     refused: int = 0
-    """Operations that certainly had no effect."""
+    """The number of operations that definitely had no effect."""
     unknown: int = 0
     reads: Counter[str] = field(default_factory=Counter)
     """Successful reads, by consistency level."""
@@ -69,13 +69,13 @@ class Summary:
     """The times from a fault's end until all partitions took writes again."""
     election_timeout_ms: int = 0
     permissions_checked: int = 0
-    """How often a user was rightly allowed or refused."""
+    """How often a user was correctly allowed or denied access."""
     leader_changes: int = 0
     needless_elections: int = 0
     """Elections held while no fault was active."""
     interrupted: bool = False
     trouble: str | None = None
-    """Why the run ended early or proves less than it seems to; None if all went well."""
+    """Why the run ended early or its result is incomplete; None if all went well."""
     read_back: bool = False
     """Whether everything was read back."""
 
@@ -89,7 +89,7 @@ def quantile(values: Sequence[float], fraction: float) -> float | None:
 
 
 class Rounds:
-    """Injects and heals the faults of one run. Nothing else harms the cluster."""
+    """Injects and heals the faults of one run. No other code injects faults."""
 
     def __init__(
         self,

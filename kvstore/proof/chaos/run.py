@@ -198,7 +198,7 @@ class Run:
         await rounds.check()
 
     async def _survived(self, work: Awaitable[None]) -> None:
-        """Awaits `work`, and records its KVStoreError in the summary if it is the first trouble."""
+        """Awaits `work`. If it raises the run's first KVStoreError, records that in the summary."""
         try:
             await work
         except KVStoreError as problem:

@@ -82,7 +82,7 @@ class ProcessTarget(Target):
 
 
 class RunningTarget(ProcessTarget):
-    """Someone else's running cluster, which gets faults only with explicit permission.
+    """An existing cluster that the run does not own. Faults need the user's explicit permission.
 
     Its processes are known only if `kvstore local` runs it.
     """

@@ -113,7 +113,7 @@ class Target(ABC):
 
     @abstractmethod
     def refusal(self, part: Part) -> str | None:
-        """Returns a clause that says why `part` cannot be broken here, or None if it can."""
+        """Returns the reason why faults cannot be injected into `part`, or None if they can."""
 
     @abstractmethod
     async def open(self, parts: frozenset[Part], folder: Path) -> None:

@@ -32,7 +32,10 @@ _CERTIFICATE_EVERY_S: Final = (5.0, 15.0)
 _OLD_TOKEN_S: Final = 1.0
 """How long an old token stays valid. Clients reread their token files more often than this."""
 _LATE_S: Final = 3.0
-"""A generous limit, because real machines may be busy. Simulation checks the documented one."""
+"""The time allowed for a permission change to take effect.
+
+It is generous, because real machines may be busy; the simulation checks the documented limit.
+"""
 _TIMEOUT_S: Final = 3.0
 
 
@@ -53,12 +56,12 @@ class RunUsers:
         """Returns the loop time since which no fault has disturbed the network."""
 
     def token_of(self, number: int) -> Path:
-        """Returns the token file of a load client. Number 0 serves all other clients."""
+        """Returns the token file of a load client. Number 0 is for clients outside the load."""
         return self._folder / self._names[number]
 
     @property
     def checks(self) -> int:
-        """How often a visitor was rightly allowed or refused."""
+        """How often a test user was correctly allowed or denied access."""
         return sum(sum(visitor.checked.values()) for visitor in self._visitors)
 
     async def open(self) -> None:

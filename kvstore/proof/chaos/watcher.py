@@ -35,11 +35,11 @@ class Watcher:
         self._recorder = recorder
         self._places: list[str | None] = []
         self._groups: Sequence[GroupStatus] = ()
-        """The status of the partitions at the last poll, if the cluster was calm."""
+        """The partitions' status at the last poll, if no fault or recovery was in progress."""
         self.is_calm = False
         """Whether no fault is active, and the cluster has recovered from the last one."""
         self.needless = 0
-        """The number of elections while the cluster was calm."""
+        """The number of elections while no fault or recovery was in progress."""
         self.leads: dict[str, int] = {}
         """How many partitions each node led at the last poll."""
         self.changes = 0
@@ -83,7 +83,7 @@ class Watcher:
 
 
 def needless_elections(before: Sequence[GroupStatus], now: Sequence[GroupStatus]) -> int:
-    """Counts the partitions with a new term, except those that returned to their preferred node."""
+    """Counts the partitions with a new term, except where the preferred leader took over again."""
     count = 0
     for old, new in zip(before, now, strict=False):
         has_new_term = None not in (old.term, new.term) and old.term != new.term

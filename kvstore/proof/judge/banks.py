@@ -29,7 +29,7 @@ Read = tuple[Operation, list[int]]
 
 
 def judge_bank(operations: Sequence[Operation], total: int) -> list[Finding]:
-    """Returns findings for reads that miss `total`, or that no order of transfers explains."""
+    """Returns findings for reads that do not sum to `total`, or fit no order of transfers."""
     findings = []
     reads: list[Read] = []
     for read in _reads(operations):
@@ -76,7 +76,7 @@ def _numbers(balances: Sequence[bytes]) -> list[int] | None:
 
 
 def _moves(operations: Iterable[Operation]) -> Moves:
-    """Groups the transfers by account. Returns nothing if any does not record what it moved."""
+    """Groups the transfers by account. The result is empty if any transfer lacks its details."""
     moves: Moves = {}
     for each in operations:
         if each.op is not Kind.TRANSFER:
@@ -128,7 +128,7 @@ def _amount(bound: tuple[int, Operation]) -> int:
 
 
 def _shown(earlier: Operation, moves: Iterable[Valued], read: Operation) -> tuple[Operation, ...]:
-    """Returns both reads, and the transfers that may lie between them if there are few."""
+    """Returns both reads, and the transfers that may lie between them if there are only a few."""
     end_ns = read.returned_ns or read.invoked_ns
     between = [
         each

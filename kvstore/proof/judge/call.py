@@ -56,9 +56,9 @@ class Action(StrEnum):
     APPEND = "append"
     TOUCH = "touch"
     COMPARE = "compare"
-    """Changes nothing, and requires the conditions to hold."""
+    """Checks the conditions, and changes nothing."""
     WATCH = "watch"
-    """Follows the key. The changes are in the call's stream."""
+    """Watches the key. The changes are recorded in the call's stream."""
 
 
 WRITES: Final = frozenset(Action) - {Action.GET, Action.COMPARE, Action.WATCH}
@@ -66,7 +66,7 @@ WRITES: Final = frozenset(Action) - {Action.GET, Action.COMPARE, Action.WATCH}
 
 @unique
 class Scope(StrEnum):
-    """Which accesses of a call happen at one moment."""
+    """Which accesses of a call take effect atomically."""
 
     CALL = "call"
     PARTITION = "partition"
@@ -92,7 +92,7 @@ class Access:
     """The value read (None: absent) or put, the suffix appended, or the number added."""
     ttl_s: float | None = None
     if_revision: int | None = None
-    """0 requires an absent key."""
+    """The required revision. 0 requires the key to be absent."""
     if_value: bytes | None = None
     revision: int | None = None
     """The revision of the record that was read or put."""
@@ -115,9 +115,9 @@ class Call:
     staleness_s: float | None = None
     """The bound of a stale read."""
     revisions: Mapping[int, int] = field(default_factory=dict)
-    """By partition, the revision at which the call says that it read."""
+    """By partition, the revision at which the call reported reading."""
     fence: Fence | None = None
-    """The fence of its writes, or the one that it acquired."""
+    """The fencing token that the call's writes carry, or that the call acquired."""
     lock_partition: int | None = None
     """Set if the call acquired a lock: the partition of the lock's key."""
     feature_level: int = 0
@@ -126,10 +126,10 @@ class Call:
     stream: Stream | None = None
     """What a watch delivered."""
     is_reference: bool = False
-    """Whether the stream is part of the reference.
+    """Whether the stream is part of the reference: the recorded change stream used for judging.
 
-    It then covers all keys and, with the earlier parts, every write that took effect before this
-    call began.
+    Such a stream covers all keys. Together with the earlier parts, it contains every write that
+    took effect before this call began.
     """
     limit_s: float | None = None
     """The call must succeed within this time, because the cluster is healthy."""

@@ -1,4 +1,4 @@
-"""Findings: broken promises, and the operations that prove them, formatted as text."""
+"""Findings: violated guarantees, and the operations that prove them, formatted as text."""
 
 from __future__ import annotations
 
@@ -158,7 +158,7 @@ def _shown(value: bytes | None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A broken promise, and the evidence for it in a history."""
+    """A violated guarantee, and the evidence for it in a history."""
 
     promise: str
     detail: str
@@ -167,7 +167,7 @@ class Finding:
     key: bytes | None = None
     """The key of the object, or None if the finding is not about a single object."""
     until_ns: int | None = None
-    """The responses up to this time already conflict. Later responses count as unknown."""
+    """The responses up to this time suffice for the violation. Later responses count as unknown."""
     reasons: tuple[str, ...] = ()
     """Sentences that explain the contradiction, referring to operations by their position."""
 

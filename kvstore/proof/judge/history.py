@@ -1,6 +1,6 @@
 """Histories of operations, in memory and as JSON Lines files (docs/format-history.md).
 
-A history says nothing of how operations were carried out, so that one of any store, real or
+A history says nothing of how operations were carried out, so histories of any store, real or
 simulated, can be judged.
 """
 
@@ -46,7 +46,7 @@ class History:
 
     operations: list[Operation] = field(default_factory=list)
     missing_end: str | None = None
-    """A clause that says why further operations are missing; None if the history is complete."""
+    """The reason why further operations are missing; None if the history is complete."""
 
     def add(self, operation: Operation) -> None:
         """Adds an operation."""
@@ -234,8 +234,8 @@ def horizon_ns(operations: Iterable[Operation], clients: int) -> int:
 
     If each client's operations are sequential and recorded in order, its lost operations began
     after its last recorded one. The horizon is the earliest of these times. Every operation that
-    began before it is known, either with its result or as one that may or may not have taken
-    effect. If these have no valid order, then neither has the complete history.
+    began before it is known, either with its result or with an unknown outcome. If these operations
+    have no valid order, the complete history has none either.
     """
     ends: dict[int, int] = {}
     for each in operations:
@@ -247,7 +247,7 @@ def horizon_ns(operations: Iterable[Operation], clients: int) -> int:
 
 
 def before(horizon_ns: int, operations: Sequence[Operation]) -> list[Operation]:
-    """Returns `operations` as they were known at the horizon."""
+    """Returns `operations` as known at the horizon, the time before which nothing is missing."""
     return [known for each in operations if (known := _before(horizon_ns, each)) is not None]
 
 

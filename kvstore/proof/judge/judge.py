@@ -1,4 +1,4 @@
-"""The judge's entry point: checks each object against the promise for its kind, and sessions.
+"""The judge's entry point: checks each object against its kind's guarantee, and checks sessions.
 
 The operations on a key determine what kind of object it is. Registers are decided by proof or by a
 search, which may run out of time, and the smallest bad registers are explained. All other checks
@@ -339,7 +339,7 @@ class _Judge:
 
 
 def _each_key_first(findings: Iterable[Finding]) -> list[Finding]:
-    """Orders findings round-robin by key and promise.
+    """Orders findings round-robin by key and guarantee.
 
     Within each round, findings with several operations come first.
     """
@@ -359,7 +359,7 @@ def _no_such_object(kinds: Iterable[Kind]) -> str:
 
 
 def _promise_of(operations: Iterable[Operation]) -> Promise | None:
-    """Returns the promise for an object with these operations, or None if no kind has them all."""
+    """Returns the guarantee for an object with these operations, or None if no kind fits them."""
     kinds = {each.op for each in operations}
     for promise, of_it in _BY_KINDS:
         if kinds <= of_it:

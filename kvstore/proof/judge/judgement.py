@@ -20,14 +20,14 @@ class Ruling(Enum):
 
     FINE = "fine"
     VIOLATION = "violation"
-    """At least one promise is broken."""
+    """At least one guarantee is violated."""
     UNDECIDED = "undecided"
     """Nothing wrong was found, but not everything could be decided."""
 
 
 @unique
 class Promise(Enum):
-    """The promises that are judged. The values appear in JSON."""
+    """The guarantees that the judge checks. The values appear in JSON."""
 
     REGISTERS = "registers"
     COUNTERS = "counters"
@@ -43,7 +43,7 @@ class Promise(Enum):
 
     @property
     def sentence(self) -> str:
-        """The promise in words."""
+        """The guarantee as a sentence."""
         return _SENTENCES[self]
 
 
@@ -64,7 +64,7 @@ _SENTENCES = {
 
 @dataclass(slots=True)
 class PromiseJudgement:
-    """The result for one promise."""
+    """The result for one guarantee."""
 
     promise: Promise
     objects: int = 0
@@ -76,7 +76,7 @@ class PromiseJudgement:
 
     @property
     def ruling(self) -> Ruling:
-        """The verdict for this promise alone."""
+        """The verdict for this guarantee alone."""
         return _worst(self.violations, self.undecided)
 
 
@@ -99,20 +99,20 @@ class Judgement:
 
     operations: int
     promises: tuple[PromiseJudgement, ...]
-    """The promises for which there was something to judge."""
+    """The guarantees for which the history had operations to check."""
     findings: tuple[Finding, ...]
-    """The broken promises, most informative first. Truncated if there are many."""
+    """The violations, most informative first. Truncated if there are many."""
     violations: int
     """The number of all violations, including those omitted from `findings`."""
     undecided: tuple[Undecided, ...]
-    """Truncated if there are many."""
+    """The parts of the history that could not be decided. Truncated if there are many."""
     undecided_objects: int
     notes: tuple[str, ...] = ()
     """The assumptions that the judge made."""
 
     @property
     def verdict(self) -> Ruling:
-        """The overall verdict. An empty history is undecided, never fine."""
+        """The overall verdict. An empty history counts as undecided, never as a pass."""
         return _worst(self.violations, self.undecided_objects)
 
     @property

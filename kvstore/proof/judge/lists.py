@@ -157,7 +157,7 @@ def _misplaced(
 
 
 def _misfit(ended: Operation, begun: Operation, longest: Operation) -> Finding:
-    """Describes the error that `ended` is placed after `begun`, although it ended first."""
+    """Describes the error that `ended` finished before `begun` began, but is placed after it."""
     if ended.op is Kind.APPEND and begun.op is Kind.APPEND:
         later, earlier = to_cell(ended.input or b""), to_cell(begun.input or b"")
         detail = f'"{later}" is out of order: it was appended before "{earlier}", and stands after'

@@ -104,7 +104,10 @@ class Operation:
     invoked_ns: int
     outcome: Ending
     returned_ns: int | None = None
-    """None exactly if the outcome is unknown: the operation may take effect at any later time."""
+    """The time of the response.
+
+    None if the outcome is unknown, in which case the operation may take effect at any later time.
+    """
     input: bytes | None = None
     """The value written, if any. A `cas` that writes None is a delete."""
     expected: bytes | None = None
@@ -152,7 +155,7 @@ class Operation:
 
     @property
     def is_watch(self) -> bool:
-        """Whether the operation follows changes, and so lasts as long as its reader likes."""
+        """Whether the operation is a watch, whose duration is up to its reader."""
         if self.call is not None:
             return self.call.is_reference or Feature.WATCH in self.call.features
         return self.op is Kind.WATCH
@@ -166,7 +169,7 @@ class Operation:
 
     @property
     def is_linearizable(self) -> bool:
-        """Whether the operation was promised to be linearizable."""
+        """Whether the operation is guaranteed to be linearizable."""
         return self.level == LINEARIZABLE
 
 

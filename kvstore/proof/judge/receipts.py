@@ -98,7 +98,7 @@ def _judge_read(session: _Session, read: Operation, receipt: Receipt) -> list[Fi
 def judge_revisions(operations: Sequence[Operation]) -> list[Finding]:
     """Returns findings for reads of one register that do not match their receipt's revision.
 
-    Returns none if no write has a known revision, because others may have written the key.
+    Returns no findings if no write has a known revision, because others may have written the key.
 
     A receipt gives the revision of the state that served a read. So, at every consistency level and
     on every replica, the read must return the last write up to that revision, or a write of unknown

@@ -70,7 +70,7 @@ class AnsweredScans:
 
 
 def times_of(operations: Sequence[Operation]) -> list[Time]:
-    """Returns the intervals of operations with a response; others may not have happened."""
+    """Returns the intervals of operations that got a response. The rest may not have happened."""
     return [
         (each.invoked_ns, each.returned_ns) for each in operations if each.returned_ns is not None
     ]

@@ -97,7 +97,7 @@ class _Element:
     adds: list[Operation] = field(default_factory=list)
     removes: list[Operation] = field(default_factory=list)
     first_begun_ns: int = _NEVER_NS
-    """When the first of its adds was invoked."""
+    """When the element's first add was invoked."""
     _removed: _Ends | None = None
     _gone_until_ns: list[int] = field(default_factory=list)
     """By the number of completed removes: the time until which the element must stay absent."""

@@ -189,10 +189,10 @@ def _grouped(changes: Iterable[Change]) -> dict[Effect, list[Change]]:
 def _assign(
     changes: Iterable[Change], writes: Iterable[_Write]
 ) -> tuple[list[Change], list[_Write]]:
-    """Matches changes with writes, and returns the unmatched ones of both.
+    """Matches changes with writes, and returns the unmatched changes and the unmatched writes.
 
-    `changes` must be sorted by revision. Each takes the fitting write whose interval ends first,
-    which maximizes the matching.
+    `changes` must be sorted by revision. Each change takes the matching write whose interval ends
+    first, which maximizes the matching.
     """
     waiting = sorted(writes, key=lambda each: each.after, reverse=True)
     open_: list[tuple[float, int, _Write]] = []
@@ -211,7 +211,7 @@ def _assign(
 
 
 def _finding_of_change(change: Change, by_effect: dict[Effect, list[_Write]]) -> Finding:
-    """Returns a finding that shows the writes that could fit, had they not made other changes."""
+    """Returns a finding with the writes that would match, but already explain other changes."""
     kind = ChangeKind.DELETE if change.kind is ChangeKind.EXPIRY else change.kind
     able = [each.operation for each in by_effect.get((kind, change.value), ())]
     value = "" if change.value is None else f' "{to_cell(change.value)}"'

@@ -139,7 +139,7 @@ def _path(axis: Axis, panel: Panel, points: Iterable[Point]) -> str:
 
 
 def bar(axis: Axis, begin_s: float, end_s: float, y: float, height: float, **told: str) -> str:
-    """Draws a rectangle between two times. `told` may hold its `class_` and `title`."""
+    """Draws a rectangle between two times. `told` may give its `class_` and `title`."""
     x = axis.x(begin_s)
     width = max(1.5, axis.x(end_s) - x)
     title = told.pop("title", "")

@@ -180,7 +180,7 @@ def _errors(paper: _Paper, series: Series) -> None:
 
 
 def _leaders(paper: _Paper, run: RunInfo, leaders: list[Leaders]) -> None:
-    """Draws a stacked area of the partitions that each node led, and marks the changes."""
+    """Draws a stacked area of the partitions that each node led, and marks leader changes."""
     every = max(1, -(-len(leaders) // BUCKETS_MAX))
     shown = [*leaders[::every], *([leaders[-1]] if (len(leaders) - 1) % every else [])]
     nodes = sorted({*run.nodes, *(node for each in leaders for node in each.counts)})
@@ -204,7 +204,7 @@ def _leaders(paper: _Paper, run: RunInfo, leaders: list[Leaders]) -> None:
 
 
 def _changes(axis: Axis, run: RunInfo, leaders: list[Leaders], panel: Panel) -> list[str]:
-    """Draws a mark at each time when partitions had changed their leader."""
+    """Draws a mark at each time when a leader change was observed."""
     changed = [each for each in leaders if each.changes]
     every = max(1, -(-len(changed) // BUCKETS_MAX))
     marks = []

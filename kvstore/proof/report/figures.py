@@ -34,10 +34,10 @@ class Bucket:
     """The length of the interval. The last bucket may be shorter."""
     reads: int = 0
     writes: int = 0
-    """`reads` and `writes` count only successful operations."""
+    """The number of successful writes. `reads` also counts only successful operations."""
     failed: int = 0
     unknown: int = 0
-    """Counted by start time, because these operations have no end."""
+    """The operations of unknown outcome, counted by start time because they have no end."""
     p50_ms: float | None = None
     """The median latency of the successful operations."""
     p99_ms: float | None = None

@@ -107,7 +107,7 @@ def _figures(found: Found) -> str:
 
 
 def counterexamples(judgement: Judgement) -> str:
-    """Renders the operations that prove broken promises, or "" if there are none."""
+    """Renders the operations that prove violations, or "" if there are none."""
     if not judgement.findings:
         return ""
     shown = judgement.findings[:_FINDINGS_MAX]

@@ -112,7 +112,7 @@ class Events:
     states: list[NodeState] = field(default_factory=list)
     errors: list[Errors] = field(default_factory=list)
     violations: list[Finding] = field(default_factory=list)
-    """Single responses that break a promise, whatever the rest of the history is."""
+    """Responses that violate a guarantee on their own, regardless of the rest of the history."""
 
 
 def read_run(directory: Path) -> RunInfo:

@@ -106,7 +106,7 @@ def _fault_row(run: RunInfo, fault: Fault) -> tuple[str, ...]:
 
 
 def promises(judgement: Judgement) -> str:
-    """Renders the promises that were judged, with their figures."""
+    """Renders the guarantees that were checked, with their figures."""
     columns = ("promise", "verdict", "#objects", "#operations", "#violations", "#undecided")
     rows = [
         (

@@ -28,7 +28,7 @@ _SESSIONS_MAX: Final = (2, 3, 6, SESSIONS_MAX)
 
 
 class Cluster(Roster):
-    """Builds the simulated nodes, and has the operator and the judges of their behaviour."""
+    """Builds the simulated nodes, and owns the operator and the checks of node behaviour."""
 
     def __init__(self, kernel: Kernel, shape: Shape, checkers: Iterable[object]) -> None:
         super().__init__(kernel, shape, checkers)

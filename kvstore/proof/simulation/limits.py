@@ -35,9 +35,12 @@ _SMALLER: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
     (steps, "TXN_STATUSES_MAX", (2, 8)),
 )
 _LATE_RESOLVES: Final = {"_MANY": 0, "_PARTS_EVERY_S": 0.2}
-"""Clients with many open transactions resolve them later and together."""
+"""The limits that make clients with many open transactions resolve intents later, in batches."""
 _BUSY_MIN: Final = {"READ_BYTES": 4000, "SIFTED_BYTES": 4000, "RECORDS_MAX": 40}
-"""Busy clients write thousands of times, so a reader of one change at a time never catches up."""
+"""The lowest limits for busy runs.
+
+Busy clients write thousands of times, so a reader of one change at a time would never catch up.
+"""
 _SHARE: Final = 0.3
 """For each limit, the share of seeds that lower it."""
 

@@ -42,7 +42,7 @@ class Process(Protocol):
 
 
 class Supervisor(Protocol):
-    """The cluster, as one of its machines sees it."""
+    """The interface that a simulated node needs from its cluster."""
 
     @property
     def kernel(self) -> Kernel:
@@ -108,7 +108,7 @@ class SimulatedNode(Machine):
         self.crashes_after_flush = False
         """The power will be cut after the next engine flush."""
         self.is_expendable = False
-        """The other nodes have all of this node's data, so it must be allowed to rejoin."""
+        """The other nodes have all of this node's data, so this node must be allowed to rejoin."""
         self.damage: SilentDamage | None = None
         """The damage injected into this incarnation, for which a scrub may stop the node."""
         self.level = LEVEL
@@ -120,12 +120,12 @@ class SimulatedNode(Machine):
         self.server: SimulatedServer | None = None
         self._cluster = cluster
         self.running: Node | None = None
-        """The real node, once its process has come up."""
+        """The real node, once its process has started."""
         self.process: Process
-        """What `start` runs. The cluster installs it."""
+        """The program that `start` runs. The cluster sets it."""
         now_s = cluster.kernel.now_ns / NS_PER_S
         self.unique_name: Final = name if me else f"{name} from {now_s}"
-        """Differs from that of an earlier machine, whose name a joining node may reuse."""
+        """A name that no earlier machine had, although a joining node may reuse a node name."""
         self.disk_random: Final[Random] = cluster.kernel.random(f"disk {self.unique_name}")
         self.log_worker: LogWorker | None = None
         self.changed_ns = 0
@@ -265,7 +265,7 @@ class SimulatedNode(Machine):
             self.loop.resume()
 
     def move(self, address: str) -> None:
-        """Gives the machine a new address, which only its own next process is told."""
+        """Gives the machine a new address, of which only the machine's next process is told."""
         self.note("move", address)
         nodes = self.settings.initial_nodes
         if not self.settings.join:

@@ -40,7 +40,7 @@ class NodeProcess:
             pass
 
     async def _run_once(self, loop: ProcessLoop) -> bool:
-        """Runs the node until it stops. Returns whether it restarts at once: corrupt or frozen."""
+        """Runs the node until it stops. Returns True to restart at once, if corrupt or frozen."""
         machine = self._machine
         settings = machine.settings.model_copy(update={"rejoin": machine.rejoins})
         try:

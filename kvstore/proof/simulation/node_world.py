@@ -1,4 +1,4 @@
-"""The seams of a simulated node: its port, engine, log thread, peer links and rounds.
+"""The simulated dependencies of a node: its port, engine, log thread, peer links and rounds.
 
 They also report the real node's activity to the trace and the checkers.
 """
@@ -40,7 +40,7 @@ _FLUSH_S_MEAN: Final = 2.0
 
 
 class World:
-    """Builds the seams for each process of one machine, and outlives those processes."""
+    """Builds the simulated dependencies of each process of one machine, and outlives them."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class World:
         """
 
     def seams(self, loop: ProcessLoop) -> Seams:
-        """Returns the seams for a node that starts on `loop`."""
+        """Returns the simulated dependencies for a node that starts on `loop`."""
         machine, cluster = self._machine, self._cluster
         return Seams(
             clock=machine,
@@ -214,7 +214,8 @@ class World:
     def _mend(self) -> None:
         """Repairs a damaged replica that became leader.
 
-        It could spread the damage in a snapshot, and a scrub could then blame no single replica.
+        Otherwise the replica could spread the damage in a snapshot, and a scrub could then blame no
+        single replica.
         """
         machine = self._machine
         if machine.damage is not None:

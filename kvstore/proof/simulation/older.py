@@ -40,7 +40,7 @@ class OlderServer(SimulatedServer):
         self._understood: set[bytes] = set()
 
     def receive_round(self, key: StreamKey, method: str, data: bytes) -> CallFailed | None:
-        """Checks that the older release could read the round, then delivers it."""
+        """Checks that the older release could read a peer's message batch, then delivers it."""
         if data not in self._understood:
             self._understood.add(data)
             message = pb.Round.FromString(data)
@@ -57,7 +57,7 @@ class OlderServer(SimulatedServer):
 
 
 def _news_of_rules(message: pb.Round) -> Iterator[str]:
-    """Yields the commands in a round that releases before feature level 2 cannot read."""
+    """Yields the commands in a peer's batch that releases before feature level 2 cannot read."""
     for group, decoded in decode_round(message):
         if group != META_GROUP and isinstance(decoded, AppendRequest):
             for entry in decoded.entries:
@@ -67,7 +67,7 @@ def _news_of_rules(message: pb.Round) -> Iterator[str]:
 
 
 def _news(message: pb.Round) -> Iterator[str]:
-    """Yields the parts of a round that release 0.1.0 does not know."""
+    """Yields the parts of a peer's message batch that release 0.1.0 does not know."""
     # The types of protobuf messages are unknown when the package is compiled.
     parts: tuple[Any, ...] = (message, message.common, *message.messages)
     for part in parts:

@@ -24,7 +24,7 @@ from kvstore.system.environment import GroupMessage
 _AFTERMATH_TIMEOUTS: Final = 2.0
 """How long a fault may still cause a leader to step down, in maximum election timeouts."""
 _TICKS: Final = 3
-"""The ticks that waiting reads may take to notice that the engine has caught up."""
+"""How many ticks waiting reads may take to notice that the engine has caught up."""
 
 
 class Leadership:
@@ -40,7 +40,7 @@ class Leadership:
         """When a voter was last told to campaign."""
         echo_s = DELAY_S_MAX if cluster.shape.has_noisy_network else 0.0
         self._echo_ns = int(echo_s * NS_PER_S)
-        """How late the rounds of a dead process may arrive.
+        """How late the messages of a dead process may arrive.
 
         Until then, peers may believe that it is still running, and refuse its successor.
         """
@@ -61,9 +61,9 @@ class Leadership:
             )
 
     def _may_be_chance(self, group: GroupId) -> bool:
-        """Returns whether a late or duplicate message may have woken a follower of a quiet group.
+        """Returns whether a late or duplicate message may have woken a follower of an idle group.
 
-        That follower then hears from no leader. Busy groups are never quiet.
+        That follower then hears from no leader. Only idle groups stop their heartbeats.
         """
         shape = self._cluster.shape
         is_busy = shape.load.is_open and self._cluster.now_s < shape.safety_s

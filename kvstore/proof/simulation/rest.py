@@ -1,4 +1,4 @@
-"""Checks that a cluster whose membership changed comes to rest after the faults have ended.
+"""Checks that a cluster whose membership changed settles after the faults have ended.
 
 All partitions must then have their replicas, or the cluster status must say why not.
 """
@@ -17,12 +17,12 @@ from kvstore.proof.simulation.cluster import Cluster
 from kvstore.proof.simulation.runtime.machine import State
 
 _STABLE_S: Final = 8.0
-"""A wait that outlasts the planner's interval will last indefinitely."""
+"""A wait that lasts this long has outlasted the planner's interval, and will not end."""
 _META_VOTERS: Final = range(3, 6)
 
 
 class Rest:
-    """Decides, from the status that the operator sees, whether the cluster is at rest."""
+    """Decides, from the status that the operator sees, whether the cluster has settled."""
 
     def __init__(self, cluster: Cluster, healthy: list[str]) -> None:
         self._cluster = cluster
@@ -30,7 +30,7 @@ class Rest:
         self._seen: object = None
         self._since_s = 0.0
         self.left = "nobody has told the state of the cluster"
-        """What must still happen; empty once the cluster is at rest."""
+        """What must still happen; empty once the cluster has settled."""
 
     def look(self, status: ClusterStatus) -> None:
         """Updates `left` from the newest status."""
@@ -91,7 +91,7 @@ class Rest:
         )
 
     def _strays(self, cluster_map: ClusterMap, there: set[str]) -> Iterator[str]:
-        """Yields complaints about incomplete joins and removals, and about leftover data."""
+        """Yields messages about incomplete joins and removals, and about leftover data."""
         for node in self._cluster.machines.values():
             if node.name not in there or node.state is State.LOST:
                 continue

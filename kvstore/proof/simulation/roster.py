@@ -49,7 +49,7 @@ class Roster:
 
     @property
     def nodes(self) -> list[SimulatedNode]:
-        """The nodes that are up, excluding paused ones, which are not at rest."""
+        """The nodes that are up, excluding paused nodes, which may have unfinished work."""
         return [node for node in self.up if node.state is State.RUNNING]
 
     @property

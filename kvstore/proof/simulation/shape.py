@@ -19,7 +19,7 @@ DRIFT_PPM: Final = 250_000
 """The maximum clock drift, in ppm."""
 _SAFETY_S: Final = (15.0, 30.0)
 _OPERATIONS_PER_S: Final = (1, 2, 4, 8)
-"""For all clients together. Operations cost far more real time than idle ticks do."""
+"""The operation rate of all clients together. Operations cost far more real time than ticks."""
 _BUSY_SAFETY_S: Final = (6.0, 10.0)
 _BUSY_OPERATIONS_PER_S: Final = (60.0, 250.0)
 _ELASTIC_SAFETY_S: Final = (30.0, 60.0)
@@ -34,14 +34,14 @@ _ONLY_WRITES: Final = 0.5
 
 @unique
 class Guests(Enum):
-    """What the guests of a seed do."""
+    """The workloads that a seed's short-lived clients (guests) run."""
 
     SOME = auto()
     """Some of the workloads, each on its own keys."""
     MIXED = auto()
     """The mixed workload."""
     CROWDS = auto()
-    """The load for the progress judge."""
+    """The contention workload, which checks that no caller starves."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class Profile:
     name: str
     kinds: tuple[str, ...]
     always: tuple[str, ...] = ()
-    """The members of `kinds` that every seed includes."""
+    """The kinds of fault, out of `kinds`, that every seed includes."""
     noisy_network: bool = False
     """Messages are constantly lost, duplicated and reordered."""
     drifting_clocks: bool = False
@@ -63,10 +63,10 @@ class Profile:
     guarded: float = 0.0
     """Share of seeds with auth on, in which users and their permissions change."""
     elastic_kinds: tuple[str, ...] = ()
-    """The additional kinds of fault in elastic seeds."""
+    """The additional kinds of fault for seeds in which nodes join and leave."""
     guests: Guests = Guests.SOME
     snapshots: bool = False
-    """The mixed workload takes snapshots and backups all the time, also of a bank."""
+    """Whether the mixed workload constantly takes snapshots and backups, including of a bank."""
     upgrades: float = 0.3
     """Share of seeds that begin with nodes of older releases."""
     is_disaster: bool = False
@@ -95,7 +95,10 @@ class Load:
     is_open: bool = False
     """Open-loop load: workers start operations on schedule, without waiting for earlier ones."""
     only_writes: bool = False
-    """As in a bulk load, where a leader hears from its peers only through append responses."""
+    """Whether clients only write, as in a bulk load.
+
+    A leader then hears from its peers only through append responses.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +150,7 @@ class Shape:
 
 
 def draw_shape(random: Random, busy_random: Random, profile: Profile) -> Shape:
-    """Draws the shape of a seed. `busy_random` draws the busy and elastic variants."""
+    """Draws a seed's configuration. `busy_random` draws heavy load and membership changes."""
     is_shared = profile.guests is not Guests.SOME
     nodes = random.choice((1, 3, 3, 3, 4) if is_shared else (1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7))
     shape = draw_shape_of(random, profile, nodes, {})

@@ -37,7 +37,8 @@ class Soundness:
         self.electorates: list[frozenset[str]] = [frozenset(cluster.shape.settings)]
         """The possible sets of voters of the meta group.
 
-        The last is that of the newest map. Earlier ones stay until the group has adopted it.
+        The last set comes from the newest map. Earlier sets stay until the group has adopted the
+        last.
         """
 
     def follow(self, cluster_map: ClusterMap) -> None:
@@ -193,7 +194,7 @@ class Soundness:
         replica: ReplicaId,
         wanted: Iterable[ReplicaId],
     ) -> bool:
-        """Returns whether all voters still exist, and `replica` is one unless it is not wanted."""
+        """Returns whether all voters still exist, and include `replica` if it should be a voter."""
         is_settled = bool(voters) and all(cluster_map.replica(each) for each in voters)
         return is_settled and (replica in voters or replica not in wanted)
 
@@ -231,7 +232,7 @@ class Soundness:
         return served
 
     def moving(self, healthy: Iterable[str]) -> list[PartitionId]:
-        """Returns the partitions still moving, although all nodes involved are sound."""
+        """Returns the partitions that are still moving, although all nodes involved are intact."""
         cluster_map = self._cluster.newest_map()
         if cluster_map is None:
             return []

@@ -64,7 +64,7 @@ class Upgrade:
             self._cluster.kernel.after(self._random.uniform(*_DOWN_S), node.start)
 
     def left(self, healthy: list[str]) -> list[str]:
-        """Returns what must still happen: the level must rise once all nodes are up and sound."""
+        """Returns what is pending: the feature level must rise once all nodes are up and intact."""
         cluster_map = self._cluster.newest_map()
         soundness = self._cluster.soundness
         everybody = soundness.member_names <= set(healthy) - soundness.unsound().keys()

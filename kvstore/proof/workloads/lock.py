@@ -1,6 +1,6 @@
 """Locks with fences: a read-modify-write under the lock never overwrites another's write.
 
-A holder first writes with its fence, which shuts out all earlier holders. It then reads and writes.
+A holder first writes with its fence, which locks out all earlier holders. It then reads and writes.
 That write succeeds only if nobody has written since the read, so the history records it as a `cas`.
 Some holders lose the lock before they write, and the fence must refuse them once another holder has
 written.

@@ -1,4 +1,4 @@
-"""Session tokens: a session continues in another client, which must see all that it has seen.
+"""Session tokens: a client that merges a token must see everything that its issuer had seen.
 
 A forged token claims an index that nobody can have seen, and must be refused.
 """

@@ -49,9 +49,9 @@ class Visitor:
     since_s: float = math.inf
     """When the last change was acknowledged."""
     taken: Way | None = None
-    """The way in which the permission was revoked."""
+    """How the permission was revoked."""
     checked: dict[bool, int] = field(default_factory=lambda: {True: 0, False: 0})
-    """How often the visitor was rightly allowed (True) and rightly refused (False)."""
+    """How often the user was correctly allowed (True) and correctly denied (False) access."""
 
     @property
     def prefix(self) -> bytes:

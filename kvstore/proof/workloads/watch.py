@@ -36,20 +36,20 @@ _WRITES_MAX: Final = 4
 _READS: Final = 0.4
 """Share of steps that read."""
 _GOES_ON: Final = 0.7
-"""Share of readers that resume where another one stopped."""
+"""Share of readers that resume where another reader stopped."""
 _READS_S_MEAN: Final = 0.4
 _PAUSE_S_MAX: Final = 1.0
 _TAKEN_MAX: Final = 8
 _LOOKS_EVERY_S: Final = 0.5
 _BOOKMARKS_MAX: Final = 3
-"""The most bookmarks per prefix."""
+"""The most saved watch positions per prefix."""
 
 Batches = AsyncIterator[Sequence[Change[bytes]]]
 
 
 @dataclass(frozen=True, slots=True)
 class Bookmark:
-    """Where a reader stopped."""
+    """The saved position at which a watch reader stopped."""
 
     cursor: str
     position: Mapping[int, int]
@@ -223,7 +223,7 @@ def recorded_change(change: Change[bytes]) -> stream.Change:
 
 
 async def _wait_for_revision(client: AsyncClient, key: bytes) -> None:
-    """Waits until a cross-partition transaction has changed `key`, by reading the key.
+    """Reads `key` until a cross-partition transaction's write to it has been applied.
 
     The transaction's caller gets its response earlier, and the partition may meanwhile give the
     next revision to another key.

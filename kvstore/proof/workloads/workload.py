@@ -80,7 +80,7 @@ class Workload(ABC):
         """Performs one step on one object.
 
         Raises KVStoreError if an operation failed or has an unknown outcome, and Violation if a
-        single response breaks a promise.
+        single response violates a guarantee.
         """
 
     async def read_back(self, session: Session, key: bytes) -> None:

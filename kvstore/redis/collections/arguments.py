@@ -32,7 +32,7 @@ def end_span(length: int, count: int, *, from_end: bool) -> tuple[int, int]:
 
 
 def parse_positive(data: bytes, error: str) -> int:
-    """Parses an integer of 1 or more."""
+    """Parses a positive integer."""
     number = parse_count(data, error)
     if not number:
         raise RedisError(error)
@@ -45,7 +45,7 @@ def parse_numkeys(data: bytes) -> int:
 
 
 def parse_choice(data: bytes, choices: tuple[bytes, bytes]) -> bool:
-    """Returns whether `data` is the second of two keywords, rather than the first."""
+    """Parses one of two keywords. Returns False for the first, and True for the second."""
     if data.upper() not in choices:
         raise syntax_error()
     return data.upper() == choices[1]

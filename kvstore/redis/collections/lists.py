@@ -1,4 +1,4 @@
-"""The commands that read and edit lists. `queues` has those that push and pop."""
+"""The commands that read and edit lists. The push and pop commands are in `queues`."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ async def _search(
 ) -> list[int]:
     """Returns the positions of the first `count` matches in the first `among` elements.
 
-    A limit of 0 means no limit. The steps grow, so an early match costs few reads.
+    A limit of 0 means no limit. The batches grow, so an early match costs few reads.
     """
     length = len(elements)
     among = min(among or length, length)

@@ -1,4 +1,4 @@
-"""Scans and random samples, which work alike for hashes, sets and sorted sets."""
+"""Scans and random samples, shared by hashes, sets and sorted sets."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Sample(NamedTuple):
     """The arguments of HRANDFIELD or ZRANDMEMBER after the key."""
 
     size: int
-    """If negative, members may repeat."""
+    """The number of members to return. If it is negative, members may repeat."""
     with_values: bool
 
 
@@ -47,7 +47,7 @@ async def scan(mapped: Mapped, cursor: int, options: list[bytes]) -> tuple[bytes
 
 
 def parse_signed(data: bytes) -> int:
-    """Parses an integer whose negation is an integer, too."""
+    """Parses a 64-bit integer whose negation also fits in 64 bits."""
     number = parse_int(data)
     if number == INT_MIN:
         raise RedisError(f"ERR value is out of range, value must between {-INT_MAX} and {INT_MAX}")

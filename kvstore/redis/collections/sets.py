@@ -28,7 +28,7 @@ def _names(items: Iterable[Item]) -> list[bytes]:
 
 
 def _listed(members: Collection[bytes]) -> list[bytes]:
-    """Sorts a small set of integers, because Redis does and programs come to rely on it."""
+    """Sorts a small set of integers, because Redis does so and programs rely on that order."""
     try:
         is_small = len(members) <= _SORTED_INTEGERS_MAX
         return sorted(members, key=parse_int) if is_small else list(members)

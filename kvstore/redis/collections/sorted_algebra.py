@@ -36,7 +36,7 @@ class _Input:
     weight: float = 1.0
 
     async def scores(self, among: Collection[bytes] | None = None) -> Scores:
-        """Returns the weighted scores of all members, or of those in `among`."""
+        """Returns the weighted scores of all members, or only of the members in `among`."""
         stored = self.members.map
         items = await (stored.items() if among is None else stored.find_all(among))
         if isinstance(self.members, Set):

@@ -19,7 +19,7 @@ from kvstore.redis.structures.sorted_set import Scored, SortedSet
 group: Final = Group[Transaction]("sorted-set")
 
 Range = Callable[[SortedSet], Awaitable[tuple[int, int]]]
-"""Finds the start and the stop of a range. The stop may be below the start."""
+"""A function that returns the start and stop positions of a range. Stop may be below start."""
 ParseRange = Callable[[bytes, bytes], Range]
 
 

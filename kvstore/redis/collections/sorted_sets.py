@@ -1,4 +1,4 @@
-"""The commands on single members of sorted sets, and those that pop."""
+"""The commands on single members of sorted sets, and the pop commands."""
 
 from __future__ import annotations
 

@@ -53,7 +53,7 @@ class _Read(NamedTuple):
     """The arguments of XREAD."""
 
     limit: int
-    """0 for no limit."""
+    """The most entries to return per stream; 0 for no limit."""
     block_ms: int | None
     keys: list[bytes]
     ids: list[bytes]

@@ -27,7 +27,7 @@ class _Options:
     """The options of XADD or XTRIM."""
 
     strategy: bytes = b""
-    """MAXLEN, MINID or nothing."""
+    """The trimming strategy: MAXLEN, MINID or empty."""
     threshold: int = 0
     is_approximate: bool = False
     limit: int | None = None
@@ -55,7 +55,7 @@ class _Options:
         return words[index:]
 
     def _parse_strategy(self, strategy: bytes, following: list[bytes]) -> int:
-        """Returns how many of the `following` words belong to the strategy."""
+        """Parses the trimming strategy, and returns how many of the `following` words it used."""
         if self.strategy:
             raise RedisError(
                 "ERR syntax error, MAXLEN and MINID options at the same time are not compatible"

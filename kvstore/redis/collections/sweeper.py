@@ -21,7 +21,10 @@ from kvstore.redis.tree.root import decode_root
 
 PAUSE_S: Final = 5.0
 ROUNDS_PER_FULL_SWEEP: Final = 12
-"""Other rounds skip the databases that are not known to have large collections."""
+"""Every this many rounds, all databases are swept.
+
+Other rounds skip the databases that are not known to have large collections.
+"""
 _PAUSE_FACTOR: Final = 4
 """The pause lasts at least this many times as long as the round before it."""
 _DELETES_PER_STEP: Final = 256
@@ -63,7 +66,7 @@ async def sweep(kv: AsyncClient, database: bytes) -> bool:
 
 
 async def _sweep_collection(kv: AsyncClient, database: bytes, record: bytes, key: bytes) -> None:
-    """Deletes all pages of a registered id, if its key no longer holds the collection."""
+    """Deletes all pages of a registered collection, if its key no longer holds that collection."""
     collection_id = record.removeprefix(database + layout.OWNERS)
 
     async def is_abandoned(txn: AsyncTransaction) -> bool:

@@ -40,7 +40,7 @@ def _read(value: bytes | bytearray, offset: int, width: int) -> int:
 
 
 def _write(value: bytearray, offset: int, width: int, number: int) -> None:
-    """Replaces `width` bits, which `value` has, with the lowest bits of `number`."""
+    """Overwrites `width` existing bits of `value` with the lowest bits of `number`."""
     first, end = offset // 8, (offset + width + 7) // 8
     flipped = (_read(value, offset, width) ^ number) & ((1 << width) - 1)
     changed = int.from_bytes(value[first:end]) ^ flipped << (8 * end - offset - width)
@@ -73,7 +73,7 @@ async def _setbit(txn: Transaction, arguments: list[bytes]) -> Reply:
 
 
 def _parse_unit(words: list[bytes]) -> int:
-    """Returns the bits in the unit of a range."""
+    """Parses BYTE or BIT, and returns the number of bits in that unit."""
     units = {(): 8, (b"BYTE",): 8, (b"BIT",): 1}
     if (unit := units.get(tuple(map(bytes.upper, words)))) is None:
         raise syntax_error()

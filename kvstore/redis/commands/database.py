@@ -20,7 +20,7 @@ from kvstore.redis.core.transaction import Transaction
 group: Final = Group[Transaction]("database")
 
 KEYS_MAX: Final = 1_000_000
-"""The keys that KEYS may return."""
+"""The most keys that KEYS may return."""
 _PAGE_KEYS_MIN: Final = 100
 """Each page of SCAN costs a write for its cursor, so pages are not smaller than this."""
 _PAGE_KEYS_MAX: Final = 10_000
@@ -32,7 +32,7 @@ _NOT_ATOMIC: Final = "Not atomic: may or may not see the keys that others write 
 async def _page(
     txn: Transaction, limit: int, prefix: bytes = b"", first: bytes = b""
 ) -> tuple[list[bytes], bytes | None]:
-    """Returns about `limit` names with `prefix` from `first` on, and the name that follows them."""
+    """Returns about `limit` keys with `prefix`, starting at `first`, and the key after them."""
     layout = txn.store.layout
     start, end = layout.key(txn.database, first), layout.key_range(txn.database)[1]
     stored_prefix = txn.stored_key(prefix)
@@ -118,7 +118,7 @@ async def _randomkey(txn: Transaction, _arguments: list[bytes]) -> Reply:
 
 
 async def _random_name(txn: Transaction, lowest: bytes) -> bytes:
-    """Returns a name between `lowest` and the highest name of the database."""
+    """Returns a key name between `lowest` and the last key of the database."""
     start, end = txn.store.layout.key_range(txn.database)
     last = [
         key async for key in txn.store.client.scan_keys(start=start, end=end, limit=1, reverse=True)

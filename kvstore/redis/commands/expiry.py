@@ -1,4 +1,4 @@
-"""The commands that set and report TTLs, which are the cluster's own."""
+"""The commands that set and report TTLs. They use the cluster's native TTLs."""
 
 from __future__ import annotations
 

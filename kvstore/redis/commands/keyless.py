@@ -1,4 +1,4 @@
-"""The commands without keys that transactions and scripts may contain."""
+"""The keyless commands that are allowed in transactions and scripts."""
 
 from __future__ import annotations
 

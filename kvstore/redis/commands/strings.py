@@ -29,10 +29,10 @@ class Options(NamedTuple):
     """The options of SET or GETEX."""
 
     condition: bytes = b""
-    """NX, XX or nothing."""
+    """NX, XX or empty."""
     returns_previous: bool = False
     expiry: bytes = b""
-    """One of TTL_OPTIONS, KEEPTTL, PERSIST or nothing."""
+    """One of TTL_OPTIONS, KEEPTTL, PERSIST or empty."""
     time: bytes = b""
 
     def ttl_ms(self, command: str, now_ms: int) -> TtlMs:
@@ -43,7 +43,7 @@ class Options(NamedTuple):
 
 
 def parse_options(words: list[bytes], flags: tuple[bytes, ...]) -> Options:
-    """Parses TTL options, and those of NX, XX, GET, KEEPTTL and PERSIST that are in `flags`."""
+    """Parses TTL options, plus NX, XX, GET, KEEPTTL and PERSIST if they are in `flags`."""
     condition, returns_previous, expiry, time = Options()
     rest = iter(words)
     for word in rest:

@@ -1,1 +1,1 @@
-"""What commands are made of: table rows, arguments, replies, and the transaction they run in."""
+"""The building blocks of commands: table rows, arguments, replies and transactions."""

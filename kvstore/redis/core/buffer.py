@@ -17,7 +17,7 @@ from kvstore.redis.core.store import Store, ttl_s
 from kvstore.redis.tree.pages import Pages
 
 MESSAGE_TTL_S: Final = 10
-"""Subscribers get messages from the change stream, so the channel's key need not last."""
+"""The TTL of a channel's key. It can be short, since subscribers use the change stream."""
 
 
 class Keep(Enum):
@@ -28,7 +28,7 @@ class Keep(Enum):
 
 KEEP_TTL: Final = Keep.KEEP_TTL
 TtlMs = int | Keep | None
-"""A TTL in milliseconds, None for no TTL, or `KEEP_TTL` for the one that the key has."""
+"""A TTL in milliseconds, None for no TTL, or `KEEP_TTL` to keep the key's current TTL."""
 
 
 class Write(NamedTuple):
@@ -67,7 +67,7 @@ class Buffer:
         return bool(self.writes or self.messages or self._stored_ttls_ms or len(self._found) > 1)
 
     async def fetch(self, keys: Iterable[bytes]) -> None:
-        """Reads in one round trip those of `keys` that are not known yet."""
+        """Reads the `keys` that are not buffered yet, in one round trip."""
         missing = [key for key in keys if key not in self._found and key not in self.writes]
         if missing:
             found = await self.native.get_many(missing)
@@ -82,7 +82,7 @@ class Buffer:
         return self._found[key]
 
     async def ttl_ms(self, key: bytes) -> int | None:
-        """Returns the remaining TTL of `key`, which exists, or None if it has no TTL."""
+        """Returns the remaining TTL of the existing `key`, or None if it has no TTL."""
         if (write := self.writes.get(key)) is not None and write.ttl_ms is not KEEP_TTL:
             return write.ttl_ms
         if key not in self._stored_ttls_ms:

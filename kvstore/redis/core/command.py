@@ -12,9 +12,9 @@ from kvstore.redis.core.transaction import Transaction
 from kvstore.redis.tree.errors import CollectionError
 
 C = TypeVar("C")
-"""What a command's function runs in: a Transaction, or a connection."""
+"""The context in which a command's function runs: a Transaction, or a connection."""
 Function = Callable[[C, list[bytes]], Awaitable[Reply]]
-"""Takes the arguments that follow the command's name, and must not change that list."""
+"""A command's function. It takes the arguments after the name, and must not modify that list."""
 Keys = slice | Callable[[list[bytes]], Sequence[bytes]]
 """Finds the keys among the arguments. A function returns no keys if the arguments are invalid."""
 
@@ -31,15 +31,15 @@ class Flag(enum.Flag):
     READONLY = enum.auto()
     WRITE = enum.auto()
     BLOCKING = enum.auto()
-    """It may call `Transaction.block`."""
+    """The command may call `Transaction.block`."""
     NOSCRIPT = enum.auto()
-    """Scripts may not call it."""
+    """Scripts may not call the command."""
     NO_PREFETCH = enum.auto()
-    """It usually writes its keys without reading them."""
+    """The command usually writes its keys without reading them."""
     ALONE = enum.auto()
-    """It may take long, so it shares no transaction except in MULTI or a script."""
+    """The command may be slow, so it gets its own transaction, except in MULTI or a script."""
     CONNECTION = enum.auto()
-    """Its function takes the connection instead of a transaction."""
+    """The command's function takes the connection instead of a transaction."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,13 +48,13 @@ class Command:
 
     name: str
     arity: int
-    """The number of words, including the name. If negative, the least number."""
+    """The number of words, including the command's name. A negative arity is a minimum."""
     flags: Flag
     keys: Keys
     function: Function[Any]
     group: str
     difference: str
-    """How it differs from Redis 7.0, in sentences for docs/redis-commands.md."""
+    """How the command differs from Redis 7.0, in sentences for docs/redis-commands.md."""
 
 
 class Call(NamedTuple):
@@ -121,7 +121,7 @@ class Table:
         return iter(self._commands.values())
 
     def parse(self, words: list[bytes]) -> Call:
-        """Returns the call that `words` make. Raises RedisError for a wrong name or arity."""
+        """Parses `words` into a call. Raises RedisError for an unknown command or a wrong arity."""
         name, skipped = words[0].upper(), 1
         if name in self._containers and len(words) > 1:
             name, skipped = b"%b %b" % (name, words[1].upper()), 2

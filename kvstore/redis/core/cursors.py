@@ -16,7 +16,7 @@ from kvstore.redis.core.replies import RedisError
 
 CURSOR_TTL_S: Final = 3600
 _CURSOR_BITS: Final = 53
-"""JavaScript's numbers hold no more."""
+"""The size of a cursor. A JavaScript number holds no more bits exactly."""
 _REMEMBERED_BYTES_MAX: Final = 1 << 20
 _ENTRY_BYTES: Final = 200
 
@@ -35,7 +35,7 @@ class Cursors:
         self._client = client
         self._layout = layout
         self._remembered: dict[int, bytes] = {}
-        """Recent positions, oldest first. They alone serve a user who may not write."""
+        """Recent cursor positions, oldest first. For a read-only user, this is the only copy."""
         self._remembered_bytes = 0
 
     async def save(self, database: int, position: bytes) -> bytes:

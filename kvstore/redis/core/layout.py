@@ -1,4 +1,4 @@
-"""Where the gateway's data is in the cluster, and how values show their type.
+"""Where the gateway stores its data in the cluster, and how values encode their type.
 
 ```
 redis/0/NAME              the key NAME of database 0; a leading byte FF is stored as FF 00
@@ -8,8 +8,8 @@ redis/{channels}/NAME     the last message to a channel
 redis/scripts/SHA1        the text of a script
 ```
 
-A string is stored as it is. Any other value is `MARKER`, a byte for its type, and a payload. So is
-a string that itself begins with `MARKER`.
+A string is stored as it is. Any other value is `MARKER`, a byte for its type, and a payload. A
+string that itself begins with `MARKER` is stored in that form too.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class Layout:
         return _RESERVED + name[2:] if name.startswith(_ESCAPED) else name
 
     def key_range(self, database: int) -> tuple[bytes, bytes]:
-        """Returns the start and the end of the database's keys, without the gateway's own."""
+        """Returns the key range of the database, excluding the gateway's internal keys."""
         start = self.key(database, b"")
         return start, start + _CURSORS
 
@@ -82,7 +82,7 @@ class Layout:
         return b"%b%b%d" % (self.key(database, b""), _CURSORS, number)
 
     def channel(self, name: bytes) -> bytes:
-        """Returns the key of a channel. Channels share a partition, so messages have one order."""
+        """Returns the key of a channel. All channels share a partition, so messages are ordered."""
         return self.prefix + b"{channels}/" + name
 
     def script(self, sha1: bytes) -> bytes:

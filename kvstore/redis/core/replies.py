@@ -24,7 +24,8 @@ from typing import Any, Final, TypeAlias
 class RedisError(Exception):
     """An error reply. The message begins with its code, as in "ERR syntax error".
 
-    A command that raises it has no effect. A command that returns it keeps its writes.
+    A command that raises this error has no effect. A command that returns the error keeps its
+    writes.
     """
 
 
@@ -43,11 +44,11 @@ class Pairs(list[tuple[Any, Any]]):
 
 
 class Push(list[Any]):
-    """A message that is not the reply to a request."""
+    """A RESP3 push message, which is not the reply to a request."""
 
 
 class Verbatim(bytes):
-    """Text that is shown to people as it is."""
+    """A RESP3 verbatim string: text that clients display unchanged."""
 
 
 Reply: TypeAlias = (

@@ -1,4 +1,4 @@
-"""The cluster, as one user of the gateway reaches it."""
+"""One gateway user's access to the cluster."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvstore.redis.tree.cache import PageCache
 
 KEY_BYTES_MAX: Final = 4096
 TTL_MS_MAX: Final = 36_500 * 86_400_000
-"""Longer TTLs are reduced to these 100 years."""
+"""The longest TTL: 100 years. Longer TTLs are reduced to this."""
 
 
 class Store:
@@ -60,5 +60,5 @@ def checked_key(key: bytes) -> bytes:
 
 
 def ttl_s(ttl_ms: int | None) -> float | None:
-    """Converts a TTL for the client."""
+    """Converts a TTL from milliseconds to the seconds that the kvstore client takes."""
     return None if ttl_ms is None else min(ttl_ms, TTL_MS_MAX) / 1000

@@ -25,7 +25,7 @@ class Blocked(Exception):
     ) -> None:
         super().__init__()
         self.keys = keys
-        """The stored keys."""
+        """The stored keys that the command waits for."""
         self.timeout_s = timeout_s
         self.arguments = arguments
 
@@ -44,20 +44,20 @@ class Transaction:
         self.buffer = buffer
         self.store = buffer.store
         self.now_ms = buffer.now_ms
-        """The Unix time, which stands still during a transaction."""
+        """The Unix time, which stays constant during a transaction."""
         self.database = database
-        """SELECT changes it."""
+        """The number of the selected database. SELECT changes it."""
         self.protocol = protocol
-        """2 or 3, for the few replies whose structure depends on it."""
+        """The RESP version (2 or 3), for the few replies whose structure depends on it."""
         self.may_block = may_block
-        """False in MULTI and in scripts."""
+        """Whether commands may block. False in MULTI and in scripts."""
 
     def in_database(self, database: int) -> Transaction:
         """Returns a view of the same transaction in which commands do not block."""
         return Transaction(self.buffer, database, self.protocol)
 
     def stored_key(self, key: bytes) -> bytes:
-        """Returns the key of the cluster under which `key` is stored."""
+        """Returns the cluster key under which the Redis key `key` is stored."""
         return self.store.key(self.database, key)
 
     async def prefetch(self, keys: Iterable[bytes]) -> None:
@@ -80,7 +80,10 @@ class Transaction:
         return payload
 
     async def ttl_ms(self, key: bytes) -> int | None:
-        """Returns the remaining TTL of `key`, which was read and exists, or None if it has none."""
+        """Returns the remaining TTL of `key`, or None without a TTL.
+
+        The key must have been read, and must exist.
+        """
         return await self.buffer.ttl_ms(self.stored_key(key))
 
     def put(self, key: bytes, kind: Kind, payload: bytes, ttl_ms: TtlMs = KEEP_TTL) -> None:
@@ -94,7 +97,7 @@ class Transaction:
         self.buffer.write(self.stored_key(key), None, None)
 
     async def set_ttl(self, key: bytes, ttl_ms: int | None) -> None:
-        """Sets or removes the TTL of `key`, which exists. A TTL of 0 or less deletes the key."""
+        """Sets or removes the TTL of the existing `key`. A TTL of 0 or less deletes the key."""
         if ttl_ms is not None and ttl_ms <= 0:
             self.delete(key)
         else:

@@ -21,13 +21,13 @@ _KILL: Final = "Stops your scripts on this gateway, even after they have written
 
 
 class Scripting:
-    """The scripting commands of one gateway. End with `pool.close_idle()`."""
+    """The scripting commands of one gateway. Call `pool.close_idle()` on shutdown."""
 
     def __init__(self, groups: Iterable[Group[Any]], missing: dict[str, str]) -> None:
         self.pool = Pool()
         self.library = Library()
         self.table = Table((*groups, self._group()), missing)
-        """The commands of `groups`, which scripts may call, and those of this module."""
+        """The command table: `groups`, which scripts may call, plus this module's commands."""
 
     def _group(self) -> Group[Transaction]:
         group = Group[Transaction]("scripting", Flag.NOSCRIPT)

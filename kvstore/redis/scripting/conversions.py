@@ -1,4 +1,4 @@
-"""Converts between replies and plain values that have the shape of Lua's, by the rules of Redis."""
+"""Converts between Redis replies and Lua-shaped Python values, by the rules of Redis."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kvstore.redis.core.replies import (
 
 
 def to_script(reply: Any, protocol: int) -> Any:
-    """Returns what `redis.call` gives a script that has chosen `protocol` by `redis.setresp`."""
+    """Converts a reply to the result of `redis.call`, for the `protocol` set by `redis.setresp`."""
     if type(reply) in (bytes, int):
         return reply
     if isinstance(reply, str | RedisError):

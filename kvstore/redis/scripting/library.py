@@ -1,8 +1,8 @@
-"""Keeps script texts in the cluster, so that EVALSHA finds them on every gateway.
+"""Stores the source of scripts in the cluster, so that EVALSHA finds them on every gateway.
 
-Texts are read and written outside the script's transaction. A SHA-1 names one text for ever, so a
-cached text is never wrong, and writing it twice does no harm. For a user whose role does not cover
-the texts, the gateway's cache is the only copy.
+Scripts are read and stored outside their own transaction. A SHA-1 always identifies the same
+source, so a cached script is never wrong, and storing it twice is harmless. For a user whose role
+does not cover the stored scripts, the gateway's cache is the only copy.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from kvstore.redis.scripting.limits import CACHED_BYTES_MAX
 from kvstore.redis.scripting.script import Script, sha1_of
 
 RECHECK_S: Final = 1.0
-"""How long a gateway may overlook another gateway's SCRIPT FLUSH."""
+"""How long a gateway may take to notice a SCRIPT FLUSH on another gateway."""
 EVAL_TTL_S: Final = 86_400
-"""Programs that generate a text for each EVAL must not fill the cluster."""
+"""The TTL of a script stored by EVAL, so that generated scripts do not fill the cluster."""
 _SHA1_DIGITS: Final = 40
 _ENTRY_BYTES: Final = 400
 
 
 class Library:
-    """The scripts that compile, by SHA-1."""
+    """Stores valid Lua scripts by their SHA-1."""
 
     def __init__(self) -> None:
         self._cache: dict[bytes, tuple[Script, float]] = {}
-        """Scripts with the time when the cluster had them, oldest first."""
+        """Cached scripts, oldest first, each with the time when it was last seen in the cluster."""
         self._cached_bytes = 0
 
     async def find(self, store: Store, sha1: bytes) -> Script | None:

@@ -5,20 +5,20 @@ from __future__ import annotations
 from typing import Final
 
 CPU_S_MAX: Final = 2.0
-"""The worker's CPU time for one run of a script."""
+"""The limit on a worker's CPU time for one run of a script."""
 ELAPSED_S_MAX: Final = 20.0
-"""The duration of one run, including the script's commands."""
+"""The time limit for one run of a script, including its commands."""
 WAIT_S_MAX: Final = 20.0
 """How long a script waits for a worker."""
 LUA_BYTES_MAX: Final = 64 << 20
 PROCESS_BYTES_MAX: Final = 512 << 20
-"""The address space of a worker. It bounds the libraries, which allocate outside of Lua."""
+"""The limit on a worker's address space. It bounds libraries that allocate outside of Lua."""
 WRITTEN_BYTES_MAX: Final = 256 << 20
-"""What the gateway holds for the writes of one run, including values that it overwrites again."""
+"""The limit on the gateway's memory for one script's writes, including overwritten values."""
 REPLY_DEPTH_MAX: Final = 100
 LOG_LINES_MAX: Final = 100
 LOG_LINE_BYTES_MAX: Final = 1024
 WORKERS_MAX: Final = 16
 WORKERS_PER_USER_MAX: Final = 12
 CACHED_BYTES_MAX: Final = 32 << 20
-"""The script texts in a gateway's memory."""
+"""The limit on script source that a gateway caches in memory."""

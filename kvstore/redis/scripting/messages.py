@@ -16,12 +16,12 @@ OUT_OF_MEMORY_STATUS: Final = 3
 
 
 class Kind(IntEnum):
-    """What a worker has to say."""
+    """The type of a message from a worker to the gateway."""
 
     CALL = 1
     """A command's words, and the protocol for its reply. The gateway answers with `(reply,)`."""
     LOG = 2
-    """A level and a line."""
+    """A log message: its level and text."""
     RETURNED = 3
     """The script's result."""
     FAILED = 4

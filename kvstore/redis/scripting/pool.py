@@ -1,4 +1,4 @@
-"""Starts worker processes, lends each to one script at a time, and kills those that overrun."""
+"""Starts worker processes, assigns each one script at a time, and kills workers on timeout."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kvstore.redis.scripting import limits, messages
 
 _REQUIRED: Final = ("lupa", "msgpack")
 _INHERITED: Final = ("LD_LIBRARY_PATH", "PYTHONHOME", "SYSTEMROOT")
-"""What Python may need to start. The rest of the environment may contain tokens."""
+"""The environment variables that Python may need to start. Others may contain tokens."""
 _KILLABLE_AFTER_S: Final = 0.1
 
 
@@ -34,7 +34,7 @@ class Worker:
         assert process.stdin and process.stdout  # noqa: S101, PT018
         self.process = process
         self.since_s = 0.0
-        """When it was last lent or returned."""
+        """When the worker last started or finished a script."""
         self.is_in_script = False
         self._input, self._output = process.stdin, process.stdout
         self._verdict: RedisError | None = None
@@ -65,7 +65,7 @@ class Worker:
         return self._verdict is None and self.process.returncode is None
 
     def send(self, *fields: Any) -> None:
-        """Sends a message. If the process has ended, `receive` says so."""
+        """Sends a message. If the process has exited, the next `receive` raises the error."""
         self.is_in_script = True
         if not self._input.is_closing():
             self._input.write(messages.frame(*fields))
@@ -82,7 +82,7 @@ class Worker:
         return message
 
     def kill(self, verdict: RedisError) -> None:
-        """Ends the process. Its script gets `verdict` as the reply."""
+        """Kills the process. The running script's caller gets `verdict` as the reply."""
         if self.is_usable:
             self._verdict = verdict
             with suppress(ProcessLookupError):
@@ -115,7 +115,7 @@ class Pool:
 
     @asynccontextmanager
     async def worker(self, user: Store) -> AsyncIterator[Worker]:
-        """Lends a worker for one run. If the block leaves it inside a script, it is ended."""
+        """Lends a worker for one script. The worker is killed if the block exits mid-script."""
         loop = asyncio.get_running_loop()
         async with self._slot(user):
             worker = await self._take()
@@ -142,14 +142,14 @@ class Pool:
         return bool(slow)
 
     async def close_idle(self, idle_s: float = 0) -> None:
-        """Ends the workers that have had no script for `idle_s`."""
+        """Stops the workers that have been idle for `idle_s`."""
         before_s = asyncio.get_running_loop().time() - idle_s
         while self._idle and self._idle[0].since_s <= before_s:
             await self._idle.pop(0).aclose()
 
     @asynccontextmanager
     async def _slot(self, user: Store) -> AsyncIterator[None]:
-        """Waits for the user's turn. One user cannot occupy all workers."""
+        """Waits for a free slot for this user. One user cannot occupy all workers."""
         own = self._slots_of.setdefault(user, asyncio.Semaphore(limits.WORKERS_PER_USER_MAX))
         try:
             async with asyncio.timeout(limits.WAIT_S_MAX) as waiting, own, self._slots:

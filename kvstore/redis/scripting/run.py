@@ -45,7 +45,9 @@ class Run:
         self._written_bytes = 0
 
     async def on(self, worker: Worker, keys: list[bytes], arguments: list[bytes]) -> Reply:
-        """Returns the script's reply. An error of the script is a reply, and keeps its writes.
+        """Runs the script and returns its reply.
+
+        A script error becomes the reply, and the script's writes are kept.
 
         Raises RedisError if the script does not compile or is stopped.
         """
@@ -100,7 +102,7 @@ class Run:
 
 
 def _as_script_error(message: str) -> RedisError:
-    """Rewords why the table has refused a request."""
+    """Rewords the command table's error for a request, as an error for a script."""
     if message.startswith("ERR wrong number of arguments"):
         return RedisError("ERR Wrong number of args calling Redis command from script")
     _, is_missing, topic = message.partition("': kvstore does not support ")

@@ -17,13 +17,16 @@ class Script(NamedTuple):
 
     source: bytes
     sha1: bytes
-    """In lower-case hexadecimal digits."""
+    """The script's SHA-1, in lower-case hexadecimal digits."""
     flags: frozenset[bytes] | None
-    """None without a shebang."""
+    """The flags in the shebang, or None without a shebang."""
 
     @classmethod
     def parse(cls, source: bytes) -> Self:
-        """Raises RedisError for an invalid shebang. Does not compile the script."""
+        """Parses a script's shebang, without compiling.
+
+        Raises RedisError if the shebang is invalid.
+        """
         return cls(source, sha1_of(source), _flags(source) if source.startswith(b"#!") else None)
 
     @property

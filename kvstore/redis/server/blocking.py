@@ -51,16 +51,16 @@ class Waiter:
             self.attempt.add_done_callback(self._attempted)
 
     def end(self, problem: Exception | None = None) -> None:
-        """Ends the wait with `problem`, or as a timeout does.
+        """Ends the wait with `problem`, or else as if it had timed out.
 
-        An attempt that is under way may have taken an element, so its result comes first.
+        An attempt in progress may have popped an element, so its result takes precedence.
         """
         self._ending = problem or Done([NULL_ARRAY], self._work.database)
         if self.attempt is None:
             self._finish(self._ending)
 
     def abandon(self) -> None:
-        """Ends the wait of a client that has gone, and withdraws an attempt that has not begun."""
+        """Ends the wait of a disconnected client, and cancels any attempt that has not started."""
         self.end()
         if self.attempt is not None:
             self.attempt.cancel()
@@ -103,7 +103,7 @@ class _WatchedKey:
 
 
 class Waiters:
-    """The blocked commands of one user. Those that wait for the same key share its watch."""
+    """The blocked commands of one user. Commands that wait for the same key share one watch."""
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
@@ -111,7 +111,7 @@ class Waiters:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def wait(self, waiter: Waiter) -> Result:
-        """Returns the result of `waiter`, once it has one."""
+        """Waits until `waiter` has a result, and returns that result."""
         already_watched = [key for key in waiter.keys if key in self._keys]
         for key in waiter.keys:
             if key not in self._keys:
@@ -134,7 +134,8 @@ class Waiters:
     def wake(self, keys: Iterable[bytes]) -> None:
         """Wakes the waiters of the stored `keys`.
 
-        If some of them are still trying, all wait for that, so that none overtakes an earlier one.
+        If some waiters have an attempt in progress, the others wait for it to finish, so that no
+        waiter overtakes an earlier one.
         """
         if not self._keys:
             return

@@ -16,7 +16,10 @@ from kvstore.redis.server.parser import Parser, ProtocolError
 from kvstore.redis.server.session import Session, Shared
 
 _HTTP: Final = (b"POST", b"HOST:")
-"""A web page can make a browser send commands to a local port, in the body of a request."""
+"""Words that reveal an HTTP request.
+
+A web page can make a browser send commands to a local port in the body of such a request.
+"""
 _WRITE_BYTES: Final = 64 << 10
 _REQUESTS_PER_TURN: Final = 256
 
@@ -34,7 +37,7 @@ class Connection(asyncio.Protocol):
         self._counted_bytes = 0
         """This connection's share of `Shared.input_bytes`."""
         self._held: Call | RedisError | None = None
-        """A parsed request that could not join the previous ones."""
+        """A parsed request that could not share the transaction of the previous requests."""
         self._has_input = asyncio.Event()
         self._may_write = asyncio.Event()
         self._may_write.set()
@@ -76,7 +79,7 @@ class Connection(asyncio.Protocol):
         return self._session.transport.get_extra_info("sslcontext") is None
 
     def connection_lost(self, _problem: Exception | None) -> None:
-        """Lets the task end."""
+        """Lets the connection's task finish."""
         self._end_input()
         self._may_write.set()
 
@@ -140,7 +143,7 @@ class Connection(asyncio.Protocol):
             self._connections.discard(self)
 
     def _next(self) -> Call | RedisError | None:
-        """Returns the next request, or the reason why it is none, or None if it has not arrived."""
+        """Returns the next request, the error if it is invalid, or None if it has not arrived."""
         if self._held is not None:
             request, self._held = self._held, None
             return request

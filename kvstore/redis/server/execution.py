@@ -24,7 +24,7 @@ _ON_ITS_OWN: Final = Flag.CONNECTION | Flag.BLOCKING | Flag.ALONE
 
 
 def can_share(session: Session, call: Call) -> bool:
-    """Returns whether `call` may share a transaction with its neighbours in a pipeline."""
+    """Returns whether `call` may share a transaction with adjacent commands of a pipeline."""
     return (
         not call.command.flags & _ON_ITS_OWN
         and session.queued is None
@@ -36,7 +36,8 @@ def can_share(session: Session, call: Call) -> bool:
 async def run_together(session: Session, calls: list[Call]) -> list[Reply]:
     """Runs commands of a pipeline in one transaction, which saves round trips.
 
-    The client did not ask for a transaction. If it conflicts or is refused, each half runs alone.
+    The client did not ask for a transaction. So if the transaction conflicts or is refused, each
+    half of the commands is retried separately.
     """
     if len(calls) == 1:
         return [await run_one(session, calls[0])]

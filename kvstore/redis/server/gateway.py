@@ -1,4 +1,4 @@
-"""A gateway: accepts connections, and stops without cutting a command short."""
+"""The gateway server: accepts connections, and shuts down without interrupting commands."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _HANDSHAKE_S: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class GatewaySettings:
-    """What an operator chooses."""
+    """The gateway's configuration."""
 
     prefix: bytes = PREFIX_DEFAULT
     timeout_s: float = 5.0
@@ -80,7 +80,7 @@ class Gateway:
         await self._scripting.pool.close_idle()
 
     async def listen(self, bound: socket.socket, tls: ssl.SSLContext | None = None) -> None:
-        """Accepts connections on the socket `bound`, and closes it in the end."""
+        """Accepts connections on the socket `bound`, which is closed on shutdown."""
         server = await asyncio.get_running_loop().create_server(
             self.new_connection,
             sock=bound,

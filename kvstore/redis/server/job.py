@@ -18,7 +18,7 @@ _LONG_FROM_WORDS: Final = 4096
 
 
 class Work(NamedTuple):
-    """What a connection asks for."""
+    """The commands that a connection submits as one job."""
 
     calls: Sequence[Call]
     database: int
@@ -27,7 +27,7 @@ class Work(NamedTuple):
     watched: Mapping[bytes, int] = MappingProxyType({})
     """The stored keys of WATCH with their revisions, or 0 for an absent key."""
     is_pipeline: bool = False
-    """The client did not ask for a transaction, so the calls may run separately after a failure."""
+    """Whether the calls are only pipelined, and so may run separately after a failure."""
 
 
 class Done(NamedTuple):
@@ -43,40 +43,40 @@ class WatchedKeyChanged(Exception):
 
 
 class TooSlowToShare(Exception):
-    """Commands took so long that their shared transaction might time out. Each must run alone."""
+    """The commands are so slow that a shared transaction might time out. Each must run alone."""
 
 
 class NeedsMoreTime(Exception):
-    """A lone job has used up much of its timeout on pages, and must run again as a long one."""
+    """A job spent much of its timeout on collection pages, and must rerun with a longer timeout."""
 
 
 Result = Done | Exception
-"""Blocked and WatchedKeyChanged are results too. Any other exception is a failure."""
+"""A job's result, including Blocked and WatchedKeyChanged. Other exceptions are failures."""
 
 
 class Job:
-    """Work on its way through the scheduler."""
+    """Submitted commands, with their state in the scheduler."""
 
     def __init__(self, work: Work, layout: Layout) -> None:
         loop = asyncio.get_running_loop()
         self.work = work
         self.result: asyncio.Future[Result] = loop.create_future()
-        """Cancelling it withdraws a job that has not begun."""
+        """The job's future. Cancelling it withdraws a job that has not started."""
         self._clock = loop.time
         self.submitted_s = loop.time()
         self.attempts = 0
         self.is_alone = False
         self.is_long = False
-        """It changes so many pages that it needs LONG_TIMEOUT_S."""
+        """Whether the job changes so many pages that it needs LONG_TIMEOUT_S."""
         self.size = 0
         self.keys = set(work.watched)
         """The stored keys that the job is expected to use."""
         self.reads: list[bytes] = []
-        """Those of them that it is expected to read."""
+        """The stored keys that the job is expected to read: a subset of `keys`."""
         self.written: list[bytes] = []
-        """The stored keys that its last attempt wrote."""
+        """The stored keys that the job's last attempt wrote."""
         self.has_effects = False
-        """Whether its last attempt wrote or published anything."""
+        """Whether the job's last attempt wrote or published anything."""
         for call in work.calls:
             if call.command.name == "SELECT":
                 break  # later keys are in a database that is not known yet

@@ -5,29 +5,29 @@ from __future__ import annotations
 from typing import Final
 
 REQUEST_BYTES_MAX: Final = 64 << 20
-"""Also for all requests between MULTI and EXEC."""
+"""The size limit of one request, and of all requests between MULTI and EXEC together."""
 REQUEST_WORDS_MAX: Final = 1 << 20
 LINE_BYTES_MAX: Final = 64 << 10
-"""An inline command."""
+"""The size limit of an inline command."""
 ANONYMOUS_BYTES_MAX: Final = 64 << 10
-"""A request of a connection that has yet to log in."""
+"""The size limit of a request on a connection that has not logged in yet."""
 PIPELINE_BYTES_MAX: Final = 64 << 20
-"""The requests that a connection has sent ahead. Beyond it, the gateway stops reading."""
+"""The limit on one connection's buffered requests. Beyond it, the gateway stops reading."""
 INPUT_BYTES_MAX: Final = 1 << 30
-"""The requests that all connections together have sent ahead."""
+"""The limit on the buffered requests of all connections together."""
 STALL_S_MAX: Final = 60.0
 """How long a client may leave its replies unread."""
 SUBSCRIBER_BYTES_MAX: Final = 32 << 20
-"""The messages that a subscriber has not read."""
+"""The limit on the messages that a subscriber has not read yet."""
 SUBSCRIPTIONS_MAX: Final = 100_000
-"""The channels and patterns of a connection."""
+"""The most channels and patterns that one connection may subscribe to."""
 QUEUED_MAX: Final = 100_000
-"""The commands between MULTI and EXEC, and the keys that a connection watches."""
+"""The most commands between MULTI and EXEC, and the most keys that a connection may WATCH."""
 CONNECTIONS_MAX_DEFAULT: Final = 10_000
 TOKENS_MAX: Final = 256
-"""The different tokens in use. Each has its own connections to the nodes."""
+"""The most distinct login tokens in use. Each token has its own connections to the nodes."""
 LONG_TIMEOUT_S: Final = 60.0
 """The timeout of a command that changes much of a large collection."""
 SHARED_CALLS_MAX: Final = 256
-"""The commands that share a transaction without having asked for one."""
+"""The most commands that the gateway batches into one transaction outside of MULTI."""
 SHARED_BYTES_MAX: Final = 1 << 20

@@ -19,7 +19,7 @@ _ESCAPED: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\
 
 
 class ProtocolError(RedisError):
-    """The bytes are no request. The connection cannot continue."""
+    """The received bytes are not a valid request. The connection cannot continue."""
 
     def __init__(self, problem: str) -> None:
         super().__init__(f"ERR Protocol error: {problem}")
@@ -34,7 +34,7 @@ class Parser:
     def __init__(self) -> None:
         self.request_bytes_max = REQUEST_BYTES_MAX
         self.request_bytes = 0
-        """The size of the request that was returned last, or of the parsed part of the next."""
+        """The size of the last request returned, or of the parsed part of the next request."""
         self._buffer = bytearray()
         self._words: list[bytes] = []
         self._words_missing = 0

@@ -26,10 +26,10 @@ from kvstore.redis.server.limits import LONG_TIMEOUT_S, SHARED_BYTES_MAX, SHARED
 from kvstore.redis.server.statistics import Statistics
 
 _ORDERED_FROM: Final = 3
-"""After this many attempts, partitions prepare in order, so that one of two rivals wins."""
+"""After this many attempts, partitions prepare in order, so one competing transaction wins."""
 _PIPELINE_ATTEMPTS_MAX: Final = 2
 _CONTENDED_S: Final = 0.25
-"""How long after a conflict the winner of a key still pauses."""
+"""For this long after a conflict on a key, the winner pauses to give other gateways a turn."""
 _PAUSE_S_MAX: Final = 0.05
 
 
@@ -61,7 +61,10 @@ class Scheduler:
 
     def __init__(self, store: Store, timeout_s: float, statistics: Statistics) -> None:
         self.on_written: Callable[[Iterable[bytes]], None] = lambda _keys: None
-        """Gets the stored keys that a commit has put, before the results are delivered."""
+        """A callback for the stored keys that a commit has put.
+
+        Runs before results are delivered.
+        """
         self._store = store
         self._timeout_s = timeout_s
         self._statistics = statistics
@@ -92,7 +95,7 @@ class Scheduler:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _admit(self, jobs: list[Job]) -> None:
-        """Starts those of `jobs` whose keys are free. The others wait, in order."""
+        """Starts the `jobs` whose keys are free. The other jobs wait, in order."""
         batches: list[_Batch] = []
         batch_of: dict[bytes, _Batch] = {}
         for job in jobs:
@@ -124,7 +127,7 @@ class Scheduler:
         began_s = loop.time()
         again: list[Job] = []
         turns = 0.0
-        """How long to leave the keys to other gateways, in durations of this attempt."""
+        """How long to leave the keys to other gateways, in multiples of this attempt's time."""
         try:
             results = await self._attempt(batch.jobs)
         except TransactionConflict as conflict:
@@ -205,7 +208,7 @@ class Scheduler:
         return again
 
     def _after_failure(self, jobs: list[Job], problem: Exception) -> list[Job]:
-        """Fails the jobs, unless one of several may be the cause: then each runs again alone."""
+        """Fails the jobs. If just one job of several may be the cause, retries each separately."""
         if len(jobs) > 1 and not isinstance(problem, Unavailable) and not is_unknown(problem):
             for job in jobs:
                 job.is_alone = True

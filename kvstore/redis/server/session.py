@@ -18,22 +18,22 @@ from kvstore.redis.server.users import User, Users, login_required
 
 _log: Final = structlog.get_logger("kvstore.redis")
 _ERROR_CODES_MAX: Final = 128
-"""Scripts can invent error codes. Further ones are not counted."""
+"""The most distinct error codes that are counted, since scripts can invent codes."""
 
 
 @dataclass(slots=True)
 class Queued:
-    """The commands since MULTI."""
+    """The commands queued since MULTI."""
 
     calls: list[Call] = field(default_factory=list)
     size: int = 0
     has_failed: bool = False
-    """A command was refused, so EXEC will run none."""
+    """Whether a command was refused, so that EXEC will run none of the commands."""
 
 
 @dataclass(slots=True)
 class Shared:
-    """What the connections of a gateway share."""
+    """The state that all connections of a gateway share."""
 
     table: Table
     users: Users
@@ -43,7 +43,7 @@ class Shared:
     input_bytes: int = 0
     """The bytes that have arrived on all connections, and were not yet run."""
     ignored_settings: dict[bytes, bytes] = field(default_factory=dict)
-    """What CONFIG SET has stored."""
+    """The settings stored by CONFIG SET, which have no effect."""
 
     @property
     def blocked_connections(self) -> int:
@@ -52,7 +52,7 @@ class Shared:
 
 
 class Session:
-    """What a client has set up on its connection."""
+    """The state of one client connection."""
 
     def __init__(self, shared: Shared, transport: asyncio.Transport) -> None:
         shared.statistics.connections += 1
@@ -68,7 +68,7 @@ class Session:
         self.database = 0
         self.protocol = 2
         self.queued: Queued | None = None
-        """None outside of MULTI."""
+        """The commands queued since MULTI; None outside of MULTI."""
         self.watched: dict[bytes, int] = {}
         """The stored keys of WATCH with their revisions, or 0 for an absent key."""
         self.channels: dict[bytes, None] = {}
@@ -76,7 +76,7 @@ class Session:
         self.waiter: Waiter | None = None
         """The command that is blocked."""
         self.replies_to_skip = 0.0
-        """CLIENT REPLY sets it."""
+        """How many replies to suppress, as set by CLIENT REPLY."""
         self.is_ending = False
         """The connection closes after the current reply."""
         self.has_left = False
@@ -84,7 +84,7 @@ class Session:
 
     @property
     def user(self) -> User:
-        """The user whose rights the commands have. Raises RedisError before the login."""
+        """The user whose permissions apply to commands. Raises RedisError before login."""
         if self.login is None:
             raise login_required()
         return self.login
@@ -95,7 +95,10 @@ class Session:
         return len(self.channels) + len(self.patterns)
 
     def become(self, user: User | None) -> None:
-        """Changes the login. Subscriptions end if the user changes, since they used its rights."""
+        """Changes the login.
+
+        If the user changes, subscriptions end: they used the old permissions.
+        """
         if self.login is not None:
             if user is not self.login:
                 self.unsubscribe_all()

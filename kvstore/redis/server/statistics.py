@@ -1,4 +1,4 @@
-"""What a gateway counts, for INFO and for its metrics."""
+"""A gateway's counters, for INFO and for its metrics."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ class Statistics:
     dropped_connections: int = 0
     """Connections that the gateway closed because of a limit, a protocol error or lost messages."""
     calls: Counter[str] = field(default_factory=Counter)
-    """By the name of the command."""
+    """The number of calls, by command name."""
     errors: Counter[str] = field(default_factory=Counter)
-    """By the code of the error, such as TRYAGAIN."""
+    """The number of errors, by error code, such as TRYAGAIN."""
     transactions: int = 0
-    """Attempts, including those that conflicted."""
+    """The number of transaction attempts, including attempts that conflicted."""
     conflicts: int = 0
     observe: Callable[[float, int], None] = lambda _took_s, _commands: None
-    """Gets the duration of commands that ran together. Blocking commands are left out."""
+    """A callback for the duration of commands that ran together, except blocking commands."""

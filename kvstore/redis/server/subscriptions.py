@@ -18,7 +18,7 @@ from kvstore.redis.core.replies import Push
 
 
 class Subscriber(Protocol):
-    """A connection, as far as messages are concerned."""
+    """The interface of a connection that receives published messages."""
 
     def push(self, message: Push) -> None:
         """Sends a message."""
@@ -28,11 +28,11 @@ class Subscriber(Protocol):
 
 
 Subscribers = dict[Subscriber, int]
-"""Each with the revision at which it subscribed. It gets only later messages."""
+"""Maps each subscriber to the revision at which it subscribed. It gets only later messages."""
 
 
 class Subscriptions:
-    """Who has subscribed to which channels and patterns."""
+    """The subscribers of each channel and pattern, for one user."""
 
     def __init__(self, client: AsyncClient, layout: Layout) -> None:
         self.channels: dict[bytes, Subscribers] = {}
@@ -42,13 +42,13 @@ class Subscriptions:
         self._prefix = layout.channel(b"")
         self._joining = 0
         self._watching: asyncio.Future[Exception | None] | None = None
-        """Completes when the watch has begun, or with the reason why it could not."""
+        """Completes when the watch has started, or with the reason why it failed to start."""
         self._task: asyncio.Task[None] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
     @asynccontextmanager
     async def joining(self) -> AsyncIterator[int]:
-        """Makes sure that messages arrive, and yields the current revision for `add`."""
+        """Ensures that the channels are watched, and yields the current revision for `add`."""
         self._joining += 1
         try:
             revision = (await self._client.read(self._prefix)).receipt.revision

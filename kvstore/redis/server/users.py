@@ -1,4 +1,4 @@
-"""Logs connections in. Each token gets a client of its own, so the nodes check every command."""
+"""Authenticates connections. Each token gets its own client, so nodes check every command."""
 
 from __future__ import annotations
 
@@ -91,7 +91,10 @@ class Users:
         return iter(self._users.values())
 
     async def is_cluster_open(self) -> bool:
-        """Asks whether the cluster serves callers without a token. Raises if it does not answer."""
+        """Returns whether the cluster accepts callers without a token.
+
+        Raises if it is unreachable.
+        """
         try:
             await self._anonymous_client.get(self._layout.prefix)
         except (Unauthenticated, PermissionDenied):
@@ -100,7 +103,7 @@ class Users:
         return True
 
     async def anonymous(self) -> User | None:
-        """Returns the user for a connection without a token, or None if it needs one.
+        """Returns the user for a connection without a token, or None if a token is required.
 
         Call `release` on the user afterwards.
         """
@@ -159,7 +162,7 @@ class Users:
         return user
 
     async def _add(self, token: str) -> None:
-        """Adds the user of `token`, unless another connection does so meanwhile."""
+        """Adds the user of `token`, unless another connection has added it in the meantime."""
         if len(self._users) >= TOKENS_MAX:
             await self.close_idle(0)
         client = self._connect(token)

@@ -12,7 +12,7 @@ from kvstore.redis.structures.structure import Structure, is_bulk
 from kvstore.redis.tree.tree import Tree
 
 HASH_BYTES: Final = 6
-"""Hashes serve as scan cursors, which some clients parse as floats."""
+"""The size of a member's hash. Hashes serve as scan cursors, which some clients parse as floats."""
 _NAME_START: Final = HASH_BYTES + 4
 _ORDER_BYTES: Final = 4
 
@@ -30,7 +30,7 @@ class Map:
         return (await self._find(_key(name)))[1]
 
     async def find_all(self, names: Collection[bytes]) -> list[Item]:
-        """Returns the items of those `names` that exist, each once."""
+        """Returns the items of the `names` that exist, without duplicates."""
         if is_bulk(len(names), self._tree):
             wanted = set(names)
             return [item for item in await self.items() if item[0] in wanted]
@@ -99,7 +99,7 @@ def _item(entry: bytes) -> Item:
 
 
 class Mapped(Structure):
-    """A type whose first tree is a Map."""
+    """A collection type whose first tree is a Map."""
 
     SEPARATORS: ClassVar[tuple[int, ...]] = (HASH_BYTES,)
 
@@ -159,10 +159,10 @@ class Hash(Mapped):
 
     @staticmethod
     def decoded(items: Iterable[Item]) -> list[Item]:
-        """Returns the fields and values of items of the map."""
+        """Converts items of the underlying map to fields and values."""
         return [(field, stored[_ORDER_BYTES:]) for field, stored in items]
 
     @classmethod
     def in_order(cls, items: Iterable[Item]) -> list[Item]:
-        """Like `decoded`, in insertion order."""
+        """Converts items of the underlying map to fields and values, in insertion order."""
         return cls.decoded(sorted(items, key=lambda item: item[1]))

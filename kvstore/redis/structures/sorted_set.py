@@ -63,7 +63,7 @@ class SortedSet(Mapped):
         return [(entry[_SCORE_BYTES:], _decode(entry[:_SCORE_BYTES])) for entry in entries]
 
     async def scores(self, members: Collection[bytes]) -> dict[bytes, float]:
-        """Returns the scores of those `members` that exist."""
+        """Returns the scores of the `members` that exist."""
         return dict(self.decoded(await self.map.find_all(members)))
 
     async def exchange(self, old: Mapping[bytes, float], new: Mapping[bytes, float]) -> None:
@@ -95,7 +95,7 @@ class SortedSet(Mapped):
 
     @staticmethod
     def decoded(items: Iterable[Item]) -> list[Scored]:
-        """Returns the members and scores of items of the map."""
+        """Converts items of the underlying map to members and scores."""
         return [(member, _decode(stored)) for member, stored in items]
 
 

@@ -23,7 +23,7 @@ class StreamEntry(NamedTuple):
 
 
 class History(NamedTuple):
-    """What a stream remembers beyond its entries."""
+    """A stream's metadata, which outlives deleted entries."""
 
     last_id: int
     max_deleted_id: int

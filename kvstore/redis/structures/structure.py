@@ -1,4 +1,4 @@
-"""The base class of all types, and the simplest of them: the list."""
+"""The base class of all collection types, and the simplest type: the list."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from kvstore.redis.tree.collection import Collection
 from kvstore.redis.tree.tree import Tree
 
 _ENTRIES_PER_LOOKUP: Final = 24
-"""Finding or changing one entry costs about as much as going through this many in a row."""
+"""Finding or changing one entry costs about as much as scanning this many entries."""
 
 
 def is_bulk(count: int, tree: Tree) -> bool:
-    """Returns whether going through all of `tree` is faster than `count` lookups."""
+    """Returns whether scanning all of `tree` is faster than `count` lookups."""
     return count > 1 and count * _ENTRIES_PER_LOOKUP > len(tree)
 
 

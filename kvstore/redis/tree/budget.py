@@ -9,16 +9,16 @@ from typing import Final
 from kvstore.redis.tree.errors import TooMuchWork
 
 PAGE_BYTES_MAX: Final = 256 << 20
-"""The pages that a transaction reads and writes. It keeps them in memory."""
+"""The limit on the pages that a transaction reads and writes, which it keeps in memory."""
 VISITED_BYTES_MAX: Final = 512 << 20
-"""The entries that a transaction looks at, counting repetitions."""
+"""The limit on the entries that a transaction visits, counting repeated visits."""
 _ENTRY_BYTES: Final = 32
 _CALL_BYTES: Final = 256
 _BYTES_PER_TURN: Final = 128 << 10
 
 
 class Budget:
-    """What a transaction has spent. Its methods raise TooMuchWork beyond the limits."""
+    """A transaction's use of memory and time. Its methods raise TooMuchWork beyond the limits."""
 
     def __init__(self) -> None:
         self._page_bytes = 0
@@ -31,7 +31,7 @@ class Budget:
             raise _exceeded(f"needs more than {PAGE_BYTES_MAX >> 20} MiB of pages")
 
     async def visit(self, entries: Sequence[bytes]) -> None:
-        """Counts one step of a command, and lets other connections proceed now and then."""
+        """Counts one step of a command, and periodically yields to other connections."""
         turn = self._visited_bytes // _BYTES_PER_TURN
         self._visited_bytes += _CALL_BYTES + _ENTRY_BYTES * len(entries) + sum(map(len, entries))
         if self._visited_bytes > VISITED_BYTES_MAX:

@@ -14,17 +14,17 @@ from kvstore.redis.tree.node import Node
 from kvstore.redis.tree.root import decode_root
 
 LEASE_S: Final = 600.0
-"""How long pages that were written ahead wait for their transaction to commit."""
+"""How long pages written before the commit are protected from the sweeper."""
 _PAGES_PER_LIST: Final = 8192
 _PAGES_PER_CALL: Final = 128
 
 
 class Edit(NamedTuple):
-    """What one command has done to the pages of a collection."""
+    """The changes that one command has made to the pages of a collection."""
 
     id: bytes
     registered: Place | None
-    """Where the root was before. None if the id is new."""
+    """The key that held the collection's root before. None if the collection id is new."""
     place: Place
     payload: bytes
     """The new root. Empty if the collection no longer has pages."""
@@ -33,7 +33,7 @@ class Edit(NamedTuple):
 
 
 class Changes:
-    """The sum of a transaction's edits with one id."""
+    """All of a transaction's edits to one collection."""
 
     def __init__(self, edits: Sequence[Edit]) -> None:
         self.id, self._registered = edits[0].id, edits[0].registered

@@ -17,7 +17,10 @@ from kvstore.redis.tree.tree import Tree
 
 
 class Collection:
-    """The trees under one root. Changes stay private until `save`, so a failed command has none."""
+    """The trees under one root.
+
+    Changes are private until `save`, so a failed command has no effect.
+    """
 
     def __init__(
         self, pages: Pages, place: Place, payload: bytes | None, separators: Sequence[int]

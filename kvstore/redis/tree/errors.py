@@ -16,7 +16,7 @@ class ElementTooLarge(CollectionError):
 
 
 class AttemptFailed(Exception):
-    """The transaction as a whole cannot go on."""
+    """The whole transaction cannot continue."""
 
 
 class StalePage(AttemptFailed):

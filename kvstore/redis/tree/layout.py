@@ -1,4 +1,4 @@
-"""The keys of pages and of the register, which lie in the reserved range of each database."""
+"""The keys of pages and of the collection registry, in the reserved range of each database."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 RESERVED: Final = b"\xff\xff"
-"""Follows the prefix of a database in all keys that are not Redis keys."""
+"""The bytes after a database's prefix that mark internal keys, which are not Redis keys."""
 PAGES: Final = RESERVED + b"p"
 OWNERS: Final = RESERVED + b"o"
-"""The register: for each id, the key that holds the collection."""
+"""The registry that maps each collection id to the key that holds the collection."""
 GARBAGE: Final = RESERVED + b"g"
 """Lists of pages that the sweeper deletes, unless the list has a lease."""
 LEASES: Final = RESERVED + b"l"
@@ -45,7 +45,7 @@ def new_id(place: Place) -> bytes:
 
 
 def new_page() -> int:
-    """Returns a page number. It is random, so concurrent transactions never choose the same."""
+    """Returns a new page number. It is random, so concurrent transactions do not collide."""
     return secrets.randbits(64)
 
 

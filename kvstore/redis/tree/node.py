@@ -8,9 +8,9 @@ from itertools import accumulate, pairwise
 from typing import Final
 
 PAGE_BYTES: Final = 4096
-"""A node that weighs more is split, unless it has a single entry."""
+"""The page size. A larger node is split, unless it has a single entry."""
 LINK_WEIGHT: Final = 64
-"""The weight of one child in a branch, which limits a branch to 64 children."""
+"""The size counted for one child in a branch, which limits a branch to 64 children."""
 _LENGTH_BYTES: Final = 4
 _HEADER: Final = struct.Struct(">BI")
 
@@ -20,7 +20,7 @@ class Node:
     """A leaf with entries, or a branch with one item per child in each of its lists."""
 
     height: int = 0
-    """0 for a leaf."""
+    """The node's height in the tree; 0 for a leaf."""
     entries: list[bytes] = field(default_factory=list)
     """In a branch, the separators: the first bytes of each child's first entry."""
     counts: list[int] = field(default_factory=list)
@@ -60,7 +60,7 @@ class Node:
         self.replace(end, end, other)
 
     def split(self) -> list[Node]:
-        """Returns nodes of similar weight that each fit a page, or hold a single entry."""
+        """Splits into nodes of similar size that each fit in a page or hold a single entry."""
         total = self.weight
         if total <= PAGE_BYTES:
             return [self] if self.entries else []

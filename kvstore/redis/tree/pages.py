@@ -19,7 +19,10 @@ from kvstore.redis.tree.root import decode_root
 
 COMMIT_PAGES_MAX: Final = 512
 COMMIT_BYTES_MAX: Final = 2 << 20
-"""Beyond half of what a partition accepts in one transaction, pages are written ahead."""
+"""Pages beyond this size are written before the commit.
+
+It is half of what a partition accepts in one transaction.
+"""
 _PAGES_PER_READ: Final = 64
 
 Link = tuple[int, int]
@@ -49,7 +52,7 @@ class Pages:
         """The pages that were read or written, by key and checksum."""
         self.budget = Budget()
         self.edits: list[Edit] = []
-        """The buffered changes. Removing the last edits undoes them."""
+        """The buffered page changes. Removing edits from the end of the list undoes them."""
 
     async def read(
         self, database: bytes, collection_id: bytes, links: Sequence[Link]

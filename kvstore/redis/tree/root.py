@@ -20,7 +20,7 @@ class Root:
     id: bytes
     """Empty while the collection has no pages."""
     metadata: bytes
-    """Belongs to the type of the collection. At most 255 bytes."""
+    """Metadata that the collection's type defines. At most 255 bytes."""
     nodes: list[Node]
 
     def encode(self) -> bytes:

@@ -14,14 +14,14 @@ from kvstore.redis.tree.node import PAGE_BYTES, Node
 from kvstore.redis.tree.pages import Link, links_below
 
 ROOT_BYTES: Final = 2 * PAGE_BYTES
-"""A tree has no pages until its entries weigh more."""
+"""A tree is stored entirely in its root until its entries exceed this size."""
 _MERGE_BELOW: Final = PAGE_BYTES // 4
 
 ReadPages = Callable[[Sequence[Link]], Awaitable[list[Page]]]
 
 
 class Tree:
-    """One tree of a collection. It keeps its changes to itself until `seal`.
+    """One tree of a collection. Changes stay private until `seal`.
 
     Branches store only the first `separator_bytes` of an entry, so entries may be of any length.
     """
@@ -154,7 +154,7 @@ class Tree:
         self.root = root if root.entries else Node()
 
     async def _splice(self, node: Node, start: int, stop: int, entries: Sequence[bytes]) -> None:
-        """Changes `node`, which may become empty or overweight. Its children will be neither."""
+        """Edits `node`, which may become empty or too large. Its children become neither."""
         if not node.height:
             node.entries[start:stop] = entries
             return

@@ -15,7 +15,7 @@ from kvstore.proof.chaos.target import NodeState, Part, Target
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """One fault, and the choices that the schedule has made for it."""
+    """One round of a chaos run: a fault, and its randomly drawn parameters."""
 
     number: int
     kind: type[Fault]
@@ -60,7 +60,7 @@ class Scene:
 
 
 class Fault(ABC):
-    """One fault. It is begun once and healed once, even if `begin` failed halfway.
+    """The base class of faults. `begin` and `heal` each run once, even if `begin` fails halfway.
 
     A subclass that defines `name` is registered under it for `--faults` and events.jsonl.
     """

@@ -25,7 +25,7 @@ class _OneNode(Fault):
         return self.round.nodes[0]
 
     async def _bring_back(self, bring: Callable[[str], Awaitable[None]]) -> None:
-        """Brings the victim back with `bring`, if there is a victim."""
+        """Restores the affected node, if any, by calling `bring`."""
         if self._victim is not None:
             await bring(self._victim)
             self.scene.note(self._victim, NodeState.RUNNING)

@@ -40,7 +40,7 @@ class Drain(Join):
     _victim: str | None = None
 
     async def begin(self) -> Begun:
-        """Adds a node, drains an old one, and waits until that is empty."""
+        """Adds a node, drains an old node, and waits until the old node is empty."""
         new = await self._add()
         self._victim = victim = self.round.nodes[0]
         await self.target.drain(victim)

@@ -1,7 +1,8 @@
-"""Matches single deletes and touches with their changes, which do not name a call.
+"""Matches single deletes and touches to their change events, which do not identify a call.
 
-Each change needs a call of its own, and so does each call that was told that it found its key. If
-both sides can be served separately, one matching serves both (Mendelsohn and Dulmage).
+Each change needs its own call, and each call that reported finding its key needs its own change. If
+a matching exists for each requirement separately, one matching satisfies both (Mendelsohn and
+Dulmage).
 """
 
 from __future__ import annotations
@@ -33,9 +34,10 @@ def is_anonymous(call: Call) -> bool:
 def match_anonymous(
     calls: Sequence[Recorded], writes: Writes, reference: Reference
 ) -> dict[int, State]:
-    """Returns, by the id of each acknowledged call, the first state that it may have created.
+    """Returns the earliest key state that each acknowledged delete or touch may have produced.
 
-    Raises Contradiction if calls and changes cannot be matched.
+    The result is keyed by the `id` of the call. Raises Contradiction if calls and changes cannot be
+    matched.
     """
     authors: dict[State, list[int]] = {
         state: []
@@ -61,7 +63,7 @@ def match_anonymous(
 
 
 def _candidates(recorded: Recorded, writes: Writes) -> list[State]:
-    """Returns the states that the call may have created."""
+    """Returns the states of the key that this delete or touch may have produced."""
     operation, call = recorded
     timeline = writes.timeline(call.accesses[0].key)
     found = []
@@ -76,7 +78,7 @@ def _candidates(recorded: Recorded, writes: Writes) -> list[State]:
 
 
 def _unmatched(choices: Mapping[L, Sequence[R]]) -> L | None:
-    """Matches each item with a choice of its own. Returns an item left over, or None."""
+    """Finds a bipartite matching of items to their choices. Returns an unmatched item, or None."""
     takers: dict[R, L] = {}
 
     def take(item: L, tried: set[R]) -> bool:

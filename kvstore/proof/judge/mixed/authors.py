@@ -24,14 +24,14 @@ _Signature = tuple[Action, bytes, bytes | None]
 
 @dataclass(slots=True, eq=False)
 class Effect:
-    """The changes that took effect together: one, or all of a transaction."""
+    """The changes that took effect atomically: a single change, or all changes of a transaction."""
 
     entries: list[Entry] = field(default_factory=list)
     author: Recorded | None = None
 
 
 def effects_of(reference: Reference, calls: Sequence[Recorded]) -> list[Effect]:
-    """Returns all changes, grouped into effects with their authors.
+    """Returns all changes, grouped by atomic effect, each with the call that made it.
 
     Raises Contradiction for a call that took effect twice, or despite being refused.
     """
@@ -84,7 +84,7 @@ def _check_authors(effects: Sequence[Effect]) -> None:
 
 
 def described(change: Change) -> str:
-    """Names a change in a sentence."""
+    """Describes a change, for use in an error message."""
     value = "" if change.value is None else f' = "{to_cell(change.value)}"'
     where = f"revision {change.revision} of partition {change.partition}"
     return f'the {change.kind.value} of "{to_cell(change.key)}"{value} at {where}'

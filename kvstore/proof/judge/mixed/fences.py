@@ -18,11 +18,11 @@ class _Use(NamedTuple):
     token: int
     moment: Moment
     shuts_out: bool
-    """Whether former holders are refused from this moment on."""
+    """Whether writes of earlier lock holders are rejected from this moment on."""
 
 
 def order_by_fences(calls: Sequence[Recorded], writes: Writes, schedule: Schedule) -> None:
-    """Adds the order that fences promise to `schedule`."""
+    """Adds the ordering constraints that fencing tokens guarantee to `schedule`."""
     uses: dict[tuple[bytes, int], list[_Use]] = {}
     for operation, call in calls:
         if call.fence is None:

@@ -32,7 +32,7 @@ from kvstore.proof.judge.registers.decide import OutOfTime
 from kvstore.proof.judge.stream import Stream
 
 _ROUNDS_MAX: Final = 3
-"""Each round narrows the times of reads that several states explain."""
+"""The most refinement rounds. Each narrows the times of reads that match several key states."""
 _STALE_NS_PER_S: Final = 2e9
 """A replica measures its age by its own clock, which a fault may slow to half speed."""
 
@@ -42,13 +42,13 @@ class MixedJudgement:
     """The result of `judge_mixed`."""
 
     finding: Finding | None
-    """The first contradiction."""
+    """The first contradiction that was found, if any."""
     uncovered: int
-    """The number of successful calls that were not judged, because the reference ends first."""
+    """The number of successful calls not judged, because the recorded stream ends earlier."""
 
 
 def at_any_time(operation: Operation, _ttl_s: float) -> int:
-    """An EarliestExpiry for histories whose clocks may have jumped."""
+    """Implements EarliestExpiry for histories whose clocks may have jumped."""
     return operation.invoked_ns
 
 
@@ -73,7 +73,7 @@ def judge_mixed(
 
 
 class _Judge:
-    """One judgement. Raises Contradiction and OutOfTime."""
+    """The state of one `judge_mixed` call. Its methods raise Contradiction or OutOfTime."""
 
     def __init__(
         self,
@@ -120,14 +120,15 @@ class _Judge:
             self._settle()
 
     def _is_whole(self, call: Call) -> bool:
-        """Returns False for a call that may have more changes beyond the end of the reference."""
+        """Returns False if the call may have more changes after the recorded change stream ends."""
         placed = self._writes.placed(call)
         return placed is None or placed.moment.latest_ns < self._reference.complete_ns
 
     def _linearizable_reads(self, operation: Operation, call: Call) -> list[tuple[Read, Moment]]:
         """Returns the reads of a call that took effect.
 
-        A write that has no change counts as a read, which no state explains.
+        A write that is missing from the change stream counts as a read that matches no state of its
+        key.
         """
         placed = self._writes.placed(call)
         if placed is not None:
@@ -138,7 +139,7 @@ class _Judge:
         return list(with_moments(reads_of(operation, call, self._writes), self._schedule))
 
     def _check_unplaced(self, operation: Operation, call: Call) -> None:
-        """Checks refusals and stale reads, which need only some state that explains them."""
+        """Checks refusals and stale reads, which only need to match some state of their key."""
         start_ns, end_ns = operation.invoked_ns, operation.returned_ns or inf
         if call.refusal in (Refusal.CONDITION, Refusal.NOT_A_NUMBER):
             check_any(reads_of(operation, call, self._writes), start_ns, end_ns, "during the call")

@@ -1,4 +1,4 @@
-"""Counts which features met, meaning that two concurrent calls used the same key."""
+"""Counts the pairs of features that concurrent calls used on the same key."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PAIRS: Final = frozenset(_pair(*each) for each in combinations_with_replacement(
 
 
 def meetings(operations: Iterable[Operation]) -> Counter[str]:
-    """Returns how often each of PAIRS met. Only successful calls count."""
+    """Returns how often successful concurrent calls used each of PAIRS on the same key."""
     counts: Counter[str] = Counter()
     under_way: list[tuple[int, set[bytes], tuple[Feature, ...]]] = []
     for each in sorted(operations, key=lambda each: each.invoked_ns):

@@ -9,7 +9,7 @@ from typing import Final
 from kvstore.proof.judge.call import Access, Action, Refusal
 
 _NEW_REVISION: Final = -1
-"""Stands for the revision of a call's own write, which no condition can know."""
+"""A placeholder for the revision of a call's own write, which no condition can match."""
 
 
 @dataclass(slots=True)
@@ -17,14 +17,14 @@ class Replay:
     """The outcome of the accesses of one call to one key."""
 
     values: list[bytes | None] = field(default_factory=list)
-    """The value after each change; None: deleted."""
+    """The key's value after each change; None means deleted."""
     refusal: Refusal | None = None
     fits: bool = True
-    """Whether the results that the caller got are the right ones."""
+    """Whether the results that the caller got match the model."""
 
 
 def replay(accesses: Sequence[Access], value: bytes | None, revision: int) -> Replay:
-    """Performs `accesses` on a key that has `value` from `revision`, or None and 0 if absent."""
+    """Applies `accesses` to a key with this `value` and `revision` (None and 0 if absent)."""
     done = Replay()
     for access in accesses:
         if access.if_revision not in (None, revision) or access.if_value not in (None, value):

@@ -1,4 +1,4 @@
-"""The judge of progress: on a healthy cluster every caller gets a turn, whatever others do."""
+"""Checks liveness: on a healthy cluster, no caller starves, whatever other callers do."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Places each read at a state of its key.
+"""Matches each read to a state in its key's timeline.
 
 Every response counts as a read: a value, an absent key, a failed condition, or a delete that found
 nothing.
@@ -25,7 +25,7 @@ _SHOWN_MAX: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """What one call found out about a key that it did not change."""
+    """What one call observed of a key that it did not change."""
 
     operation: Operation
     call: Call
@@ -33,7 +33,7 @@ class Read:
     accesses: Sequence[Access]
 
     def fitting(self, positions: range, end_ns: float) -> Iterator[int]:
-        """Yields the `positions` whose states explain the response, for a read by `end_ns`."""
+        """Yields the `positions` whose key states match the response, if read by `end_ns`."""
         timeline, call = self.timeline, self.call
         if timeline.partition in call.revisions:
             stated = timeline.at_revision(call.revisions[timeline.partition])
@@ -46,7 +46,7 @@ class Read:
                 yield position
 
     def unexplained(self, positions: range, why: str, *also: Operation | None) -> Contradiction:
-        """Returns the error for a response that none of the states at `positions` explains."""
+        """Returns the error for a response that matches none of the key states at `positions`."""
         states = [self.timeline.states[each] for each in islice(positions, _SHOWN_MAX)]
         key = to_cell(self.accesses[0].key)
         return Contradiction(
@@ -73,7 +73,7 @@ def reads_of(operation: Operation, call: Call, writes: Writes) -> list[Read]:
 
 
 def with_moments(reads: Sequence[Read], schedule: Schedule) -> Iterator[tuple[Read, Moment]]:
-    """Yields the reads of one call with their moments, shared according to the call's scope."""
+    """Yields a call's reads with their linearization points. Atomic reads share one point."""
     moments: dict[object, Moment] = {}
     for read in reads:
         shared = {
@@ -87,9 +87,9 @@ def with_moments(reads: Sequence[Read], schedule: Schedule) -> Iterator[tuple[Re
 
 
 def place(reads: Iterable[tuple[Read, Moment]]) -> list[tuple[Read, Moment]]:
-    """Orders each moment between the first and the last state that explain its read.
+    """Orders each read between the first and the last key state that match its response.
 
-    Returns the reads that have unfitting states in between. Raises Contradiction.
+    Returns the reads that also have non-matching states in that interval. Raises Contradiction.
     """
     ambiguous = []
     for read, moment in reads:
@@ -108,7 +108,7 @@ def place(reads: Iterable[tuple[Read, Moment]]) -> list[tuple[Read, Moment]]:
 
 
 def check_any(reads: Sequence[Read], start_ns: float, end_ns: float, why: str) -> None:
-    """Raises Contradiction unless a state between the two times explains one of `reads`."""
+    """Raises Contradiction unless a key state between the two times matches one of `reads`."""
     for read in reads:
         if next(read.fitting(read.timeline.between(start_ns, end_ns), end_ns), None) is not None:
             return

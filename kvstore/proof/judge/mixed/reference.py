@@ -1,4 +1,4 @@
-"""The reference: every change of the shared keys, in the order of each partition."""
+"""The reference: the recorded change stream of the shared keys, ordered within each partition."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ Recorded = tuple[Operation, Call]
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A change of the reference."""
+    """One change in the recorded change stream."""
 
     change: Change
     seen_ns: int
-    """The change had happened by then."""
+    """A time by which the change had happened."""
 
 
 class Reference:
-    """The parts of the change stream that the workload recorded, joined."""
+    """The complete change stream, joined from the parts that the workload recorded."""
 
     def __init__(self, calls: Sequence[Recorded]) -> None:
         self.complete_ns = 0
-        """Every write that took effect before this time is in the reference."""
+        """Every write that took effect before this time is in the recorded stream."""
         found: dict[tuple[int, int], Entry] = {}
         for operation, call in calls:
             if call.is_reference and call.stream is not None and operation.returned_ns is not None:
@@ -42,7 +42,7 @@ class Reference:
             self.partitions.setdefault(partition, []).append(entry)
 
     def covers(self, operation: Operation) -> bool:
-        """Returns whether `operation` succeeded and the reference has all that it saw and did."""
+        """Returns whether `operation` succeeded, and the stream has all that it read and wrote."""
         return operation.is_ok and (operation.returned_ns or 0) < self.complete_ns
 
     def between(self, partition: int, after: int, through: int) -> list[Change]:

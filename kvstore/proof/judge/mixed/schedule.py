@@ -1,7 +1,8 @@
-"""Moments at which calls take effect, and what is known about their order.
+"""The linearization points (moments) of calls, and the constraints on their order.
 
-Each moment lies between two times, and some moments must precede others. All of that can be true
-exactly if the order has no cycle, and no chain leads from a moment to one that ended earlier.
+Each moment lies between two times, and some moments must precede others. These constraints can be
+satisfied if and only if the order has no cycle, and no chain leads from a moment to one that ended
+earlier.
 """
 
 from __future__ import annotations
@@ -21,20 +22,20 @@ _SHOWN_EACH_END: Final = 4
 
 @dataclass(slots=True, eq=False)
 class Moment:
-    """A point in time at which something took effect."""
+    """A linearization point: the instant at which a call or change took effect."""
 
     operation: Operation | None = None
     """The call that took effect, if it is known."""
     label: str = ""
-    """Names a moment without a call in explanations."""
+    """The name used in explanations for a moment that has no call."""
     start_ns: float = -inf
     end_ns: float = inf
     earliest_ns: float = -inf
-    """`start_ns`, raised by the moments before it."""
+    """The earliest possible time: `start_ns`, raised by the moments that must precede this one."""
     latest_ns: float = inf
-    """`end_ns`, lowered by the moments after it."""
+    """The latest possible time: `end_ns`, lowered by the moments that must follow this one."""
     before: list[Moment] = field(default_factory=list)
-    """Moments that must precede it."""
+    """The moments that must precede this moment."""
 
     def follow(self, other: Moment) -> None:
         """Requires `other` to precede this moment."""
@@ -43,7 +44,10 @@ class Moment:
 
 
 class Contradiction(Exception):
-    """The history cannot be explained, and judging the rest of it would only repeat the cause."""
+    """The history violates a guarantee.
+
+    Judging stops, since further findings would repeat the cause.
+    """
 
     def __init__(
         self, detail: str, *operations: Operation | None, reasons: Iterable[str] = ()
@@ -54,7 +58,7 @@ class Contradiction(Exception):
 
 
 class Schedule:
-    """All moments of a history."""
+    """All linearization points of a history, with their ordering constraints."""
 
     def __init__(self) -> None:
         self._moments: list[Moment] = []

@@ -22,7 +22,7 @@ _Place = int | bytes
 
 
 class _Floor(NamedTuple):
-    """The revision up to which a client has seen a place, and the call that saw it."""
+    """The highest revision of a partition or key that a client saw, and the call that saw it."""
 
     revision: int = 0
     operation: Operation | None = None
@@ -63,7 +63,7 @@ def _written(
 
 
 def _read(read: Read, floors: Mapping[_Place, _Floor]) -> tuple[_Place, int]:
-    """Returns the partition of `read`, and the oldest revision in the session that fits it."""
+    """Returns the partition of `read`, and the oldest matching revision that the session allows."""
     timeline, end_ns = read.timeline, read.operation.returned_ns or inf
     floor = max(floors[timeline.partition], floors[read.accesses[0].key], key=lambda x: x.revision)
     first, end = timeline.at_revision(floor.revision).start, timeline.between(-inf, end_ns).stop

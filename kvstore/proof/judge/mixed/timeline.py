@@ -11,25 +11,28 @@ from kvstore.proof.judge.mixed.schedule import Moment
 from kvstore.proof.judge.stream import Change
 
 NO_PARTITION: Final = -1
-"""Stands for the partition of a key that was never written, which the history does not name."""
+"""A placeholder for the partition of a never-written key, which the history does not record."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class State:
-    """A key from one change to the next."""
+    """The state of a key between two consecutive changes."""
 
     value: bytes | None
     revision: int
-    """The partition's revision since which the key may be in this state."""
+    """The earliest revision of the partition at which the key may be in this state."""
     moment: Moment
     """When the state began."""
     change: Change | None = None
-    """None for the initial state, and for a key that is hidden because its TTL ran out. The change
-    stream reports such an expiry later, or never if a put replaces the key first."""
+    """The change that began this state.
+
+    None for the initial state, and for a key that is hidden because its TTL ran out: the change
+    stream reports such an expiry later, or never if a put replaces the key first.
+    """
     expires_ns: float = inf
     """The earliest time at which the TTL can run out."""
     hidden_ns: float = -inf
-    """For a hidden key: the earliest time at which a read can find it so."""
+    """For an expired key: the earliest time at which a read can find the key absent."""
 
     @property
     def mod_revision(self) -> int:

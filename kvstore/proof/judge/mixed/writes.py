@@ -1,4 +1,4 @@
-"""Builds each key's timeline from the reference, and checks each change against its call."""
+"""Builds each key's timeline from the change stream, and checks each change against its call."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ EarliestExpiry = Callable[[Operation, float], int]
 
 @dataclass(frozen=True, slots=True)
 class Placed:
-    """The effect of a call that the reference names."""
+    """The effect of a call that was identified in the change stream."""
 
     moment: Moment
     changes: Sequence[Change]
 
 
 class Writes:
-    """The timelines of all keys, and the place of each call in them. Raises Contradiction."""
+    """The timelines of all keys, and each call's position in them. Methods raise Contradiction."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class Writes:
         self._timelines: dict[bytes, Timeline] = {}
         self._placed: dict[int, Placed] = {}
         self.anonymous: list[State] = []
-        """The states created by changes without a known call, except expiries."""
+        """The key states produced by changes without a known call, except expiries."""
         effects = effects_of(reference, calls)
         moments = {effect: self._moment_of(effect) for effect in effects}
         by_entry = {id(entry): effect for effect in effects for entry in effect.entries}
@@ -134,7 +134,7 @@ class Writes:
         timeline.append(State(None, change.revision, moment, change))
 
     def _hide(self, timeline: Timeline) -> None:
-        """Lets the last value of the key expire, if it has a TTL."""
+        """Adds the state in which the key's last value has expired, if that value has a TTL."""
         last = timeline.states[-1]
         if last.expires_ns != inf:
             moment = self._schedule.add()

@@ -93,7 +93,7 @@ def _ends_by(operation: Operation, moment_ns: int) -> bool:
 
 
 class _Shrinker:
-    """Removes operations as long as the rest stays invalid, starting with large runs.
+    """Removes operations, large chunks first, as long as the remaining history stays invalid.
 
     A read can always be removed: a history that is valid with it is valid without it. A write can
     be removed only if no remaining operation can have seen its value or avoids any value. It then
@@ -185,7 +185,7 @@ class _Shrinker:
         effects: Sequence[Effect],
         leaving: Collection[int],
     ) -> bool:
-        """Returns whether no step in `needing` can have seen this write's value.
+        """Returns whether no step in `needing` can have read the value of this write.
 
         Each such step must have ended before the write, or follow a later write that is kept. The
         last write of a value always counts as a source, so that the counterexample shows where the
@@ -214,7 +214,7 @@ class _Shrinker:
         return True
 
     def _without(self, places: Sequence[int]) -> list[Operation]:
-        """Returns the operations without those at `places`, or all if these cannot be removed."""
+        """Returns the operations minus those at `places`; all of them if removal is invalid."""
         effects = self._effects()
         by_need: dict[object, list[int]] = {}
         for place, effect in enumerate(effects):

@@ -20,7 +20,7 @@ _ASK_EVERY = 256
 
 
 def is_refuted_by_zones(steps: Steps) -> bool:
-    """Returns whether two clusters prove that there is no valid order.
+    """Returns whether two groups of steps (clusters) prove that there is no valid order.
 
     If a value has a single writer, that write and the steps that require the value form a
     *cluster*, which is contiguous in any valid order. Any other write is a cluster of its own. Let
@@ -105,7 +105,7 @@ def _clusters(steps: Steps) -> list[tuple[int, int]] | None:
 
 
 class OutOfTime(Exception):
-    """A judge was asked to stop before it had seen everything."""
+    """The judge was asked to stop before it had checked the whole history."""
 
 
 def never() -> bool:

@@ -38,7 +38,7 @@ Value = tuple[bytes | None]
 """A value of a register; (None,) means absent."""
 
 ANY: Final = -1
-"""Nothing is required, avoided or written."""
+"""A placeholder for a step that requires, avoids or writes no value."""
 _ABSENT: Final[Value] = (None,)
 _NEVER_NS: Final = 1 << 80
 
@@ -160,7 +160,7 @@ class _Maker:
         )
 
     def _bind_readers_to_writers(self) -> None:
-        """Applies rule 1 until nothing changes, as one value's bounds may tighten another's."""
+        """Tightens the time bounds of reads and their writers (rule 1) until nothing changes."""
         changed = list(range(len(self._values)))
         while changed:
             value = changed.pop()
@@ -184,7 +184,10 @@ class _Maker:
                         changed.append(reader.writes)
 
     def _drop_what_nobody_needs(self) -> None:
-        """Applies rule 2. A dropped `cas` requires nothing, so other writes may be dropped too."""
+        """Drops unneeded optional writes (rule 2).
+
+        Dropping a `cas` may make other writes unneeded.
+        """
         optional = [step for step in reversed(self._steps) if not step.certain]
         needs = [len(readers) for readers in self._readers]
         unneeded = [step for step in optional if not needs[step.writes]]
@@ -200,7 +203,7 @@ class _Maker:
                     unneeded.extend(waiting.get(step.requires, ()))
 
     def _merge_values(self) -> None:
-        """Applies rule 3. The merged value gets the number 0."""
+        """Merges the values that no step tells apart (rule 3) into the value number 0."""
         kept = [step for step in self._steps if not step.dropped]
         seen = sorted({value for s in kept for value in (s.requires, s.avoids) if value >= 0})
         number = {value: place for place, value in enumerate(seen, 1)}

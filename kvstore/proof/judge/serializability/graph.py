@@ -25,7 +25,7 @@ TIMED: Final = 8
 TIME: Final = 16
 """The source ended before the target began."""
 _THROUGH: Final = 0
-"""An edge out of a junction. The edge into the junction has the reason."""
+"""Marks an edge out of a junction (a helper node). The edge into the junction has the reason."""
 _VISITS_MAX: Final = 1_000_000
 """The effort limit per component, after which the shortest cycle so far is used."""
 

@@ -29,7 +29,7 @@ class Version:
     first_to_end: int = -1
     last_begin_ns: int = -1
     last_to_begin: int = -1
-    """`first_to_end` and `last_to_begin` number transactions among `writer` and `readers`."""
+    """`first_to_end` and `last_to_begin` are transaction numbers among `writer` and `readers`."""
 
 
 Versions = dict[tuple[bytes, bytes], Version]
@@ -93,7 +93,7 @@ def _order_by_time(key: bytes, versions: Sequence[Version], graph: Graph) -> Non
 
 
 def _next(version: Version, by_begin: Sequence[Version], place: int) -> Iterator[Version]:
-    """Yields the versions from `place` on that no other of them precedes in real time."""
+    """Yields the versions from `place` on that no other such version precedes in real time."""
     first_end_ns = inf
     for other in islice(by_begin, place, None):
         if other.last_begin_ns > first_end_ns:

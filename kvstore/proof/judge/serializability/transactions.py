@@ -3,7 +3,8 @@
 As in Elle (Kingsbury and Alvaro, arXiv 2003.10554), reads of lists and of registers with unique
 values reveal dependencies between transactions. A cycle proves that there is no valid order.
 
-A transaction without a response counts as committed exactly if a committed one read its writes.
+A transaction without a response counts as committed if and only if a committed transaction read its
+writes.
 """
 
 from __future__ import annotations
@@ -57,10 +58,10 @@ class _Known:
             step.key for each in transactions for step in each.steps or () if step.op is Kind.APPEND
         }
         self._uses: list[dict[bytes, Use]] = []
-        """By transaction and key."""
+        """What each transaction did with each key."""
         self._contradictory: list[tuple[int, bytes]] = []
         self._writers: dict[bytes, dict[bytes, Use]] = {}
-        """By key and value."""
+        """The writing transaction, by key and value."""
         for number, each in enumerate(in_time(transactions, should_stop)):
             uses, contradictory = uses_of(number, each.steps or (), self.lists)
             self._uses.append(uses)
@@ -80,7 +81,7 @@ class _Known:
             of_key[value] = use
 
     def _find_effective(self) -> set[int]:
-        """Returns the acknowledged transactions, plus unknown ones that an effective one read."""
+        """Returns the acknowledged transactions, plus unknown ones that a committed one read."""
         effective = {number for number, each in enumerate(self._transactions) if each.is_ok}
         open_ones = {
             number

@@ -109,7 +109,7 @@ class KeyUses:
         return Finding(PROMISE, f"{name}: {detail}", operations)
 
     def stranger(self, value: bytes, reader: Use) -> Finding | None:
-        """Returns a finding if `reader` found a value that no effective transaction wrote."""
+        """Returns a finding if `reader` read a value that no committed transaction wrote."""
         if self.writer_of(value) is not None:
             return None
         shown, writer = f'"{to_cell(value)}" in "{to_cell(self.key)}"', self.writers.get(value)

@@ -15,9 +15,15 @@ from kvstore.storage.state.sessions import WINDOW
 
 _INVARIANT: Final = "bounded hosts"
 _BATCH_BYTES_MAX: Final = 64 << 20
-"""A single batch is admitted whatever its size, which only the transport limits."""
+"""The size limit of a batch.
+
+Admission accepts a single batch of any size, so only the transport limits it.
+"""
 _BUNDLES_PER_GROUP_MAX: Final = 4096
-"""While a disk stalls, a group receives at most one window of appends and some heartbeats."""
+"""The most pending message bundles per group.
+
+While a disk stalls, a group receives at most one window of appends and some heartbeats.
+"""
 
 
 class BoundedHosts(Checker):

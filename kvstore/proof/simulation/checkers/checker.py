@@ -53,7 +53,7 @@ class Node(Protocol):
 
 
 class Storage(Protocol):
-    """The disk and the engine of a simulated node, whose faults spare the checkers."""
+    """The disk and the engine of a simulated node. Their faults do not affect reads by checkers."""
 
     files: MemoryFileSystem
     engine: SimulatedEngine
@@ -126,9 +126,9 @@ class Change:
     """The previous view since the node started; None if the replica has just started."""
     now: View
     kept: Index
-    """The log is unchanged up to this index since it was last seen, even across a restart."""
+    """The index up to which the log is unchanged since it was last seen, even across a restart."""
     entries: Sequence[Entry]
-    """The entries after `kept`: new ones, and those that replaced others."""
+    """The entries after index `kept`, whether appended or replacing earlier entries."""
     _status: Status | None = None
 
     @property
@@ -230,7 +230,7 @@ def electorate(replica: Replica) -> Electorate:
 def is_alone(replica: Replica) -> bool:
     """Returns whether `replica` is the only voter.
 
-    Such a replica may forget a term that no other replica has seen, and go through it again.
+    Such a replica may forget a term that no other replica has seen, and enter that term again.
     """
     return all(len(voters) <= 1 for voters in electorate(replica))
 
@@ -289,7 +289,7 @@ def _has_own(checker: object, name: str) -> bool:
 def rows_of(
     message: LeadershipRequest | LeadershipResponse,
 ) -> Iterator[tuple[GroupId, Term, MemberId]]:
-    """Yields the group, term and sender of each row."""
+    """Yields the group, term and sender of each row of a message that covers many groups."""
     for at in range(0, len(message.numbers), ROW):
         sender, _to = message.member_epochs.get(at, (message.sender, message.to))
         yield GroupId(message.numbers[at]), Term(message.numbers[at + 1]), sender

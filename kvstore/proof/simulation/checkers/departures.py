@@ -13,7 +13,7 @@ from kvstore.proof.simulation.checkers.checker import Change, Node, ReplicaCheck
 class LetGoBeforeDeleted(ReplicaChecker):
     """Checks that no node deletes the replica of a current member.
 
-    The members of a group are those that its newest leader has committed.
+    A group's members are given by the configuration that its newest leader has committed.
     """
 
     def __init__(self) -> None:

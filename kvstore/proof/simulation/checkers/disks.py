@@ -222,12 +222,12 @@ class PersistedBeforeApplied(ReplicaChecker):
 
 
 def _is_current_ack(message: AppendResponse, state: HardState) -> bool:
-    """Returns whether `message` acknowledges entries in the term that is on disk."""
+    """Returns whether `message` acknowledges entries in the term that is stored on disk."""
     return message.accepted and message.term == state.term
 
 
 class PersistedBeforeSent(Checker):
-    """Whatever a message claims is on the sender's disk when it is sent (dissertation 3.8, 10.2.1).
+    """Checks that a message's claims are on the sender's disk first (dissertation 3.8, 10.2.1).
 
     | message | claims |
     | --- | --- |

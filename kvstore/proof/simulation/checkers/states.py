@@ -19,7 +19,7 @@ from kvstore.storage.state.partition_state import PartitionState
 
 _ALL_BYTES: Final = 1 << 62
 _FINGERPRINTS_KEPT: Final = 64
-"""Per group. Replicas that fall further behind are compared at the end."""
+"""The fingerprints kept per group. Replicas that fall further behind are compared at the end."""
 ENTRIES_BETWEEN_FINGERPRINTS: Final = 50
 
 

@@ -30,7 +30,10 @@ _WITNESSED: Final = 0.5
 """Share of writes that another client reads as soon as they are acknowledged."""
 _MOMENTS_MAX: Final = 4
 _UNDER_WAY_MAX: Final = 200
-"""The most operations that one client has in flight; beyond that, a worker waits for its own."""
+"""The most operations that one client has in flight.
+
+Beyond that, each worker waits for its own operation to finish.
+"""
 _GIVE_UP: Final = 0.05
 """Share of operations that the caller cancels midway."""
 _IMPATIENT: Final = 0.1
@@ -62,7 +65,7 @@ class SimulatedClient(Machine):
         self.is_stopping = False
         """When set, the workers start no more operations."""
         self.witnesses: list[SimulatedClient] = []
-        """Clients that read what this one has just written."""
+        """The clients that read back what this client has just written."""
 
     def start(self) -> None:
         """Starts the workers in a new process."""
@@ -163,7 +166,8 @@ class SimulatedClient(Machine):
     def _call_witness(self, key: bytes) -> None:
         """Has another client read `key` at once.
 
-        That client may know a different leader, and a stale response is caught now or never.
+        That client may know a different leader, and only an immediate read can catch a stale
+        response.
         """
         if self.witnesses and not self._load.only_writes and self._random.random() < _WITNESSED:
             self._random.choice(self.witnesses).witness(key)

@@ -47,7 +47,7 @@ _VANISHES: Final = 0.25
 
 @dataclass(frozen=True, slots=True)
 class Visits:
-    """The settings that all guests share. Times are in seconds."""
+    """The settings shared by all guests (short-lived workload clients). Times are in seconds."""
 
     workloads: list[Workload]
     sessions: int
@@ -58,7 +58,7 @@ class Visits:
     numbers: count[int]
     """The source of client numbers for the history."""
     is_steady: bool = False
-    """When set, guests are never killed and never cancel their steps."""
+    """When set, guest clients are never killed and never cancel their steps."""
 
 
 class Guest(Machine):
@@ -73,7 +73,7 @@ class Guest(Machine):
         self.doing: Final[dict[int, str]] = {}
         """The workload of each step in progress, by client."""
         self.is_stopping = False
-        """When set, the guest starts nothing new."""
+        """When set, the guest client starts no new work."""
 
     def start(self) -> None:
         """Starts a new process, unless the guest is running or stopping."""

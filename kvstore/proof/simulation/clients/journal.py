@@ -153,7 +153,7 @@ def ends_of(ttls: Sequence[Ttl], fastest: float, jumps: Jumps) -> list[Operation
 
 
 def _may_be_last(ttls: Sequence[Ttl]) -> list[Ttl]:
-    """Returns the writes whose TTL may be the effective one, as none is known to follow them.
+    """Returns the writes whose TTL may be in effect, because no later write is known.
 
     A renewal always follows the put of its value.
     """

@@ -1,4 +1,4 @@
-"""Manages the users of a simulated cluster, and changes the permissions of active visitors."""
+"""Manages the users of a simulated cluster, and changes their permissions while they work."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Keeper(Machine):
             Visitor(f"v{number}") for number in range(1, self._random.randint(1, 3) + 1)
         ]
         self._terms: dict[str, int] = {}
-        """By visitor: the meta group's term when the last change was acknowledged."""
+        """By test user: the meta group's term when the last permission change was acknowledged."""
         self._late_s = LATE_S / min([1.0, *cluster.shape.clock_rates.values()])
         self.is_stopping = False
         """When set, the keeper makes no more changes."""
@@ -115,8 +115,8 @@ class Keeper(Machine):
     def _reaches(self, term: int, name: str, since_s: float) -> bool:
         """Returns whether a node must know of a change acknowledged at `since_s` in `term`.
 
-        It must if that term's leader still leads and nothing has disturbed the two nodes or their
-        links.
+        The node must know if that term's leader still leads and nothing has disturbed the two nodes
+        or their links.
         """
         leader, node = self._meta_leader(), self._cluster.machines[name]
         now_ns, loop = self.kernel.now_ns, asyncio.get_running_loop()

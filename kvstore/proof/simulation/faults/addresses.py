@@ -37,7 +37,7 @@ def swapped_addresses(scene: Scene) -> Undo | None:
 
 
 def _movable(scene: Scene) -> list[SimulatedNode]:
-    """Returns the nodes whose level allows address changes; none while any node is moved."""
+    """Returns the nodes whose feature level allows a new address; none while any node is moved."""
     machines = scene.cluster.machines.values()
     if any(node.settings.advertised_address != node.original_address for node in machines):
         return []

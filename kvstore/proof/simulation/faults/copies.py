@@ -16,7 +16,7 @@ _LOOK_S: Final = 0.05
 
 @fault("copied data", "crashes", lasts=2.0, weight=0.5)
 def copied_data(scene: Scene) -> Undo | None:
-    """Starts a copy, which must exit or be refused as long as all peers hear the original.
+    """Starts a copy of a node, which must exit or be refused while all peers hear the original.
 
     The copy is killed before it could take the place of an original that has gone silent.
     """

@@ -13,9 +13,9 @@ _DISK_OPERATIONS: Final = ("write", "sync", "sync", "read", "create", "allocate"
 _IN_ENGINE: Final = 0.5
 _ROOM_BYTES_MAX: Final = (512, 4096, 16_384)
 _STALL_S: Final = (0.7, 1.25)
-"""Shorter than the timeout after which a disk counts as stuck."""
+"""The duration of a disk stall, which is shorter than the timeout for a stuck disk."""
 _VOTERS_MIN: Final = 3
-"""If only two replicas differ, a scrub cannot tell which is damaged."""
+"""The fewest voters for silent damage. With two replicas, a scrub cannot tell which is damaged."""
 _CLOCK_JUMP_S_MAX: Final = 30.0
 _WALL_JUMP_MS_MAX: Final = 86_400_000
 

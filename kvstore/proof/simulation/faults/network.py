@@ -1,4 +1,4 @@
-"""Faults of the network, and of clients."""
+"""Faults of the network and of clients."""
 
 from __future__ import annotations
 

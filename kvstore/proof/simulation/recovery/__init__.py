@@ -2,5 +2,5 @@
 
 A recovery breaks Raft's invariants on purpose, so the checkers of the other profiles do not apply.
 `stage.py` runs the cluster and the command, `ledger.py` writes and judges, and `run.py` draws the
-story of a seed.
+scenario of a seed.
 """

@@ -29,16 +29,16 @@ class Write:
 
     keys: list[bytes]
     era: int
-    """How many disasters had struck when the write began."""
+    """How many disasters had occurred when the write began."""
     is_acknowledged: bool = False
     receipts: list[Receipt] = field(default_factory=list)
-    """Where an acknowledged put is in its log."""
+    """The receipts that give an acknowledged put's position in its log."""
     must_stay: bool = False
-    """Whether a survivor had the write."""
+    """Whether a surviving node had the write, so that the recovery must keep it."""
 
 
 class Ledger:
-    """The writes of a run, and the promises that a recovery makes about them."""
+    """The writes of a run, and the checks of what a recovery must keep."""
 
     def __init__(self, partitions: int, random: Random) -> None:
         self._partitions = partitions
@@ -78,7 +78,7 @@ class Ledger:
                     write.must_stay = write.must_stay or _has(node, write.receipts[0])
 
     def judge(self, found: Collection[bytes], at_risk: Collection[PartitionId]) -> None:
-        """Checks the keys `found` after a recovery that named the partitions `at_risk`."""
+        """Checks the keys `found` after a recovery that reported the partitions `at_risk`."""
         for write in self.writes:
             missing = [key for key in write.keys if key not in found]
             may_be_lost = write.era < self.era and any(

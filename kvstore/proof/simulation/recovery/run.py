@@ -67,7 +67,7 @@ def run_recovery(seed: int, profile: Profile, trace_file: TextIO | None = None) 
 
 
 class RecoveryRun:
-    """The story of one seed. Everything in it is determined by `seed` and `profile`."""
+    """The scenario of one seed. Everything in it is determined by `seed` and `profile`."""
 
     def __init__(self, seed: int, profile: Profile, trace: Trace) -> None:
         self._seed, self._profile = seed, profile
@@ -136,7 +136,10 @@ class RecoveryRun:
         ledger.era += 1
 
     def _lose_nodes(self, witness: _Witness) -> None:
-        """Loses enough nodes to stop a group. They may have gone on without the others before."""
+        """Destroys enough nodes to stop a group.
+
+        They may first commit writes that the others lack.
+        """
         stage, random, names = self._stage, self._random, list(self._shape.settings)
         cluster_map = stage.cluster.newest_map()
         if cluster_map is None:
@@ -160,7 +163,7 @@ class RecoveryRun:
         self._ledger.note_survivors(stage.nodes(survivors))
 
     def _begin_move(self) -> None:
-        """Often starts a move, so that the disaster strikes a group that changes its members."""
+        """Often starts a partition move, so that the disaster hits during a membership change."""
         for node in self._stage.cluster.up:
             cluster_map = node.host.meta.map
             if cluster_map is not None and node.host.replicas[META_GROUP].is_leader:
@@ -217,7 +220,7 @@ class RecoveryRun:
     # The aftermath
 
     def _replace_lost_nodes(self) -> None:
-        """Starts the lost nodes, which must be refused, and has new nodes restore the replicas."""
+        """Starts the lost nodes, which must be refused, and adds nodes to restore the replicas."""
         stage = self._stage
         if stage.plans:
             lost = stage.nodes(self._lost)
@@ -255,7 +258,7 @@ class _Witness:
         self._cursor = self._token = ""
 
     def look(self) -> None:
-        """Takes the cursor and the token."""
+        """Saves a watch cursor and a session token."""
 
         async def look() -> None:
             async with self._client.watch(prefix=PREFIX, timeout_s=PATIENCE_S) as changes:
@@ -265,7 +268,7 @@ class _Witness:
         self._stage.do(look)
 
     def change(self) -> None:
-        """Caches a write that only the nodes that will be lost may get."""
+        """Caches a write that may reach only the nodes that are about to be lost."""
         self._stage.do(lambda: self._cache(b"new", 0.5))
 
     async def _cache(self, value: bytes, timeout_s: float) -> None:
@@ -277,7 +280,7 @@ class _Witness:
         return self._client.get(_CACHED, consistency=Stale(2.0), timeout_s=timeout_s)
 
     def check(self, highest_revision: int) -> None:
-        """Checks that nothing from before the recovery gives a wrong result in silence."""
+        """Checks that no state from before the recovery silently gives a wrong result."""
         if self._stage.plans:
             self._stage.pass_time(2.0)
             self._stage.do(lambda: self._check(self._stage.client(), highest_revision))

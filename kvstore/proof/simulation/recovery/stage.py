@@ -24,7 +24,7 @@ from kvstore.proof.simulation.shape import Shape
 T = TypeVar("T")
 
 PATIENCE_S: Final = 60.0
-"""The virtual time in which every step, including a whole recovery, must end."""
+"""The virtual time within which every step, including a whole recovery, must finish."""
 _POLL_S: Final = 0.1
 
 
@@ -36,7 +36,7 @@ class Stage:
         self.cluster: Final = Cluster(kernel, shape, ())
         self.operator: Final = Machine(kernel, "recover")
         self.plans: Final[list[RecoveryPlan]] = []
-        """The plans that the operator was shown, by all runs of the command."""
+        """The recovery plans shown to the operator, over all runs of `kvstore recover`."""
         self.app: Final = Machine(kernel, "app")
         self._app_loop = self.app.new_process()
         self._random = kernel.random("stage")
@@ -62,7 +62,7 @@ class Stage:
             self.pass_time(_POLL_S)
 
     def wait_until_whole(self) -> None:
-        """Waits until every group has a leader and all the voters that the cluster can give it."""
+        """Waits until every group has a leader and as many voters as the cluster can provide."""
         self.wait("all groups have their replicas and a leader", self._is_whole)
 
     def _is_whole(self) -> bool:
@@ -130,7 +130,7 @@ class Stage:
         return heal
 
     def lose(self, names: Iterable[str]) -> None:
-        """Cuts the power of nodes that will be given up. Their disks stay, so they can return."""
+        """Powers off the nodes that will be declared lost. Their disks stay, so they can return."""
         for node in self.nodes(names):
             node.is_to_go = True
             node.crash()
@@ -180,7 +180,7 @@ class Stage:
         return loop.create_task(run())
 
     def recover(self, lost: Collection[str]) -> None:
-        """Runs the command to its end. Raises its error."""
+        """Runs `kvstore recover` to completion, and raises its error, if any."""
         command = self.begin_recovery(lost)
         self.wait("the command ends", command.done)
         if problem := command.result():

@@ -27,7 +27,10 @@ class _State(Enum):
     CONNECTING = auto()
     READY = auto()
     FAILED = auto()
-    """Lasts until the backoff is over and the channel reconnects."""
+    """The last connection attempt failed.
+
+    The state lasts until the channel reconnects after its backoff.
+    """
     CLOSED = auto()
 
 

@@ -106,10 +106,10 @@ class MemoryFileSystem:
     def __init__(self, capacity_bytes: int | None = None) -> None:
         self.capacity_bytes = capacity_bytes
         self.operations = 0
-        """The number of modifying or syncing calls so far; each is a place for a fault."""
+        """The number of modifying or syncing calls so far. A fault can be injected at each call."""
         self.boot = 0
         self.is_watched = False
-        """While set, nothing fails, is counted or shows bit rot, because a checker is reading."""
+        """Set while a checker reads. Failures, call counting and bit rot are then suspended."""
         self._folders: dict[str, _Folder] = {"/": _Folder(), "": _Folder()}
         self._locks: set[str] = set()
         self._faults: list[_Fault] = []

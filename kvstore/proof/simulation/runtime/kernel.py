@@ -28,7 +28,7 @@ class Process(Protocol):
     """A simulated process, whose clock may jump and which is ended with the run."""
 
     def bury(self) -> None:
-        """Ends the process and cleans up what it left behind."""
+        """Ends the process, and cleans up whatever the process left behind."""
         ...
 
 
@@ -84,7 +84,7 @@ class Kernel:
         """Schedules an event for the current instant, after those that are already scheduled."""
 
     def random(self, purpose: str) -> Random:
-        """Returns a separate random source per purpose, so that extra draws affect no other."""
+        """Returns the random source for one purpose. Its draws do not affect other sources."""
         return Random(f"{self._seed}/{purpose}")
 
     def note(self, kind: str, *fields: Field) -> None:

@@ -37,7 +37,7 @@ class State(Enum):
 
 
 class Reachable(Directory, Protocol):
-    """A cluster, as a machine that connects to it sees it."""
+    """The interface that a client machine needs to connect to a cluster."""
 
     @property
     def network(self) -> Network:

@@ -40,11 +40,11 @@ class Conditions:
     delay_s_mean: float = 0.0005
     """The mean of the exponentially distributed delay above the minimum."""
     loss: float = 0.0
-    """Share of rounds that are lost, and of packets of streams that are sent again."""
+    """Share of peer message batches that are lost, and of stream packets that are retransmitted."""
     repeat: float = 0.0
-    """Share of rounds that arrive twice."""
+    """Share of peer message batches that arrive twice."""
     overtake: float = 0.0
-    """Share of rounds that are delayed so that later rounds overtake them."""
+    """Share of peer message batches that are delayed so that later batches overtake them."""
 
 
 @dataclass(slots=True)
@@ -52,7 +52,7 @@ class LinkState:
     """One link and its faults."""
 
     distance_s: float = 0.0
-    """Added to each delay. This is no fault: routes differ, also between the two directions."""
+    """A fixed extra delay. It is not a fault: routes differ, even between the two directions."""
     cuts: int = 0
     """The number of faults that currently cut the link."""
     slowness: float = 1.0
@@ -79,7 +79,7 @@ class _Waiting:
 
 
 class Network:
-    """Delivers rounds and stream packets over links that faults can cut, slow or make lossy."""
+    """Delivers peer messages and stream packets over links that may be cut, slow or lossy."""
 
     def __init__(self, kernel: Kernel, conditions: Conditions) -> None:
         self._kernel = kernel
@@ -103,7 +103,10 @@ class Network:
         state.changed_ns = self._kernel.now_ns
 
     def heal(self, source: str, target: str) -> None:
-        """Undoes one cut. After the last, waiting stream packets are resent with random delays."""
+        """Undoes one cut.
+
+        After the last cut, waiting stream packets are resent with random delays.
+        """
         state = self.link(source, target)
         state.cuts -= 1
         state.changed_ns = self._kernel.now_ns
@@ -132,7 +135,7 @@ class Network:
     # Traffic
 
     def send_round(self, source: str, target: str, deliver: Deliver) -> str:
-        """Sends a round, which may be lost. Returns what happened to it, for the trace."""
+        """Sends a peer message batch, which may be lost. Returns its fate, for the trace."""
         state = self.link(source, target)
         if state.cuts:
             return "cut"
@@ -201,7 +204,7 @@ class Network:
             waiting.deliver()
 
     def _extra_delay_s(self, state: LinkState) -> float:
-        """Returns an extra delay: a short one, or one so long that the peers have moved on."""
+        """Returns an extra delay: short, or so long that the message is obsolete on arrival."""
         if self._random.random() < _LONG_DELAYS:
             return self._random.uniform(0, DELAY_S_MAX)
         return self._delay_s(state) * 10

@@ -1,4 +1,4 @@
-"""The links between simulated nodes: encoded rounds, on streams that break and reconnect."""
+"""The links between simulated nodes: message batches (rounds) on streams that can break."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ class SimulatedLinks:
         self.is_closed = False
 
     def follow(self, ways: Mapping[ReplicaId, Sequence[str]]) -> None:
-        """Updates the peers' addresses, and opens a new stream where the first one changed."""
+        """Updates the peers' addresses, and reconnects to each peer whose first address changed."""
         before, self._ways = self._ways, dict(ways)
         streams, self._streams = self._streams, {}
         for to, known_at in ways.items():
@@ -88,7 +88,7 @@ class SimulatedLinks:
                 self._cut_since_s.pop(to, None)
 
     def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
-        """Sends one round to a peer. The round is dropped while the stream is backing off."""
+        """Sends one message batch to a peer. The batch is dropped while the stream backs off."""
         if self.is_closed or to not in self._streams:
             return
         if messages:
@@ -130,7 +130,7 @@ class SimulatedLinks:
         self.is_closed = True
 
     def _arrive(self, to: ReplicaId, stream: int, target: str, data: bytes) -> None:
-        """Handles a round at the target machine, whose process receives it when it next runs."""
+        """Handles a message batch at the target machine. Its process gets it when it next runs."""
         server = self._directory.server_on(target)
         if server is None:
             if len(self._ways.get(to, ())) > 1:

@@ -23,7 +23,7 @@ from kvstore.security.login import NO_LOGIN, Login
 Answered = bytes | CallFailed
 """The result of a handler: an encoded response or a failure."""
 StreamKey = tuple[str, int]
-"""The machine that opened a stream of rounds, and the stream's number on that machine."""
+"""The machine that opened a peer stream, and the stream's number on that machine."""
 
 CallKey = tuple[str, object, int]
 """The machine that made a call, its channel, and the call's number on that channel."""
@@ -111,12 +111,12 @@ class RoundsContext(Context):
         self._message: Any = None
 
     def run(self, handler: Coroutine[Any, Any, None]) -> None:
-        """Starts `handler`, which receives all rounds from now on."""
+        """Starts `handler`, which receives all message batches from now on."""
         self._handler = handler
         self._go_on()
 
     def put(self, data: bytes) -> None:
-        """Passes an incoming round to the handler."""
+        """Passes an incoming message batch to the handler."""
         if data is not self._data:  # most rounds are empty, and are the same bytes object
             self._data, self._message = data, self._decode(data)
         if self._take is not None:
@@ -139,7 +139,7 @@ class RoundsContext(Context):
                 self._handler = None
 
     async def take_all(self, take: Callable[[Any], None]) -> None:
-        """Calls `take` with each round until the stream ends. Raises what `take` raised."""
+        """Calls `take` with each message batch until the stream ends. Propagates its errors."""
         self._take = take
         await _until_the_end()
         if self._problem is not None:
@@ -147,7 +147,7 @@ class RoundsContext(Context):
 
 
 def _go_on(_problem: CallFailed) -> None:
-    """Does nothing: streams of rounds are never ended through `Context.end`."""
+    """Does nothing: peer streams are never ended through `Context.end`."""
 
 
 @coroutine
@@ -264,7 +264,7 @@ class SimulatedServer:
                 answer(handler.encode(response))
 
     def receive_round(self, key: StreamKey, method: str, data: bytes) -> CallFailed | None:
-        """Delivers a round on a new or existing stream, and returns the refusal, if any.
+        """Delivers a message batch on a new or existing stream. Returns the refusal, if any.
 
         Must be called on this server's loop.
         """

@@ -146,4 +146,4 @@ class Report:
     """Keys that the judge could not decide within its bounds."""
     failure: Failure | None = None
     meetings: dict[str, int] = field(default_factory=dict)
-    """How often each pair of features met on one key, in the mixed workload."""
+    """How often concurrent calls of the mixed workload used each pair of features on one key."""

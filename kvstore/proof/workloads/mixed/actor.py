@@ -20,26 +20,26 @@ from kvstore.proof.workloads.mixed.space import Space
 from kvstore.proof.workloads.session import Session
 
 _OTHER_KEY: Final = 0.3
-"""Share of a call's additional keys that are drawn from all keys, not from the hot ones."""
+"""Share of a call's additional keys that are drawn from all keys instead of the hot keys."""
 
 
 @dataclass(slots=True)
 class Actor:
-    """One task of a client."""
+    """One task of a client, which makes calls of the mixed workload in sequence."""
 
     session: Session
     space: Space
     random: Random
     features: Sequence[Feature]
-    """The features that are switched on."""
+    """The features that are enabled."""
     hot: Sequence[bytes]
-    """The keys on which actors meet."""
+    """The few keys that all actors contend for."""
     key: bytes
     """The key of the actor's next call."""
     seen: dict[bytes, Access] = field(default_factory=dict)
     """The actor's last read of each key, from which it builds conditions."""
     limit_s: float | None = None
-    """The time within which each call must succeed, for the progress judge."""
+    """The time within which each call must succeed, for the starvation check."""
 
     @property
     def client(self) -> AsyncClient:
@@ -47,7 +47,7 @@ class Actor:
         return self.session.client
 
     def uses(self, feature: Feature, share: float) -> bool:
-        """Draws whether a call also uses `feature`, which must be switched on."""
+        """Randomly decides whether a call also uses `feature`. Only enabled features are used."""
         return feature in self.features and self.random.random() < share
 
     def some_keys(self, most: int) -> list[bytes]:
@@ -94,7 +94,7 @@ class Actor:
 
 
 async def together(*works: Awaitable[None]) -> None:
-    """Runs `works` concurrently. A KVStoreError, which the history records, ends only its own."""
+    """Runs `works` concurrently. A KVStoreError ends only that task; the history records it."""
     for ending in await asyncio.gather(*works, return_exceptions=True):
         if ending is not None and not isinstance(ending, KVStoreError):
             raise ending

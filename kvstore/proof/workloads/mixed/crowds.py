@@ -1,4 +1,4 @@
-"""The load for the judge of progress: a crowd keeps one key busy, and others must get a turn.
+"""The starvation workload: a crowd of clients keeps one key busy, and others must progress.
 
 The limits hold only on a healthy cluster with idle processors, so this load runs in simulation.
 """
@@ -33,7 +33,7 @@ Use = Callable[[Actor], Awaitable[None]]
 
 
 class Crowds(Mixed):
-    """Each step gathers one crowd. Steps must not overlap."""
+    """The starvation workload. Each step runs one crowd of clients. Steps must not overlap."""
 
     async def step(self, session: Session, random: Random) -> None:
         """Checks that puts, scans and an expiry make progress while a crowd keeps one key busy."""
@@ -85,7 +85,7 @@ async def _read_and_write_elsewhere(member: Actor, lease: bytes) -> None:
 
 
 async def _take_turns(probe: Actor) -> None:
-    """Puts the key and scans it in every way, beside the crowd."""
+    """Puts the key and scans it in every way, while other clients keep it busy."""
     await asyncio.sleep(_WARM_UP_S)
     probe.features = (Feature.SESSION_READ, Feature.STALE_READ)
     uses = (Feature.PUT, Feature.CONSISTENT_SCAN, Feature.SCAN, Feature.SCAN, Feature.SCAN)

@@ -62,7 +62,7 @@ async def transact(actor: Actor) -> None:
 
 
 async def scan_all(actor: Actor) -> None:
-    """Scans all keys in a transaction that writes nothing, and so holds them for a moment."""
+    """Scans all keys in a read-only transaction, which briefly locks them."""
     await _perform(actor, [_Scan(actor.space.prefix, actor.space.keys)], is_fenced=False)
 
 
@@ -74,7 +74,7 @@ def _draw_scan(actor: Actor) -> _Scan:
 
 
 def _draw_writes(actor: Actor) -> list[_Step]:
-    """Draws writes that end with one whose change identifies the call."""
+    """Draws random writes. The last write is unique, so its change identifies the call."""
     random, keys = actor.random, actor.some_keys(1)
     *others, last = random.sample(keys, len(keys))
     steps: list[_Step] = [draw_write(actor, draw_action(actor), key) for key in others]
@@ -115,7 +115,7 @@ def _writes_in(steps: list[_Step]) -> list[Access]:
 async def _body(
     steps: list[_Step], call: Call, miscounts: list[str], transaction: AsyncTransaction[bytes]
 ) -> None:
-    """Leaves in `call` what the last complete try did, or only the writes."""
+    """The transaction body. Records the last complete attempt in `call`, or only the writes."""
     call.accesses, accesses = _writes_in(steps), []
     miscounts.clear()
     for step in steps:
@@ -133,7 +133,7 @@ async def _body(
 async def _scan(
     transaction: AsyncTransaction[bytes], scan: _Scan, miscounts: list[str]
 ) -> list[Access]:
-    """Returns a get of each key that the scan has covered."""
+    """Runs a scan, and returns it as one get for each key that it covered."""
     rows = await transaction.scan(prefix=scan.prefix, limit=scan.limit, reverse=scan.reverse)
     keys, values = sorted(scan.keys, reverse=scan.reverse), dict(rows)
     if [key for key, _value in rows] != [key for key in keys if key in values][: scan.limit]:

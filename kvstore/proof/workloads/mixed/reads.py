@@ -21,7 +21,7 @@ _PAUSES_S_MEAN: Final = (0.001, 0.005, 0.02)
 
 
 def draw_level(actor: Actor) -> Level:
-    """Draws one of the consistency levels that are switched on."""
+    """Draws one of the enabled consistency levels."""
     if actor.uses(Feature.SESSION_READ, 0.3):
         return Consistency.SESSION
     return _stale(actor) if actor.uses(Feature.STALE_READ, 0.3) else Consistency.LINEARIZABLE
@@ -71,7 +71,7 @@ async def read_stale(actor: Actor) -> None:
 
 
 async def read_repeatedly(actor: Actor) -> None:
-    """Reads the actor's key again and again, which fills a near cache and hits it."""
+    """Reads the actor's key repeatedly, which fills a near cache and then hits it."""
     random = actor.random
     pause_s_mean = random.choice(_PAUSES_S_MEAN)
     for _ in range(random.randint(2, _REPEATS_MAX)):
@@ -82,7 +82,7 @@ async def read_repeatedly(actor: Actor) -> None:
 
 
 def draw_prefix(actor: Actor) -> bytes:
-    """Draws a prefix of the actor's key: that of its hash tag, or that of all keys."""
+    """Draws a prefix of the actor's key: either its hash tag's prefix, or that of all keys."""
     return tag_of(actor.key) if actor.random.random() < 0.6 else actor.space.prefix
 
 

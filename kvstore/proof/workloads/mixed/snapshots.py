@@ -1,6 +1,7 @@
 """Snapshots and backups of the whole cluster.
 
-Each is recorded as one call that reads all its keys at one moment, at the revisions that it names.
+Each is recorded as one call that reads all its keys at one moment, at the revisions that it
+reports.
 """
 
 from __future__ import annotations

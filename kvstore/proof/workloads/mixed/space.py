@@ -1,4 +1,4 @@
-"""What all clients of the mixed workload share: keys, fences and unique values."""
+"""The state that all clients of the mixed workload share: keys, fences and unique values."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ class Space:
         self.tags: Final = [self.prefix + tag for tag in _TAGS]
         self.keys: Final = [tag + b"%d" % n for tag in self.tags for n in range(_KEYS_PER_TAG)]
         self.lock: Final = prefix + _TAGS[0] + b"lock"
-        """It shares a partition with the keys of the first tag."""
+        """The lock's key, which shares a partition with the keys of the first hash tag."""
         self.fences: Final[deque[Fence]] = deque(maxlen=_FENCES_KEPT)
-        """The fences of the latest holders. Any client may write with one, like a paused holder."""
+        """The fences of recent lock holders. Any client may use one, as a stalled holder would."""
         self.partitions = 1
         self.feature_level = 0
-        """The cluster has at least this level."""
+        """A lower bound on the cluster's feature level."""
         self._numbers = count(1)
 
     def unique(self) -> int:

@@ -41,7 +41,7 @@ async def transact(actor: Actor, feature: Feature) -> None:
 
 
 async def _overtake(actor: Actor, key: bytes, feature: Feature) -> None:
-    """Writes beside `key` right after a transaction, whose part there may not be resolved yet."""
+    """Writes to the partition of `key` right after a transaction, whose intents may still exist."""
     access = draw_write(actor, Action.PUT, actor.random.choice(actor.space.beside(key)))
     if feature is Feature.FENCED_TRANSACTION and Feature.FENCE in actor.features:
         await write(actor, access, actor.random.choice(actor.space.fences))
@@ -96,7 +96,7 @@ def _draw_accesses(actor: Actor, keys: Sequence[bytes]) -> list[Access]:
 
 
 async def _body(call: Call, transaction: AsyncTransaction[bytes]) -> None:
-    """Every try makes the same writes, and the reads of the last try stay in `call`."""
+    """The transaction body. Every attempt makes the same writes; `call` keeps the last reads."""
     for access in call.accesses:
         if access.action is Action.GET:
             access.value = await transaction.get(access.key)

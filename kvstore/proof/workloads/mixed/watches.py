@@ -1,4 +1,4 @@
-"""Watches of the mixed workload, and the recording of the reference by which all is judged."""
+"""The mixed workload's watches, and the recording of the change stream used for judging."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _CATCH_UP_S_MAX: Final = 2.0
 
 
 async def watch(actor: Actor) -> None:
-    """Follows some keys for a while, with or without a snapshot first."""
+    """Watches some keys for a while, with or without an initial snapshot."""
     random, prefix = actor.random, draw_prefix(actor)
     keys, seconds = actor.space.under(prefix), random.expovariate(1 / _WATCH_S_MEAN)
     if random.random() < 0.3:
@@ -40,7 +40,7 @@ async def watch(actor: Actor) -> None:
 
 
 async def _mirror(actor: Actor, prefix: bytes, seconds: float) -> None:
-    """Keeps a copy by `snapshot_and_watch`. In the end it is a read at the watch's revisions."""
+    """Keeps a copy with `snapshot_and_watch`, and records it as a read at the final revisions."""
     call = Call((Feature.WATCH,), scope=Scope.KEY)
     with actor.calling(call):
         async with actor.client.snapshot_and_watch(prefix=prefix) as changes:
@@ -60,8 +60,10 @@ async def _take_for(changes: AsyncWatch[bytes], seconds: float) -> list[Change[b
 
 
 class ReferenceRecorder:
-    """Records the change stream of all keys in parts. Any client can record the next part, so the
-    reference survives the end of clients."""
+    """Records the change stream of all keys in parts.
+
+    Any client can record the next part, so the recording continues when a client dies.
+    """
 
     def __init__(self, space: Space) -> None:
         self._space = space
@@ -69,11 +71,11 @@ class ReferenceRecorder:
 
     @property
     def has_begun(self) -> bool:
-        """Whether the cluster keeps the changes of the keys. Nothing may be written before."""
+        """Whether the cluster has begun to keep the keys' changes. No write may happen earlier."""
         return self._cursor is not None
 
     async def begin(self, session: Session) -> None:
-        """Fixes where the reference begins. Raises KVStoreError."""
+        """Fixes the start position of the recording. Raises KVStoreError."""
         async with session.client.watch(prefix=self._space.prefix) as changes:
             self._cursor = self._cursor or changes.cursor
 

@@ -1,8 +1,8 @@
 """The mixed workload: all features on the same twenty keys, at the same time.
 
-It goes through phases. Each switches on a random subset of the features and has a few hot keys,
-because rare pairs of features meet more often in small subsets. All clients begin their steps on a
-common beat, and each step runs several actors at once.
+The workload runs in phases. Each phase enables a random subset of the features and has a few hot
+keys, because rare pairs of features collide more often in small subsets. All clients begin their
+steps at the same instants, and each step runs several actors at once.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ USES: Final[dict[Feature, Callable[[Actor], Awaitable[None]]]] = {
 """How an actor uses each feature."""
 
 _WRITERS: Final = (Feature.PUT, Feature.TTL, Feature.CROSS_PARTITION, Feature.CROSS_PARTITION)
-"""Each phase has one of these, so that its readers have something to see."""
+"""The features that write. Each phase enables one, so that readers have changes to see."""
 _PHASE_FEATURES: Final = (2, 3, 4, 6, 10, len(Feature))
 _PHASE_STEPS: Final = 12
 _RECORD_EVERY_STEPS: Final = 16
@@ -97,7 +97,7 @@ class Mixed(Workload):
     is_spread = True
 
     def __init__(self, prefix: bytes, always: Sequence[Feature] = ()) -> None:
-        """Every phase has the features in `always`."""
+        """`always` lists the features that are enabled in every phase."""
         super().__init__(prefix)
         self._always = always
         self._space = Space(self._prefix)
@@ -111,7 +111,7 @@ class Mixed(Workload):
         return [self._space.prefix]
 
     async def step(self, session: Session, random: Random) -> None:
-        """Runs several actors at once on the next beat, or records a part of the reference."""
+        """Runs several actors at the next common start time, or records part of the stream."""
         if not await self._is_ready(session):
             return
         await asyncio.sleep((-session.journal.now_ns() % _BEAT_NS) / 1e9)
@@ -128,7 +128,7 @@ class Mixed(Workload):
         await together(*map(_act, actors))
 
     async def read_back(self, session: Session, key: bytes) -> None:
-        """Reads all keys, and completes the reference."""
+        """Reads all keys, and records the rest of the change stream."""
         if self._recorder.has_begun:
             space = self._space
             for tag in space.tags:
@@ -137,7 +137,7 @@ class Mixed(Workload):
                 raise Unavailable(f"the changes of {key!r} did not come in time")
 
     async def _is_ready(self, session: Session) -> bool:
-        """Returns whether the reference has begun. Release 0.1.0 has no change stream."""
+        """Returns whether the change stream is being recorded. Release 0.1.0 has no such stream."""
         space = self._space
         if space.feature_level < levels.LEVEL:
             cluster_map = await session.client.cluster_map()

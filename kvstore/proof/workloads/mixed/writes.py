@@ -28,7 +28,11 @@ _FEATURES: Final = {
     Action.TOUCH: Feature.TTL,
 }
 _OPERANDS: Final = {Action.PUT: b"0%d", Action.INCREMENT: b"%d", Action.APPEND: b"+%d"}
-"""A put writes a number too, so counters continue from it. No sum has its leading zero."""
+"""The operand format of each write.
+
+A put writes a number too, so that increments can continue from it. Its leading zero distinguishes
+it from any sum.
+"""
 
 
 def draw_action(actor: Actor, *, is_named: bool = False) -> Action:
@@ -57,7 +61,7 @@ def draw_write(actor: Actor, action: Action, key: bytes) -> Access:
 
 
 def add_condition(actor: Actor, access: Access) -> None:
-    """Requires the key to be as the actor last read it, or else absent."""
+    """Adds the condition that the key is unchanged since the actor's last read, or absent."""
     seen = actor.seen.get(access.key)
     if seen is None or seen.value is None:
         access.if_revision = 0
@@ -123,7 +127,7 @@ async def write_key(actor: Actor, action: Action) -> None:
 
 
 async def write_conditionally(actor: Actor) -> None:
-    """Reads the actor's key, and writes it if nobody else has."""
+    """Reads the actor's key, and writes it if no other client has written it since."""
     await read_key(actor)
     action = actor.random.choice((Action.PUT, Action.PUT, Action.DELETE, Action.TOUCH))
     access = draw_write(actor, action, actor.key)
@@ -139,7 +143,7 @@ async def write_with_ttl(actor: Actor) -> None:
 
 
 async def write_fenced(actor: Actor) -> None:
-    """Writes with the fence of the present or a former holder of the lock."""
+    """Writes with the fence of the current or a former holder of the lock."""
     fence = await draw_fence(actor)
     await write(actor, draw_write(actor, draw_action(actor, is_named=True), actor.key), fence)
 

@@ -14,7 +14,7 @@ from kvstore.redis.scripting.worker.pipes import receive, send
 
 
 def confine() -> None:
-    """Gives up memory, files, sockets and child processes: a second fence behind sandbox.lua."""
+    """Limits memory, files, sockets and child processes, as a second barrier after sandbox.lua."""
     if sys.platform != "win32":
         import resource  # noqa: PLC0415
 
@@ -25,7 +25,7 @@ def confine() -> None:
 
 
 def limit_cpu_time(seconds: float) -> None:
-    """Lets the kernel end the process after `seconds`, even in C code or without a gateway."""
+    """Has the kernel enforce a CPU limit of `seconds`, even in C code or without a gateway."""
     if sys.platform != "win32":
         signal.setitimer(signal.ITIMER_PROF, seconds)
 

@@ -92,7 +92,7 @@ class Json:
         return self._text(key, 0)
 
     def _array_length(self, keys: list[Any]) -> int:
-        """Returns 0 for a table that becomes an object."""
+        """Returns the length of a table as a JSON array, or 0 if it becomes a JSON object."""
         if not all(map(is_index, keys)):
             return 0
         length: int = max(keys, default=0)

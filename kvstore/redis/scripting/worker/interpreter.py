@@ -85,7 +85,10 @@ class Interpreter:
     def run(
         self, source: bytes, keys: list[bytes] | None, arguments: list[bytes] | None
     ) -> tuple[Any, ...]:
-        """Returns the last message to the gateway. Raises MemoryError beyond the limit."""
+        """Runs a script, and returns the final message for the gateway.
+
+        Raises MemoryError beyond the memory limit.
+        """
         code, problem = _compile(source, b"@user_script")
         if code is None:
             return Kind.INVALID, problem

@@ -20,17 +20,17 @@ def type_name(value: Any) -> str:
 
 
 def is_number(value: Any) -> bool:
-    """Returns whether `value` is a number, which a boolean is not."""
+    """Returns whether `value` is a number. Booleans do not count."""
     return type(value) in (int, float)
 
 
 def is_index(key: Any) -> bool:
-    """Returns whether `key` can be a position in an array."""
+    """Returns whether `key` can be an array index."""
     return type(key) is int and key > 0
 
 
 def number(value: Any) -> float:
-    """Returns an argument that must be a number, or a string that spells one."""
+    """Converts an argument, which must be a number or a numeric string, to a number."""
     if is_number(value):
         return value  # type: ignore[no-any-return]
     if isinstance(value, bytes):
@@ -42,7 +42,7 @@ def number(value: Any) -> float:
 
 
 def string(value: Any) -> bytes:
-    """Returns an argument that must be a string, or a number."""
+    """Converts an argument, which must be a string or a number, to a string."""
     if isinstance(value, bytes):
         return value
     if is_number(value):

@@ -17,7 +17,7 @@ from kvstore.redis.server.session import Session
 group: Final = Group[Session]("server", Flag.CONNECTION | Flag.NOSCRIPT)
 
 REDIS_VERSION: Final = "7.0.15"
-"""The release whose behaviour the gateway follows. Clients choose their commands by it."""
+"""The Redis release that the gateway emulates. Clients use it to choose their commands."""
 
 _KVSTORE_VERSION: Final = version("kvstore")
 _FIXED: Final = {
@@ -44,7 +44,7 @@ _IGNORED: Final = {
     b"zset-max-listpack-entries": b"128",
     b"zset-max-listpack-value": b"64",
 }
-"""Settings that change no result here. Most tune how Redis stores small collections."""
+"""Redis settings that have no effect here. Most tune how Redis stores small collections."""
 _SHOWN_FLAGS: Final = (Flag.WRITE, Flag.READONLY, Flag.NOSCRIPT, Flag.BLOCKING)
 
 
@@ -183,7 +183,7 @@ def _describe(command: Command) -> list[Reply]:
 
 
 def _descriptions(session: Session) -> dict[bytes, list[Reply]]:
-    """Returns what COMMAND says of each command. Subcommands are within their container."""
+    """Returns the reply of COMMAND for each command. Subcommands are nested in their parent."""
     described: dict[bytes, list[Reply]] = {}
     subcommands: dict[bytes, list[Reply]] = {}
     for command in session.shared.table:
