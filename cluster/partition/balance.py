@@ -34,19 +34,19 @@ def place_for(outlook: Outlook, info: PartitionInfo, old: MemberId) -> ReplicaId
     if not others:
         outlook.waits(sake, f"no other node can take partition {info.partition}")
         return None
-    roomy = [replica for replica in others if outlook.has_room(replica, info)]
-    if not roomy:
+    with_space = [replica for replica in others if outlook.has_space(replica, info)]
+    if not with_space:
         is_known = all(outlook.nodes[replica].free_bytes is not None for replica in others)
-        known = "has room" if is_known else "has reported free space"
+        known = "has space" if is_known else "has reported free space"
         outlook.waits(sake, f"no other node {known} for partition {info.partition}")
         return None
     zones = [outlook.zones[replica] for replica in info.replicas if replica != replica_of(old)]
     ranks = {
         replica: (outlook.excess(replica) > 0, zones.count(outlook.zones[replica]))
-        for replica in roomy
+        for replica in with_space
     }
     best = min(ranks.values())
-    equals = [replica for replica in roomy if ranks[replica] == best]
+    equals = [replica for replica in with_space if ranks[replica] == best]
     least = min(map(outlook.excess, equals))
     # Any node within one partition of the least loaded node is equally good.
     free = [
@@ -100,7 +100,7 @@ def _move_to(receiver: ReplicaId, movable: Container[PartitionId], outlook: Outl
                 or not outlook.can_send(info, giver)
             ):
                 continue
-            if not outlook.has_room(receiver, info):
+            if not outlook.has_space(receiver, info):
                 too_large = partition
                 continue
             rank = (_zone_loss(info, giver, receiver, outlook), outlook.distance(info, receiver))

@@ -176,7 +176,7 @@ class Outlook:
         self.is_busy |= not can_move
         return can_move
 
-    def has_room(self, replica: ReplicaId, info: PartitionInfo) -> bool:
+    def has_space(self, replica: ReplicaId, info: PartitionInfo) -> bool:
         """Returns whether the partition fits on the node's disk, leaving the reserve free."""
         group, free_bytes = self.group(info), self.nodes[replica].free_bytes
         size_bytes = 0 if group is None else group.size_bytes

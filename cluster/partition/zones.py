@@ -58,8 +58,8 @@ def _swap(
         and not (outlook.is_receiving(giver) or outlook.is_receiving(taker))
         and outlook.can_send(first, giver)
         and outlook.can_send(second, taker)
-        and outlook.has_room(taker, first)
-        and outlook.has_room(giver, second)
+        and outlook.has_space(taker, first)
+        and outlook.has_space(giver, second)
         and outlook.sender(first, giver) != outlook.sender(second, taker)
     ):
         return [

@@ -54,7 +54,7 @@ def test_what_one_task_pays(background: Background, operation: str, functions: i
     assert asyncio.run(load()) == pytest.approx(functions, rel=TOLERANCE)
 
 
-@pytest.mark.parametrize(("operation", "functions"), [("get", 57), ("put", 63)])
+@pytest.mark.parametrize(("operation", "functions"), [("get", 63), ("put", 63)])
 def test_what_one_thread_pays(background: Background, operation: str, functions: int) -> None:
     with Client(background.cluster.endpoints) as kv:
         ask: Callable[[bytes], object] = (

@@ -49,7 +49,7 @@ def test_nodes_have_the_zones_that_their_first_start_names(command: Command, fol
 
 
 @pytest.mark.usefixtures("cold_nodes")
-def test_a_cluster_of_one_incarnations_through_up_kill_start_down_and_up_again(
+def test_a_cluster_of_one_lives_through_up_kill_start_down_and_up_again(
     command: Command, folder: Path
 ) -> None:
     at = ("--data-dir", str(folder))

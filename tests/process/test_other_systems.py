@@ -41,6 +41,7 @@ def run_at(system: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         env={**os.environ, "PYTHONPATH": os.pathsep.join((folder, os.getcwd()))},
         capture_output=True,
         text=True,
+        errors="replace",  # other tests leave binary keys in the shared cluster
         timeout=120,
         check=False,
     )
@@ -110,7 +111,7 @@ def test_commands_that_need_nodes_say_so_on_windows(arguments: tuple[str, ...]) 
     assert len(finished.stderr.splitlines()) == 1
 
 
-def test_a_local_cluster_incarnations_without_what_only_linux_has(tmp_path: Path) -> None:
+def test_a_local_cluster_lives_without_what_only_linux_has(tmp_path: Path) -> None:
     at = ("--data-dir", str(tmp_path / "cluster"))
     up = ("local", "up", "--nodes", "3", "--partitions", "2", "--base-port", "0")
     there = ("--timeout", "20", "--endpoints", kvstore_at("macos", *up, *at).strip())

@@ -68,7 +68,7 @@ def test_a_fast_clock_and_one_that_goes_ahead_end_a_key_early_by_as_much() -> No
     assert not is_right(put(6, b"a"), get(10, None), jumps=[(5 * S, 30.0)])
 
 
-def test_a_key_incarnations_as_long_as_its_last_ttl_says() -> None:
+def test_a_key_lives_as_long_as_its_last_ttl_says() -> None:
     assert not is_right(put(0, b"a"), touch(5, b"a"), get(12, None))
     assert is_right(put(0, b"a"), touch(5, b"a"), get(15, None))
     assert is_right(put(0, b"a"), touch(5, b"a", 1), get(7, None))

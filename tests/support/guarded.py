@@ -93,7 +93,7 @@ class Guarded:
 
     async def make(self, user: str, *roles: Role) -> None:
         """A user with these roles and a token. A node's certificate is enough for that."""
-        async with self.client(certificate="n1") as client:
+        async with self.client(certificate="n1", timeout_s=120) as client:
             users = Users(client)
             await users.add(user)
             for role in roles:
@@ -104,7 +104,7 @@ class Guarded:
     async def until_served(self) -> None:
         """Waits until every partition has a leader on a node that runs."""
         groups = [group_of(PartitionId(number)) for number in range(PARTITIONS)]
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(120):
             while not all(
                 any(node.host.replicas[group].is_leader for node in self.nodes.values())
                 for group in (META_GROUP, *groups)

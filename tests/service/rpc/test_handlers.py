@@ -23,6 +23,7 @@ from kvstore.service.admin.joining import JoinService
 from kvstore.service.admin.move_ends import MoveEnds
 from kvstore.service.admin.rejoin import RejoinService
 from kvstore.service.admin.reshaping import ReshapeService
+from kvstore.service.admin.revision_service import RevisionService
 from kvstore.service.kv.events import EventCalls
 from kvstore.service.kv.gateway import GatewayCalls
 from kvstore.service.kv.gateway_watch import WatchCalls
@@ -35,7 +36,7 @@ from tests.service.door import Door, link_of
 
 
 @pytest.mark.parametrize(
-    ("service", "rooms"),
+    ("service", "servicers"),
     [
         (KV, (KVService, EventCalls, GatewayCalls, WatchCalls, SnapshotCalls)),
         (
@@ -47,6 +48,7 @@ from tests.service.door import Door, link_of
                 ReshapeService,
                 MoveEnds,
                 BackupService,
+                RevisionService,
                 AccessService,
                 MetricsCalls,
             ),
@@ -56,10 +58,12 @@ from tests.service.door import Door, link_of
     ids=lambda each: getattr(each, "name", ""),
 )
 def test_each_method_of_proto_is_answered(
-    service: ServiceDescriptor, rooms: tuple[type[object], ...]
+    service: ServiceDescriptor, servicers: tuple[type[object], ...]
 ) -> None:
     names = [python_name(method.name) for method in service.methods]
-    assert [name for name in names if not any(hasattr(room, name) for room in rooms)] == []
+    assert [
+        name for name in names if not any(hasattr(servicer, name) for servicer in servicers)
+    ] == []
 
 
 class Asked:
