@@ -27,7 +27,7 @@ def test_methods_stand_with_their_signature_and_their_words() -> None:
     assert "return_previous: bool = False,\n" in page
     assert "#### AsyncClient.scan\n" in page
     assert "async for … in backup(" in page
-    assert "- `token`: Of the later holder." in page
+    assert "- `token`: The fencing token of the later lock holder." in page
     assert "ttl: Ttl = 10.0" in page
 
 

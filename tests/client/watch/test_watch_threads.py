@@ -103,7 +103,7 @@ def test_a_child_cannot_go_on_in_the_parents_watch_but_behind_its_cursor(
                     next(changes)
                     raise AssertionError("the parent's watch was used")
                 except RuntimeError as problem:
-                    assert "behind its cursor" in str(problem)
+                    assert "resume from its cursor" in str(problem)
                 with kv.watch(cursor=changes.cursor) as own:
                     assert next(own).value == b"1"
 
@@ -130,7 +130,7 @@ def test_a_child_is_told_that_an_async_watch_is_its_parents(background: Backgrou
                 await anext(changes)
                 raise AssertionError("the parent's watch was used")
             except RuntimeError as problem:
-                assert "behind its cursor" in str(problem)
+                assert "resume from its cursor" in str(problem)
 
         def child():
             asyncio.run(go_on())
