@@ -22,6 +22,8 @@ class MemoryClient:
         self.failures: list[Exception] = []
         """What the next writes raise, one each."""
         self.latency_s = 0.0
+        self.outdated: dict[bytes, Record] | None = None
+        """What the next read of a transaction sees, as from a leader that has been replaced."""
         self.watches: list[MemoryWatch] = []
 
     def advance(self, seconds: float) -> None:
@@ -159,6 +161,8 @@ class MemoryTransaction:
 
     async def get_many_records(self, keys: list[bytes]) -> dict[bytes, Record]:
         records = await self._client.get_many_records(keys)
+        if self._client.outdated is not None:
+            records, self._client.outdated = self._client.outdated, None
         found = {key: self._found.setdefault(key, records.get(key)) for key in keys}
         return {key: record for key, record in found.items() if record}
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from enum import Enum
 from typing import Final, NamedTuple
 
-from kvstore import AsyncTransaction
+from kvstore import AsyncClient, AsyncTransaction, Record, TransactionConflict
 from kvstore.redis.core.layout import pack, unpack
 from kvstore.redis.core.store import Store, ttl_s
 from kvstore.redis.tree.pages import Pages
@@ -60,11 +60,33 @@ class Buffer:
         self._found: dict[bytes, bytes | None] = {}
         self._stored_ttls_ms: dict[bytes, int | None] = {}
         self._undo: list[tuple[bytes, Write | None]] = []
+        self._confirmed: dict[bytes, int] = {}
+        """The key that `fetch_confirmed` has read, if any, with its revision."""
 
     @property
     def needs_commit(self) -> bool:
-        """False if the transaction has only read one record, which is consistent by itself."""
-        return bool(self.writes or self.messages or self._stored_ttls_ms or len(self._found) > 1)
+        """Whether there is anything to write, or a read that only a commit can confirm.
+
+        Even a single read of a native transaction may be outdated, since it asks no majority.
+        """
+        has_unconfirmed_reads = len(self._found) > len(self._confirmed)
+        return bool(self.writes or self.messages or self._stored_ttls_ms or has_unconfirmed_reads)
+
+    async def fetch_confirmed(self, key: bytes) -> None:
+        """Makes the first read linearizable. If no other read or write follows, that suffices."""
+        record = (await self.store.client.get_many_records([key])).get(key)
+        self._found[key] = None if record is None else record.value
+        self._confirmed = {key: _revision(record)}
+
+    async def changed(self) -> bytes | None:
+        """Returns a key that has changed since it was read, or None."""
+        return await self._changed_confirmed(self.store.client) or await self.native.changed()
+
+    async def _changed_confirmed(self, reader: AsyncClient | AsyncTransaction) -> bytes | None:
+        for key, revision in self._confirmed.items():
+            if _revision((await reader.get_many_records([key])).get(key)) != revision:
+                return key
+        return None
 
     async def fetch(self, keys: Iterable[bytes]) -> None:
         """Reads the `keys` that are not buffered yet, in one round trip."""
@@ -123,6 +145,9 @@ class Buffer:
 
     async def flush(self) -> None:
         """Passes the writes to the native transaction, which is then ready to commit."""
+        # The commit confirms only what the native transaction itself has read.
+        if self.needs_commit and (changed := await self._changed_confirmed(self.native)):
+            raise has_changed(changed)
         if self.pages.edits:
             await self._flush_pages()
         for key, (value, ttl_ms) in self.writes.items():
@@ -145,3 +170,12 @@ class Buffer:
             kind, payload = unpack(write.value or b"")
             if payload == old:
                 self.writes[key] = write._replace(value=pack(kind, new))
+
+
+def has_changed(key: bytes) -> TransactionConflict:
+    """Returns the conflict for a key that has changed since an attempt read it."""
+    return TransactionConflict(f"key {key!r} has changed since it was read", key)
+
+
+def _revision(record: Record | None) -> int:
+    return 0 if record is None else record.mod_revision

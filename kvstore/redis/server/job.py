@@ -82,6 +82,12 @@ class Job:
                 break  # later keys are in a database that is not known yet
             self._expect(call, layout)
 
+    @property
+    def is_read_only(self) -> bool:
+        """Whether its commands only read, and it watches no keys."""
+        calls = self.work.calls
+        return not self.work.watched and all(Flag.READONLY in each.command.flags for each in calls)
+
     def _expect(self, call: Call, layout: Layout) -> None:
         flags = call.command.flags
         keys = [layout.key(self.work.database, name) for name in call.keys]

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kvstore import KVStoreError, TransactionConflict, Unavailable
-from kvstore.redis.core.buffer import Buffer
+from kvstore.redis.core.buffer import Buffer, has_changed
 from kvstore.redis.core.store import Store
 from kvstore.redis.server.failures import is_unknown
 from kvstore.redis.server.job import Job, NeedsMoreTime, Result, TooSlowToShare, Work
@@ -174,7 +174,11 @@ class Scheduler:
     async def _fill(self, buffer: Buffer, jobs: list[Job]) -> list[Result]:
         """Runs the commands of `jobs`, and leaves their commit enough time."""
         clock = asyncio.get_running_loop().time
-        await buffer.fetch({key for job in jobs for key in job.reads})
+        keys = {key for job in jobs for key in job.reads}
+        if len(keys) == 1 and all(job.is_read_only for job in jobs):
+            await buffer.fetch_confirmed(*keys)  # one round trip, and no conflict with writers
+        else:
+            await buffer.fetch(keys)
         until_s = clock() + self._timeout_s / 4
         is_shared = len(jobs) > 1 or jobs[0].work.is_pipeline
         results = [await job.attempt(buffer, until_s if is_shared else math.inf) for job in jobs]
@@ -234,9 +238,9 @@ async def _check_reads(buffer: Buffer) -> None:
     """Raises TransactionConflict if inconsistent reads may explain why a command has failed."""
     key = None
     with suppress(KVStoreError):
-        key = await buffer.native.changed()
+        key = await buffer.changed()
     if key is not None:
-        raise TransactionConflict(f"key {key!r} has changed since it was read", key)
+        raise has_changed(key)
 
 
 def _finish(job: Job, result: Result) -> None:

@@ -18,6 +18,54 @@ async def test_multi_commits_once_and_an_error_spoils_no_other_command(peer: Pee
     assert kv.commits == 1
 
 
+@pytest.mark.parametrize(
+    ("request_", "reply"),
+    [
+        ("LLEN jobs", 1),
+        ("EXISTS jobs", 1),
+        ("TTL jobs", -1),
+        ("LPOP jobs", b"a"),
+        ("DEL jobs", 1),
+        ("EXPIRE jobs 10", 1),
+        ("BLPOP jobs 1", [b"jobs", b"a"]),
+    ],
+)
+async def test_no_reply_rests_on_the_read_of_a_replaced_leader(
+    peer: Peer, kv: Any, request_: str, reply: Any
+) -> None:
+    await peer("RPUSH jobs a")
+    kv.outdated = {}
+    assert await peer(request_) == reply
+
+
+async def test_reading_one_key_takes_one_round_trip(peer: Peer, kv: Any) -> None:
+    await peer("RPUSH jobs a")
+    clock = asyncio.get_running_loop().time
+    began_s = clock()
+    assert await peer("LLEN jobs") == 1
+    assert clock() - began_s == pytest.approx(kv.latency_s)
+
+
+async def test_the_first_read_is_confirmed_together_with_later_ones(peer: Peer, kv: Any) -> None:
+    await peer.pipeline("RPUSH ids 1", "SET name:1 old")
+    peer.send("SORT_RO ids GET name:*")
+    await asyncio.sleep(1.5 * kv.latency_s)
+    kv.write(b"redis/0/ids", None)
+    kv.write(b"redis/0/name:1", b"written after the list was deleted")
+    assert await peer.reply() == []
+
+
+async def test_pages_that_change_during_a_read_are_no_damage(
+    peer: Peer, other_gateway: Gateway, kv: Any
+) -> None:
+    await Peer(other_gateway)("RPUSH jobs", *[b"x" * 1000] * 20)
+    peer.send("LRANGE jobs 0 -1")
+    await asyncio.sleep(1.5 * kv.latency_s)
+    for key in list(kv.records):
+        kv.write(key, None)
+    assert await peer.reply() == []
+
+
 async def test_a_refused_command_aborts_multi(peer: Peer) -> None:
     *_, aborted, value = await peer.pipeline("MULTI", "SET a 1", "GET", "EXEC", "GET a")
     assert (aborted[:10], value) == ("-EXECABORT", None)
