@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.cli.printing import shortened
 from kvstore.errors import BatchFailed, InvalidArgument, KVStoreError, OutcomeUnknown
+from kvstore.redis.tree.layout import guides_sweeper
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient
@@ -51,14 +52,21 @@ class Importer:
         source = _ReadAhead(self._rows)
         while rows := await source.take():
             latest = {row.key: row for row in rows}
-            alike: dict[int, list[Row]] = {}
-            for row in latest.values():
-                alike.setdefault(row.ttl_ms, []).append(row)
-            puts = (self._put(client, each) for each in alike.values())
-            for problem in await asyncio.gather(*puts, return_exceptions=True):
-                if problem is not None:
-                    raise problem
-            self.done += len(rows) - len(latest)
+            repeated = len(rows) - len(latest)
+            last = [latest.pop(key) for key in list(filter(guides_sweeper, latest))]
+            await self._put_all(client, latest.values())
+            await self._put_all(client, last)
+            self.done += repeated
+
+    async def _put_all(self, client: AsyncClient, rows: Iterable[Row]) -> None:
+        """Puts rows with distinct keys, in any order."""
+        alike: dict[int, list[Row]] = {}
+        for row in rows:
+            alike.setdefault(row.ttl_ms, []).append(row)
+        puts = (self._put(client, each) for each in alike.values())
+        for problem in await asyncio.gather(*puts, return_exceptions=True):
+            if problem is not None:
+                raise problem
 
     async def _put(self, client: AsyncClient, rows: list[Row]) -> None:
         """Puts rows with distinct keys and the same TTL."""

@@ -24,6 +24,7 @@ from kvstore.client import AsyncClient
 from kvstore.cluster.partition.map import ClusterSettings
 from kvstore.codec.record import decode_record
 from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument, PermissionDenied
+from kvstore.redis.tree.layout import guides_sweeper
 
 
 def restore(options: Options, typed: Namespace) -> int:
@@ -219,10 +220,19 @@ def _rows(chunk: Chunk) -> list[Row]:
 
 
 def backup_rows(reader: BackupReader, present: frozenset[int] = frozenset()) -> Iterator[Row]:
-    """Yields the rows of the file, except for the chunks whose numbers are in `present`."""
+    """Yields the rows of the file, except for the chunks whose numbers are in `present`.
+
+    The rows by which Redis gateways find unused pages come last.
+    """
+    last: list[Row] = []
     for number, chunk in enumerate(reader.chunks()):
         if number not in present:
-            yield from _rows(chunk)
+            for row in _rows(chunk):
+                if guides_sweeper(row.key):
+                    last.append(row)
+                else:
+                    yield row
+    yield from last
 
 
 async def refuse_non_empty(client: AsyncClient) -> None:

@@ -12,6 +12,7 @@ from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash
 from kvstore.errors import ConditionFailed
 from kvstore.mirror.sides import gather_all, is_state_key
+from kvstore.redis.tree.layout import guides_sweeper
 
 _AT_ONCE_ROWS: Final = 1024
 _AT_ONCE_BYTES: Final = 1 << 20
@@ -30,14 +31,16 @@ async def put_missing(
     count = (await client.cluster_map()).settings.partitions
     put = done = 0
     while batch := _next_batch(rows):
-        outcomes = await gather_all(
-            _put_if_absent(client, row)
+        wanted = [
+            row
             for row in batch
             if partition_of_hash(key_hash(row.key), count) in partitions
             and not is_state_key(row.key)
-        )
-        put += sum(outcomes)
-        done += len(outcomes)
+        ]
+        for is_last in (False, True):
+            part = (row for row in wanted if guides_sweeper(row.key) == is_last)
+            put += sum(await gather_all(_put_if_absent(client, row) for row in part))
+        done += len(wanted)
         advance(done)
     return put, done - put
 

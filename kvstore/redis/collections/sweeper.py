@@ -21,10 +21,9 @@ from kvstore.redis.tree.root import decode_root
 
 PAUSE_S: Final = 5.0
 ROUNDS_PER_FULL_SWEEP: Final = 12
-"""Every this many rounds, all databases are swept.
-
-Other rounds skip the databases that are not known to have large collections.
-"""
+"""Every this many rounds, all databases are swept, not only those known to have pages."""
+MIRROR_STATE_NAME: Final = b".kvstore-mirror"
+"""Follows the prefix of a mirror in the key of its state, which it keeps in the target."""
 _PAUSE_FACTOR: Final = 4
 """The pause lasts at least this many times as long as the round before it."""
 _DELETES_PER_STEP: Final = 256
@@ -52,21 +51,48 @@ async def sweep_forever(store: Store) -> None:
 
 
 async def sweep(kv: AsyncClient, database: bytes) -> bool:
-    """Sweeps the database with the given prefix once. Returns whether it had any pages."""
-    has_pages = False
+    """Sweeps the database with the given prefix once. Returns whether to sweep it again soon."""
+    has_pages = may_delete = False
     records = kv.scan(start=database + layout.GARBAGE, end=database + layout.PAGES)
     async with aclosing(records):
         async for record, value in records:
             has_pages = True
+            if not await _may_be_garbage(kv, database, record, value):
+                continue
+            if not may_delete and (state := await _mirror_state_key(kv, database)):
+                _log.info("a mirror's target is not swept", database=database, state_key=state)
+                return False
+            may_delete = True
             if record.startswith(database + layout.GARBAGE):
                 await _sweep_list(kv, database, record)
-            elif record.startswith(database + layout.OWNERS):
-                await _sweep_collection(kv, database, record, value)
+            else:
+                await _sweep_collection(kv, database, record)
     return has_pages
 
 
-async def _sweep_collection(kv: AsyncClient, database: bytes, record: bytes, key: bytes) -> None:
-    """Deletes all pages of a registered collection, if its key no longer holds that collection."""
+async def _may_be_garbage(kv: AsyncClient, database: bytes, record: bytes, value: bytes) -> bool:
+    """Returns whether `record` is a garbage list, or a register entry whose root seems gone."""
+    if not record.startswith(database + layout.OWNERS):
+        return record.startswith(database + layout.GARBAGE)
+    collection_id = record.removeprefix(database + layout.OWNERS)
+    return not _is_root(await kv.get(database + value), collection_id)
+
+
+async def _mirror_state_key(kv: AsyncClient, database: bytes) -> bytes | None:
+    """Returns the state key of a mirror that writes the database, if the user can read one.
+
+    A mirror delivers keys in any order, so a missing root may be yet to arrive.
+    """
+    for length in range(len(database) + 1):
+        key = database[:length] + MIRROR_STATE_NAME
+        with suppress(PermissionDenied):
+            if await kv.get(key) is not None:
+                return key
+    return None
+
+
+async def _sweep_collection(kv: AsyncClient, database: bytes, record: bytes) -> None:
+    """Deletes all pages of a registered id, if its key no longer holds the collection."""
     collection_id = record.removeprefix(database + layout.OWNERS)
 
     async def is_abandoned(txn: AsyncTransaction) -> bool:
@@ -74,7 +100,7 @@ async def _sweep_collection(kv: AsyncClient, database: bytes, record: bytes, key
         owner = await txn.get(record)
         return owner is not None and not _is_root(await txn.get(database + owner), collection_id)
 
-    if not _is_root(await kv.get(database + key), collection_id) and await kv.run(is_abandoned):
+    if await kv.run(is_abandoned):
         await kv.delete_range(prefix=database + layout.PAGES + collection_id)
         await kv.delete(record)
 

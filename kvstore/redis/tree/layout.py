@@ -20,6 +20,7 @@ LEASES: Final = RESERVED + b"l"
 _TAG_BYTES_MAX: Final = 200
 _RANDOM_BYTES: Final = 12
 _HASH_TAG: Final = re.compile(rb"[^{]*\{([^}]+)\}")
+_SWEPT_RECORD: Final = re.compile(rb"/(?:%b|%b)\{" % (OWNERS, GARBAGE))
 
 
 class Place(NamedTuple):
@@ -28,6 +29,14 @@ class Place(NamedTuple):
     database: bytes
     """The prefix of the database."""
     key: bytes
+
+
+def guides_sweeper(key: bytes) -> bool:
+    """Returns whether `key` is a register entry or a garbage list, under any prefix.
+
+    A copy of a database must write these keys last, or a sweeper would act on half of the data.
+    """
+    return _SWEPT_RECORD.search(key) is not None
 
 
 def new_id(place: Place) -> bytes:

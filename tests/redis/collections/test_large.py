@@ -5,11 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from kvstore import PermissionDenied, TransactionConflict, Unavailable
+from kvstore.backup.reader import BackupReader
+from kvstore.cli.files.importer import Importer
+from kvstore.cli.files.restore_jobs import backup_rows
+from kvstore.mirror.sides import STATE_NAME
 from kvstore.redis.collections import sweeper
 from kvstore.redis.core.buffer import Buffer
 from kvstore.redis.core.layout import MARKER
@@ -19,6 +24,7 @@ from kvstore.redis.tree import budget, layout, pages
 from kvstore.redis.tree.cache import PageCache
 from kvstore.redis.tree.changes import LEASE_S
 from kvstore.redis.tree.errors import TooMuchWork
+from tests.backup.files import write_file
 from tests.redis.conftest import Commands, words_of
 from tests.redis.memory import VALUE_BYTES_MAX, MemoryClient
 from tests.support import virtual_time
@@ -212,6 +218,44 @@ async def test_the_pages_of_a_collection_that_is_gone_are_swept(
     assert stored(redis)
     await sweep(redis)
     assert not stored(redis)
+
+
+@pytest.mark.parametrize("prefix", [b"", b"redis/", b"redis/0/"])
+async def test_the_target_of_a_mirror_is_not_swept_until_its_state_is_deleted(
+    redis: Commands, prefix: bytes
+) -> None:
+    await redis("RPUSH l", *ELEMENTS)
+    arrived = stored(redis)
+    redis.client.write(b"redis/0/l", None)
+    redis.client.write(prefix + STATE_NAME, b"{}")
+    await sweep(redis)
+    assert stored(redis) == arrived
+    redis.client.write(prefix + STATE_NAME, None)
+    await sweep(redis)
+    assert not stored(redis)
+
+
+async def test_a_sweep_after_any_write_of_a_restore_deletes_nothing(
+    redis: Commands, tmp_path: Path
+) -> None:
+    for name in "abcd":
+        await redis("RPUSH", name, *ELEMENTS[:500])
+        await redis("RENAME", name, name * 2)  # may part the root from its register entry
+    data = {key: record.value for key, record in redis.client.records.items()}
+    write_file(tmp_path / "backup", data, partitions=8)
+
+    class Swept(MemoryClient):
+        async def put_many(self, items: dict[bytes, bytes], **_options: Any) -> None:
+            for key, value in reversed(items.items()):
+                self.write(key, value)
+                await sweeper.sweep(self, b"redis/0/")
+
+    target = Swept()
+    with BackupReader.open(tmp_path / "backup") as reader:
+        rows = list(backup_rows(reader))
+    assert all(layout.OWNERS in row.key for row in rows[-4:])
+    await Importer(iter(rows), lambda _done: None).run(target)
+    assert {key: record.value for key, record in target.records.items()} == data
 
 
 async def test_a_new_collection_under_an_old_name_survives_the_sweep(redis: Commands) -> None:
