@@ -64,6 +64,12 @@ def stop_gateway(cluster_folder: Path, how: signal.Signals) -> None:
                 return
 
 
+def is_gateway_stopped(cluster_folder: Path) -> bool:
+    """Returns whether the cluster has had a gateway that no longer runs."""
+    folder = cluster_folder / GATEWAY_FOLDER
+    return folder.exists() and _running(folder) is None
+
+
 def _launch(folder: Path, flags: list[str], port: int) -> ProcessIdentity:
     command = [sys.executable, "-P", "-m", "kvstore", "redis", f"--listen={HOST}:{port}", *flags]
     # With the user's certificate, the gateway would give everyone that user's rights.

@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 from urllib.request import ProxyHandler, build_opener
@@ -18,6 +19,7 @@ import pytest
 
 from kvstore import LocalCluster
 from kvstore.local.plan import HOST, free_ports
+from kvstore.local.redis_gateway import stop_gateway
 from tests.conftest import Command, one_sentence
 from tests.support.certs import Certs
 
@@ -51,14 +53,20 @@ def connected(port: int, ca: Path | None = None) -> Iterator[Line]:
 
 
 @contextmanager
-def gateway(*flags: str) -> Iterator[tuple[subprocess.Popen[str], int]]:
+def started(*flags: str) -> Iterator[subprocess.Popen[str]]:
     command = [sys.executable, "-m", "kvstore", "redis", "--log-json", "--timeout=60", *flags]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
         try:
-            events = map(json.loads, process.stderr)
-            yield process, next(e["port"] for e in events if e["event"] == "the gateway serves")
+            yield process
         finally:
             process.kill()
+
+
+@contextmanager
+def gateway(*flags: str) -> Iterator[tuple[subprocess.Popen[str], int]]:
+    with started(*flags) as process:
+        events = map(json.loads, process.stderr)
+        yield process, next(e["port"] for e in events if e["event"] == "the gateway serves")
 
 
 def test_a_gateway_with_tls_and_users_serves_and_reports(command: Command, tmp_path: Path) -> None:
@@ -98,6 +106,10 @@ def test_a_gateway_with_tls_and_users_serves_and_reports(command: Command, tmp_p
             with pages.open(f"http://{HOST}:{metrics_port}/metrics", timeout=120) as page:
                 assert b'kvstore_redis_errors_total{code="NOPERM"} 5\n' in page.read()
 
+        with started(*reach, *admin, f"--listen={HOST}:0") as process:
+            start = takewhile(lambda line: "the gateway serves" not in line, process.stderr)
+            assert any("need no password" in line for line in start)
+
 
 def test_a_stop_ends_blocked_commands_and_exits_with_0(cluster: LocalCluster) -> None:
     flags = (f"--endpoints={cluster.endpoints}", f"--listen={HOST}:0", "--prefix=redis-stop/")
@@ -119,6 +131,17 @@ def test_a_public_address_needs_users(at_cluster: Command) -> None:
     assert "--prefix must have" in one_sentence(at_cluster("redis", "--prefix="))
 
 
+@pytest.mark.parametrize("flag", ["--listen=6380", "--metrics-listen=9121", "--connections-max=0"])
+def test_a_senseless_flag_is_refused(command: Command, flag: str) -> None:
+    assert flag.partition("=")[0] in one_sentence(command("redis", flag))
+
+
+def test_the_help_shows_each_default_once(command: Command) -> None:
+    shown = " ".join(command("redis", "--help").out.decode().split())
+    assert "[default: redis/]" in shown
+    assert "] [default" not in shown
+
+
 def test_a_local_cluster_starts_and_stops_its_gateway(command: Command, tmp_path: Path) -> None:
     folder = f"--data-dir={tmp_path / 'local'}"
     up = ("local", "up", "--nodes=1", "--partitions=2", "--base-port=0", "--redis-port=0", folder)
@@ -128,6 +151,10 @@ def test_a_local_cluster_starts_and_stops_its_gateway(command: Command, tmp_path
         port = int(url.rpartition(":")[2])
         with connected(port) as redis:
             assert redis("PING") == "+PONG"
+        stop_gateway(tmp_path / "local", signal.SIGKILL)
+        assert "--redis starts it" in command("local", "up", folder).err
+        again = json.loads(command("local", "up", "--redis-port=0", folder, "--output=json").out)
+        port = int(again["redis"].rpartition(":")[2])
     finally:
         assert command("local", "down", "--delete-data", folder).code == 0
     assert not (tmp_path / "local").exists()

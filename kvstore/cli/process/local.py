@@ -20,6 +20,7 @@ from kvstore.cli.parser import Parser, whole
 from kvstore.cli.printing import say, write, write_json, write_line, write_table
 from kvstore.cli.progress import waiting
 from kvstore.errors import Unavailable
+from kvstore.local.redis_gateway import is_gateway_stopped
 from kvstore.local.state import default_folder, has_cluster
 from kvstore.spelling.values import split_list
 from kvstore.system.machine import with_home
@@ -104,9 +105,13 @@ def _up(options: Options, typed: Namespace) -> None:
 def _start_redis(cluster: local.LocalCluster, typed: Namespace) -> dict[str, str]:
     """Starts a Redis gateway if requested, and returns the gateway's field for the JSON output."""
     if not typed.redis and typed.redis_port is None:
+        if is_gateway_stopped(cluster.data_dir):
+            say("the Redis gateway is down: --redis starts it")
         return {}
     url = cluster.start_redis(_REDIS_PORT if typed.redis_port is None else typed.redis_port)
     say(f"for Redis clients: {url}")
+    if cluster.tls is not None:
+        say("their password is a token, such as the output of kvstore user token admin")
     return {"redis": url}
 
 

@@ -28,28 +28,31 @@ def add_redis(parser: Parser) -> None:
       kvstore redis --endpoints 10.0.0.1:7001 --listen 127.0.0.1:6380
       kvstore redis --prefix '{jobs}/' --metrics-listen 127.0.0.1:9121
     """
-    text = f"Where Redis clients connect. [default: {_LISTEN_DEFAULT}]"
-    parser.option("--listen HOST:PORT", text, default=_LISTEN_DEFAULT)
+    parser.option("--listen HOST:PORT", "Where Redis clients connect.", default=_LISTEN_DEFAULT)
     text = (
         "Where the gateway keeps its keys in the cluster. With a hash tag, all are in one "
-        f"partition. [default: {PREFIX_DEFAULT.decode()}]"
+        "partition."
     )
-    parser.option("--prefix PREFIX", text, os.fsencode, default=PREFIX_DEFAULT)
+    parser.option("--prefix PREFIX", text, default=PREFIX_DEFAULT.decode())
     text = "Listen on another address than loopback although the cluster requires no login."
     parser.switch("--allow-anonymous", text)
     text = "Encrypt the connections of Redis clients, and show them this certificate."
     parser.option("--listen-tls-cert FILE", text, Path)
     parser.option("--listen-tls-key FILE", "The key of that certificate.", Path)
     parser.option("--metrics-listen HOST:PORT", "Serve /metrics, /healthz and /readyz by HTTP.")
-    text = f"Refuse further Redis connections. [default: {CONNECTIONS_MAX_DEFAULT}]"
-    parser.option("--connections-max N", text, whole(), default=CONNECTIONS_MAX_DEFAULT)
+    text = "Refuse further Redis connections."
+    parser.option("--connections-max N", text, whole(1), default=CONNECTIONS_MAX_DEFAULT)
     parser.switch("--log-json", "Log one JSON object per line.")
     parser.set_defaults(run=_redis)
 
 
 def _redis(options: Options, typed: Namespace) -> None:
+    typed.prefix = os.fsencode(typed.prefix)
     if not 0 < len(typed.prefix) <= _PREFIX_BYTES_MAX:
         raise ConfigurationError(f"--prefix must have 1 to {_PREFIX_BYTES_MAX} bytes")
+    for flag, address in (("--listen", typed.listen), ("--metrics-listen", typed.metrics_listen)):
+        if address is not None and ":" not in address:
+            raise ConfigurationError(f"{flag} takes HOST:PORT, not {address!r}")
     if typed.listen_tls_key and not typed.listen_tls_cert:
         raise ConfigurationError("--listen-tls-key needs --listen-tls-cert")
     from kvstore.cli.process.redis_process import run_gateway  # noqa: PLC0415 - not for --help

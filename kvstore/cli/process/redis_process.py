@@ -77,6 +77,12 @@ async def _serve(
                 " could read and delete its data: turn on users (docs/security.md), listen on "
                 "127.0.0.1, or pass --allow-anonymous"
             )
+        if is_open and options.tls_cert:
+            _log.warning(
+                "Redis clients need no password, and have the rights of the gateway's certificate",
+                certificate=options.tls_cert,
+                remedy="to require tokens, omit --tls-cert and unset KVSTORE_TLS_CERT and _KEY",
+            )
         await gateway.listen(bound, tls)
         _log.info("the gateway serves", host=host, port=port, tls=bool(tls), login=not is_open)
         await asyncio.Event().wait()
