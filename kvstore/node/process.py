@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Literal
 import structlog
 
 from kvstore.client.transport.channel import DirectChannel
-from kvstore.errors import CorruptionError
+from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.metrics.endpoint import Endpoint
 from kvstore.node.datadir.privacy import keep_private
 from kvstore.node.inheritance import StricterPeer
@@ -27,7 +27,7 @@ from kvstore.node.recovery.service import Frozen
 from kvstore.node.seams import Seams
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settled import check_newcomer, has_cluster
-from kvstore.node.supervised.auto_join import resolve_auto_join
+from kvstore.node.supervised.auto_join import join_if_removed, resolve_auto_join
 from kvstore.node.supervised.systemd import Notifier
 from kvstore.security.login import NO_LOGIN, Login, passed_on_for
 from kvstore.security.tls import Credentials
@@ -139,7 +139,12 @@ async def _start(settings: NodeSettings, seams: Seams) -> Node:
     elif not settings.rejoin and not has_cluster(settings, seams.files):
         await check_newcomer(settings, seams.open_channel)
     settings = await find_own_address(settings)
-    node = await Node.start(settings, seams)
+    try:
+        node = await Node.start(settings, seams)
+    except ConfigurationError:
+        if not settings.auto_join or (joining := await join_if_removed(settings, seams)) is None:
+            raise
+        node = await Node.start(joining, seams)
     if closed := keep_private(settings.data_dir):
         _log.info("the data directory is closed to other users from now on", files=closed)
     try:

@@ -153,6 +153,25 @@ def test_lost_disks_are_replaced_one_by_one_and_never_found_a_second_cluster(
     assert not (nodes.folder / "n1").exists()
 
 
+def test_empty_nodes_that_a_recovery_removes_while_they_wait_join_as_new_nodes(
+    nodes: Supervisor, command: Command
+) -> None:
+    nodes.start(*FOUNDERS)
+    with nodes.client() as client:
+        client.put("key", "value")
+    nodes.until_caught_up(*FOUNDERS)
+    nodes.wipe("n2", "n3")
+    nodes.start("n2", "n3")
+    nodes.until(lambda: all("to assign a replica id" in nodes.log(node) for node in ("n2", "n3")))
+
+    options = ("--endpoints", nodes.endpoints, "--timeout", str(TIMEOUT_S))
+    recovered = command(*options, "recover", "--lost", "n2,n3", "--yes")
+    assert recovered.code == 0, recovered.err
+    nodes.until_caught_up(*FOUNDERS)
+    with nodes.client() as client:
+        assert client.get("key") == b"value"
+
+
 def test_systemd_learns_when_the_node_has_caught_up_and_when_it_stops(nodes: Supervisor) -> None:
     name = f"kvstore-test-{os.getpid()}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:

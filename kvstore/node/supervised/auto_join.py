@@ -63,6 +63,20 @@ async def resolve_auto_join(settings: NodeSettings, seams: Seams) -> NodeSetting
     return joining.model_copy(update={"rejoin": is_listed})
 
 
+async def join_if_removed(refused: NodeSettings, seams: Seams) -> NodeSettings | None:
+    """Returns the settings to join with, if a rejoin was `refused` because the node was removed.
+
+    That happens if `kvstore recover` removes an empty node while it waits for a majority.
+    """
+    if not refused.rejoin:
+        return None
+    cluster_map = await newest_map(refused.join, seams.open_channel)
+    if cluster_map is None or any(node.node_id == refused.node_id for node in cluster_map.nodes):
+        return None
+    _log.warning("this node was removed while it waited to rejoin: it joins as a new node")
+    return refused.model_copy(update={"rejoin": False})
+
+
 async def _with_data(settings: NodeSettings, identity: Identity, seams: Seams) -> NodeSettings:
     cluster_map = await newest_map({*settings.other_addresses, *identity.peers}, seams.open_channel)
     if (
