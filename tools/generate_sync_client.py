@@ -58,6 +58,7 @@ def render() -> str:
     text = "\n".join(
         [
             HEAD,
+            "from kvstore.client.sync.background import collected",
             "from kvstore.client.sync.snapshot import SyncSnapshot",
             "from kvstore.client.sync.threads import SyncScan, SyncWatch, ThreadedClient",
             "from kvstore.client.sync.threads import ThreadedLock, Transaction",
@@ -140,7 +141,9 @@ def _method(method: Function, held: str) -> str:
 
 
 def _passed_on(arguments: ast.arguments) -> Iterator[str]:
-    yield from (each.arg for each in arguments.args[1:])
+    for each in arguments.args[1:]:
+        is_iterable = each.annotation and ast.unparse(each.annotation).startswith("Iterable[")
+        yield f"collected({each.arg})" if is_iterable else each.arg
     yield from (f"{each.arg}={each.arg}" for each in arguments.kwonlyargs)
 
 

@@ -10,7 +10,7 @@ import contextlib
 import selectors
 import socket
 import threading
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Iterable
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -186,3 +186,15 @@ def _new_loop() -> tuple[asyncio.AbstractEventLoop, selectors.BaseSelector]:
     except OSError:
         selector.close()
         raise
+
+
+def collected(keys: Iterable[T]) -> Iterable[T]:
+    """Returns `keys` as a list, read in the calling thread.
+
+    A scan or a generator may block or call the client, so the event loop must not iterate over it.
+    Invalid arguments are returned unchanged, for the call to refuse.
+    """
+    given: object = keys
+    return (
+        list(keys) if isinstance(given, Iterable) and not isinstance(given, bytes | str) else keys
+    )

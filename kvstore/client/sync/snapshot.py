@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
-from kvstore.client.sync.background import Background
+from kvstore.client.sync.background import Background, collected
 from kvstore.client.sync.threads import SyncScan
 from kvstore.client.values import ByKey, Codec, V
 from kvstore.codec.record import Record
@@ -80,7 +80,7 @@ class SyncSnapshot(Generic[V]):
 
     def get_many(self, keys: Iterable[bytes | str], *, timeout_s: float | None = None) -> ByKey[V]:
         """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
-        return self._background.run(self._source.get_many(keys, timeout_s=timeout_s))
+        return self._background.run(self._source.get_many(collected(keys), timeout_s=timeout_s))
 
     def ttl(self, key: bytes | str, *, timeout_s: float | None = None) -> float | None:
         """Returns the remaining TTL of `key` in seconds, or None if the key did not expire.

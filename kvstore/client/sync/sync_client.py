@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Literal, Self, TypeVar, overload
 from kvstore.client.consistency import Answer, Consistency, Level, Receipt
 from kvstore.client.lock.lock import LOCK_TTL_S
 from kvstore.client.scan.range_ops import CountProgress, DeleteProgress
+from kvstore.client.sync.background import collected
 from kvstore.client.sync.snapshot import SyncSnapshot
 from kvstore.client.sync.threads import (
     SyncScan,
@@ -164,7 +165,7 @@ class Client(ThreadedClient[V]):
         """
         return self._background.run(
             self._client.get_many(
-                keys, consistency=consistency, receipts=receipts, timeout_s=timeout_s
+                collected(keys), consistency=consistency, receipts=receipts, timeout_s=timeout_s
             )
         )
 
@@ -179,7 +180,7 @@ class Client(ThreadedClient[V]):
         """Returns records (value, version, revisions and expiry); otherwise like `get_many`."""
         return self._background.run(
             self._client.get_many_records(
-                keys, consistency=consistency, receipts=receipts, timeout_s=timeout_s
+                collected(keys), consistency=consistency, receipts=receipts, timeout_s=timeout_s
             )
         )
 
@@ -799,7 +800,7 @@ class Client(ThreadedClient[V]):
         appends one or more receipts per partition to `receipts`.
         """
         return self._background.run(
-            self._client.delete_many(keys, receipts=receipts, timeout_s=timeout_s)
+            self._client.delete_many(collected(keys), receipts=receipts, timeout_s=timeout_s)
         )
 
     def transaction(

@@ -21,7 +21,7 @@ from kvstore.client.consistency import Level
 from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, Core
 from kvstore.client.lock.lock import Lock
 from kvstore.client.scan.scan import AsyncScan, interrupted
-from kvstore.client.sync.background import Background
+from kvstore.client.sync.background import Background, collected
 from kvstore.client.sync.blocking_calls import AskLoop, BlockingCalls
 from kvstore.client.transport.fork import tell_in_child
 from kvstore.client.txn.transaction import AsyncTransaction
@@ -283,11 +283,11 @@ class Transaction(TransactionWrites[V]):
 
     def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
         """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
-        return self._background.run(self._source.get_many(keys))
+        return self._background.run(self._source.get_many(collected(keys)))
 
     def get_many_records(self, keys: Iterable[bytes | str]) -> ByKey[Record]:
         """Returns the committed records of `keys` by key, without the transaction's own writes."""
-        return self._background.run(self._source.get_many_records(keys))
+        return self._background.run(self._source.get_many_records(collected(keys)))
 
     def ttl(self, key: bytes | str) -> float | None:
         """Returns the remaining TTL of `key` in seconds, or None if the key does not expire.

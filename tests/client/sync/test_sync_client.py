@@ -47,6 +47,16 @@ def test_it_says_what_the_async_client_says(background: Background) -> None:
         assert kv.get("key") is None
 
 
+def test_calls_on_many_keys_take_a_scan_of_the_same_client(background: Background) -> None:
+    with Client(background.cluster.endpoints) as kv:
+        kv.put_many({"a": "1", "b": "2"})
+        assert kv.get_many(kv.scan_keys()) == {b"a": b"1", b"b": b"2"}
+        assert kv.delete_many(key for key in ("a", "c") if kv.exists(key)) == 1
+        with pytest.raises(InvalidArgument, match="not str"):
+            kv.delete_many("b")
+        assert kv.delete_many(kv.scan_keys()) == 1
+
+
 def test_many_threads_share_one_client(background: Background) -> None:
     with Client(background.cluster.endpoints) as kv, ThreadPoolExecutor(16) as threads:
         keys = [f"key-{number:03}" for number in range(400)]
