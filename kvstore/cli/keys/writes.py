@@ -7,14 +7,14 @@ from argparse import Namespace
 from dataclasses import fields
 from typing import Any, Final
 
-from kvstore.cli.exits import ExitCode, no_such_key
+from kvstore.cli.exits import ExitCode, complain, exit_code_of, no_such_key
 from kvstore.cli.fast.run import INPUT_BYTES_MAX
 from kvstore.cli.keys.reads import record_to_json
 from kvstore.cli.keys.receipts import Receipts, add_receipt_option
 from kvstore.cli.options import Options, need_standard_input
 from kvstore.cli.parser import Parser, duration, from_argument, whole
 from kvstore.cli.printing import reporting_change, say
-from kvstore.errors import ConfigurationError, InvalidArgument
+from kvstore.errors import BatchFailed, ConfigurationError, InvalidArgument
 from kvstore.operations import (
     Append,
     Delete,
@@ -90,15 +90,27 @@ def _delete(options: Options, typed: Namespace) -> int:
         raise ConfigurationError("--if-revision, --if-value and --previous take one key")
     keys = list(dict.fromkeys(typed.keys))
     receipts = Receipts(typed.receipt)
-    deleted = receipts.run(
-        options, lambda client: client.delete_many(keys, receipts=receipts.taken), in_json=False
-    )
+    try:
+        deleted = receipts.run(
+            options, lambda client: client.delete_many(keys, receipts=receipts.taken), in_json=False
+        )
+    except BatchFailed as problem:
+        return _report_failed_deletes(problem)
     with reporting_change():
         options.show({"keys": len(keys), "deleted": deleted})
     if deleted == len(keys):
         return ExitCode.DONE
     say(f"deleted {deleted} of {len(keys)} keys; the rest did not exist")
     return ExitCode.NO
+
+
+def _report_failed_deletes(problem: BatchFailed) -> int:
+    """Says how many keys are gone, and returns the exit code of the most serious failure."""
+    codes = {key: exit_code_of(error) for key, error in problem.failed.items()}
+    key = max(codes, key=lambda each: (codes[each] is ExitCode.UNKNOWN, codes[each]))
+    gone, named = len(problem.done), len(problem.done) + len(codes)
+    complain(f"{gone} of {named} keys are gone; deleting {key!r} failed: {problem.failed[key]}")
+    return codes[key]
 
 
 def add_increment(parser: Parser) -> None:

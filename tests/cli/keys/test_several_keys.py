@@ -6,6 +6,8 @@ import json
 
 import pytest
 
+from kvstore import AsyncClient, BatchFailed, OutcomeUnknown, PermissionDenied, Unavailable
+from kvstore.errors import KVStoreError
 from tests.conftest import Command, one_sentence
 
 
@@ -60,3 +62,35 @@ def test_conditions_and_transactions_refuse_several_keys(
     assert finished.code == 2
     assert "one key" in one_sentence(finished)
     assert kvstore("exists", "a", "empty").code == 0
+
+
+@pytest.mark.parametrize(
+    ("failed", "code", "cause"),
+    [
+        (
+            {b"b": Unavailable("no leader"), b"c": Unavailable("no leader")},
+            3,
+            "b'b' failed: no leader",
+        ),
+        (
+            {b"b": Unavailable("no leader"), b"c": PermissionDenied("denied")},
+            5,
+            "b'c' failed: denied",
+        ),
+        ({b"b": PermissionDenied("denied"), b"c": OutcomeUnknown("sent")}, 4, "b'c' failed: sent"),
+    ],
+)
+def test_a_delete_that_fails_in_part_exits_with_the_code_of_its_cause(
+    kvstore: Command,
+    monkeypatch: pytest.MonkeyPatch,
+    failed: dict[bytes, KVStoreError],
+    code: int,
+    cause: str,
+) -> None:
+    async def delete_many(*_arguments: object, **_options: object) -> int:
+        raise BatchFailed("some", {b"a": 7}, failed)
+
+    monkeypatch.setattr(AsyncClient, "delete_many", delete_many)
+    finished = kvstore("delete", "a", "b", "c")
+    assert finished.code == code
+    assert one_sentence(finished) == f"1 of 3 keys are gone; deleting {cause}"
