@@ -122,6 +122,11 @@ def test_values_become_settings(everything: Manifests) -> None:
     assert settings.log_json
 
 
+def test_a_bare_on_or_off_which_yaml_reads_as_a_boolean_is_accepted() -> None:
+    settings = settings_of(render({"settings": {"traces": True, "tls": False}}), "kvstore-0")
+    assert (settings.traces, settings.tls) == ("on", "off")
+
+
 def test_scaling_restarts_no_pod(default: Manifests) -> None:
     assert pod_templates(render({"replicaCount": 5})) == pod_templates(default)
 
@@ -188,6 +193,9 @@ def test_the_longest_release_name_gives_names_that_kubernetes_accepts() -> None:
         ({"backup": {"enabled": True}}, "needs backup.claimName"),
         ({**EVERYTHING, "backup": {"enabled": True, "claimName": "b"}}, "backup.tokenSecretName"),
         ({"replicas": 5}, "replicas"),
+        ({"settings": {"replicas": 5}}, "use the value replicationFactor"),
+        ({"settings": {"data-dir": "/data"}}, "sets settings.data-dir itself"),
+        ({"podAnnotations": {"scrape": True}}, "podAnnotations"),
     ],
 )
 def test_values_that_cannot_work_are_refused(values: dict[str, object], advice: str) -> None:

@@ -23,3 +23,13 @@
 {{- if and .Values.backup.enabled .Values.auth.enabled (not .Values.backup.tokenSecretName) -}}
 {{- fail "with auth.enabled, backups need backup.tokenSecretName: a Secret whose key `token` belongs to a user who may read all keys" -}}
 {{- end -}}
+
+{{- $instead := dict "partitions" "partitions" "replicas" "replicationFactor" "auth" "auth.enabled" "initial_nodes" "founders" -}}
+{{- range $setting, $_ := .Values.settings -}}
+{{- $key := $setting | replace "-" "_" | lower -}}
+{{- if hasKey $instead $key -}}
+{{- fail (printf "the chart sets settings.%s itself: use the value %s instead" $setting (get $instead $key)) -}}
+{{- else if has $key (list "node_id" "listen" "advertise" "join" "auto_join" "data_dir" "metrics_listen") -}}
+{{- fail (printf "the chart sets settings.%s itself: remove it" $setting) -}}
+{{- end -}}
+{{- end -}}

@@ -62,6 +62,10 @@ spec:
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             {{- include "kvstore.tlsEnv" $node | nindent 12 }}
             {{- range $setting, $value := .Values.settings }}
+            {{- /* YAML reads a bare on or off as a boolean. */}}
+            {{- if and (kindIs "bool" $value) (has $setting (list "tls" "traces")) }}
+            {{- $value = ternary "on" "off" $value }}
+            {{- end }}
             - name: KVSTORE_{{ $setting | replace "-" "_" | upper }}
               value: {{ include "kvstore.text" $value | quote }}
             {{- end }}
