@@ -68,12 +68,13 @@ async def find_all(mutants: Sequence[Mutant], jobs: int) -> int:
     free = asyncio.Semaphore(jobs)
 
     missed = []
+    finders: dict[str, str] = {}
 
     async def find(mutant: Mutant) -> str:
         async with free:
             started_s = time.monotonic()
             try:
-                said = await finder_of(mutant)
+                said = finders[mutant.name] = await finder_of(mutant)
             except PlantingError as problem:
                 missed.append(mutant.name)
                 said = f"NOT FOUND: {problem}"
@@ -81,12 +82,15 @@ async def find_all(mutants: Sequence[Mutant], jobs: int) -> int:
 
     for count, line in enumerate(asyncio.as_completed([find(each) for each in mutants]), 1):
         print(f"[{count}/{len(mutants)}] {await line}", flush=True)
+    for test in await failing_without_mistake(sorted(set(finders.values()))):
+        print(f"NOT FOUND: {test} fails without any mistake")
+        missed += [name for name, finder in finders.items() if finder == test]
     print(f"{len(mutants) - len(missed)} of {len(mutants)} found", *missed, sep="\n  not: ")
     return 1 if missed else 0
 
 
 async def finder_of(mutant: Mutant) -> str:
-    """The first test that fails with the mistake planted, and does not fail without.
+    """Returns the first test that fails with the mistake planted.
 
     Raises PlantingError when there is none.
     """
@@ -95,9 +99,18 @@ async def finder_of(mutant: Mutant) -> str:
         test = await first_failure(tree, near) or await first_failure(tree, others)
     if test is None:
         raise PlantingError(mutant.mistake)
-    if await first_failure(ROOT, [test]) is not None:
-        raise PlantingError(f"{test} fails without any mistake")
     return test
+
+
+async def failing_without_mistake(tests: list[str]) -> list[str]:
+    """Runs `tests` on the unchanged sources, in as few processes as possible. Returns failures."""
+    failing = []
+    while (test := await first_failure(ROOT, tests)) is not None:
+        if test not in tests:
+            raise PlantingError(f"{test} fails without any mistake")
+        failing.append(test)
+        tests = [each for each in tests if each != test]
+    return failing
 
 
 async def first_failure(tree: Path, tests: Sequence[str]) -> str | None:
