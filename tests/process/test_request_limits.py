@@ -77,6 +77,8 @@ METHODS: Final = {
     for method in service.methods
     if method.full_name != "grpc.health.v1.Health.List"  # of newer grpcio; nodes do not have it
 }
+UNSURE: Final = "may not know the cluster's newest users"
+"""A node refuses with this instead of a denial if the meta leader was silent for a second."""
 BATCH: Final = "/kvstore.v1.KV/Batch"
 TRANSACTION: Final = "/kvstore.v1.KV/Transaction"
 BUGS: Final = {grpc.StatusCode.UNKNOWN, grpc.StatusCode.INTERNAL}
@@ -181,6 +183,8 @@ class Nodes:
         """Asserts that the call does not stall the loop. Other work may, so it has three tries."""
         for _ in range(3):
             outcome = self.call(path, request, user, **options)
+            while UNSURE in outcome.details:
+                outcome = self.call(path, request, user, **options)
             if outcome.stall_s <= STALL_S_MAX:
                 return outcome
         pytest.fail(f"{path} stalls the loop for {outcome.stall_s:.3f} s: {outcome.details}")
@@ -189,6 +193,14 @@ class Nodes:
         outcome = self.quick_call(BATCH, batch_of(sections), user)
         assert outcome.code is grpc.StatusCode.OK, outcome.details
         return pb.BatchResponse.FromString(outcome.response)
+
+    def is_denied(self, sections: Sequence[tuple[int, bytes]]) -> bool:
+        """Returns whether "nobody" is refused every section for lack of rights."""
+        response = self.batch(sections, "nobody")
+        results = list(zip(response.statuses, response.details, strict=True))
+        return len(results) == len(sections) and all(
+            status == pb.SECTION_STATUS_DENIED or UNSURE in detail for status, detail in results
+        )
 
 
 def batch_of(sections: Sequence[tuple[int, bytes]]) -> bytes:
@@ -350,7 +362,7 @@ def sections(more: int) -> dict[str, tuple[int, bytes]]:
 
 def test_a_section_at_its_limit_is_denied_without_a_stall_or_done(nodes: Nodes) -> None:
     at_limit = list(sections(0).values())
-    assert set(nodes.batch(at_limit, "nobody").statuses) == {pb.SECTION_STATUS_DENIED}
+    assert nodes.is_denied(at_limit)
     del at_limit[1:3]  # these take longest to apply
     done = pb.BatchResponse.FromString(nodes.call(BATCH, batch_of(at_limit)).response)
     assert set(done.statuses) == {pb.SECTION_STATUS_OK}, done.details
@@ -384,8 +396,7 @@ def test_a_list_of_a_million_entries_is_refused_by_its_count(nodes: Nodes) -> No
 
 
 def test_the_most_sections_are_denied_without_a_stall(nodes: Nodes) -> None:
-    response = nodes.batch([transactions(1, 1)] * SECTIONS_MAX, "nobody")
-    assert list(response.statuses) == [pb.SECTION_STATUS_DENIED] * SECTIONS_MAX
+    assert nodes.is_denied([transactions(1, 1)] * SECTIONS_MAX)
 
 
 def test_the_largest_plain_transaction_is_denied_without_a_stall(nodes: Nodes) -> None:
