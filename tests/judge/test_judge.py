@@ -199,7 +199,7 @@ def test_of_many_findings_one_of_each_key_comes_first() -> None:
 
 
 def test_what_nobody_can_judge_is_refused() -> None:
-    with pytest.raises(ConfigurationError, match="not a 64-bit decimal number"):
+    with pytest.raises(ConfigurationError, match="not a decimal number"):
         judge(History([done(Kind.INCREMENT, b"c", 0, 1, input=b"x")]))
 
 
