@@ -203,7 +203,7 @@ def _amount(increment: Operation) -> int:
     number = number_of(increment.input or b"0")
     if number is None:
         raise ConfigurationError(
-            f'input of increment is "{to_cell(increment.input or b"")}", which is not a decimal number'
+            f'input of increment is "{to_cell(increment.input or b"")}", not a decimal number'
         )
     return number
 
