@@ -193,3 +193,8 @@ def test_readers_that_starve_a_writer_are_found(monkeypatch: pytest.MonkeyPatch)
     assert "on a healthy cluster" in first_failure_of(
         reports(PROFILES["progress"], has_three_nodes)
     )
+
+
+def test_a_partition_without_a_majority_leaves_the_prober_time_for_the_others() -> None:
+    """In this seed, a client waits for such a partition for longer than the liveness deadline."""
+    assert run_task(Task(287, "snapshots")).failure is None

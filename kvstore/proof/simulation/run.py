@@ -116,7 +116,8 @@ class Run:
         number = len(self.clients) + 1
         prober = Prober(self.cluster, number, self.journal, healthy, self._workloads)
         deadline_ns = kernel.now_ns + self._timeouts_ns(LIVENESS_TIMEOUTS)
-        if self._guests_share_keys:  # the judge covers the calls that end before the read-back
+        # The judge covers the calls that end before the read-back, which needs every partition.
+        if self._guests_share_keys and self._serves_all(healthy):
             kernel.run_until(deadline_ns, lambda: not any(each.doing for each in self.guests))
         prober.start()
 
@@ -137,6 +138,14 @@ class Run:
                 f"{LIVENESS_TIMEOUTS} election timeouts after faults ended on {healthy}, not done:"
                 f" {', '.join(left_to_do())}",
             )
+
+    def _serves_all(self, healthy: list[str]) -> bool:
+        """Returns whether every partition has a majority among the `healthy` nodes."""
+        newest = self.cluster.newest_map()
+        if newest is None:
+            return True
+        served = frozenset(self.cluster.soundness.served_partitions(newest, healthy))
+        return len(served) == len(newest.partitions)
 
     def _see_that_damage_is_found(self, healthy: list[str]) -> None:
         """Checks that a requested scrub stops every damaged node that a majority can identify."""
