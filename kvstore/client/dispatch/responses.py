@@ -58,6 +58,8 @@ _VERDICTS: Final[dict[int, Verdict]] = {
     kv_pb2.SECTION_STATUS_UNKNOWN: Verdict.UNKNOWN,
     kv_pb2.SECTION_STATUS_EXPIRED: Verdict.EXPIRED,
     kv_pb2.SECTION_STATUS_DENIED: Verdict.DENIED,
+    # For a transaction's reads, which go to the leader: a node that lags is a former leader.
+    kv_pb2.SECTION_STATUS_BEHIND: Verdict.AGAIN,
 }
 """The verdict for each section status. An unlisted status from a newer node counts as UNKNOWN."""
 
@@ -212,7 +214,7 @@ class AnsweredLane(Lane):
             if queue.returned(section, said):
                 # Other sections of the call were served, so every retry makes progress.
                 self._try_again(queue, section, Failure(said, Verdict.OVERLOADED), at_once=True)
-        elif status == kv_pb2.SECTION_STATUS_BEHIND:
+        elif status == kv_pb2.SECTION_STATUS_BEHIND and self.kind.is_anywhere:
             queue.failed(Failure(said))
             least_bound = min(section.bounds, default=0)
             queue.give_back(section)

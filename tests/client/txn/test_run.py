@@ -204,3 +204,14 @@ def test_programs_without_asyncio_have_the_same(client: Client) -> None:
         txn.delete("{t}bob")
         assert txn.get_many(["{t}bob"]) == {}
     assert client.get("{t}bob") is None
+
+
+async def test_reads_leave_a_former_leader_that_lags(kv: AsyncClient, cluster: FakeCluster) -> None:
+    former = cluster.lead_all(1)
+    await kv.put("key", "value")
+    cluster.lead_all(2)
+    former.is_behind = True
+    former.calls.clear()
+
+    assert await kv.run(lambda txn: txn.get("key")) == b"value"
+    assert len(former.calls) <= 1
