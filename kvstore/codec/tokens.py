@@ -12,10 +12,10 @@ session    u8 format = 1 | u8 n | n bytes cluster id | u32 m | m × (u32 partiti
 
 A scan cursor records the position of a scan over all partitions. An absent `end` means no upper
 bound, and an absent last key means that no key has been returned yet. A pinned cursor belongs to a
-consistent scan, and resumes in the same views.
+consistent scan, and resumes in the same per-partition snapshots.
 
-A watch cursor records the watch's progress in each partition. `covered` is present during the
-watch's initial scan, and is the last key that the scan has returned as of these revisions.
+A watch cursor records the watch's progress in each partition. During the watch's initial scan,
+`covered` is the last key returned; the keys up to it are current as of the cursor's revisions.
 
 A session token records what a client has seen, so that another client can continue from there. It
 is neither secret nor authenticated: the recipient must check with the partitions that it is

@@ -176,8 +176,9 @@ class DataDirectory:
             self._record(replace(self._identity, protection_us=protection_us))
 
     def record_cluster(self, level: int, peers: Iterable[str] = ()) -> None:
-        """Records the addresses of `peers` and the cluster's feature level, so that releases
-        without that level refuse the directory.
+        """Saves the addresses of `peers` and the cluster's feature level.
+
+        A version of kvstore that is too old for that level refuses to open the directory.
 
         Ignores a full disk; the next call retries. Raises ConfigurationError if the write fails for
         another reason.

@@ -60,8 +60,8 @@ def is_member(node: str, cluster_map: ClusterMap | None) -> bool:
 
 
 def current_user() -> str:
-    """Returns the name of the current caller's user. Empty while permissions are off, because
-    `Batch` calls are not identified then."""
+    """Returns the caller's user name, or "" if permissions are off: requests for keys are then
+    anonymous."""
     caller_context = CALLER_CONTEXT.get()
     if caller_context is None or caller_context.rights is None:
         return ""

@@ -59,7 +59,7 @@ class KVService:
         return self._view.limits.request_bytes_max
 
     async def stop_watching(self) -> None:
-        """Ends all calls that wait for changes at shutdown, so that they move to other nodes."""
+        """At shutdown, ends all watch calls, so that clients continue on other nodes."""
         self._view.host.feeds.close()
         await self._watches.stop()
 
