@@ -93,7 +93,7 @@ def test_what_is_no_number_is_found_where_it_was_read() -> None:
 
 
 def test_what_is_no_number_is_named_where_it_was_asked_for() -> None:
-    with pytest.raises(ConfigurationError, match=r'input of increment is "\+some", which'):
+    with pytest.raises(ConfigurationError, match=r'input of increment is "\+some", not a decimal'):
         judge_counter(counter("0-1 +some").operations)
 
 
