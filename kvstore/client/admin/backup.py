@@ -38,7 +38,7 @@ from kvstore.security.tls import Credentials
 BACKUP: Final = Method(admin_pb2.BackupRequest, admin_pb2.BackupChunk)
 RESTARTS_MAX: Final = 5
 """The maximum number of times that a partition's stream, or a whole backup, is restarted."""
-PATIENCE_S: Final = 30.0
+EXTRA_WAIT_S: Final = 30.0
 """How long a backup waits for its turn to pause writes, in addition to its timeout."""
 SILENCE_S_MIN: Final = 10.0
 """The minimum timeout for a chunk, which a busy node may need whatever the client's timeout is."""
@@ -77,7 +77,7 @@ async def snapshot_events(
     Unavailable and ResourceExhausted. A cluster below feature level 2 counts as unavailable.
     """
     for attempt in count(1):
-        views = await take_snapshot(core, timeout_s, PATIENCE_S)
+        views = await take_snapshot(core, timeout_s, EXTRA_WAIT_S)
         try:
             for partition in views.nodes:
                 async with aclosing(partition_events(core, partition, timeout_s, views)) as events:

@@ -32,11 +32,11 @@ class _AttemptFailed(Exception):
         self.failure = failure
 
 
-async def take_snapshot(core: Core, timeout_s: float | None, patience_s: float = 0.0) -> Views:
+async def take_snapshot(core: Core, timeout_s: float | None, extra_wait_s: float = 0.0) -> Views:
     """Takes a snapshot, and returns its per-partition views, which the caller must close.
 
-    Nodes enforce a delay between snapshots. Up to `patience_s` of that delay does not count against
-    `timeout_s`. Raises Unavailable, ResourceExhausted and PermissionDenied.
+    Nodes enforce a delay between snapshots. Up to `extra_wait_s` of that delay does not count
+    against `timeout_s`. Raises Unavailable, ResourceExhausted and PermissionDenied.
     """
     dispatcher, deadline_s = await core.begin(timeout_s)
     await _require_level(dispatcher, deadline_s)
@@ -46,8 +46,8 @@ async def take_snapshot(core: Core, timeout_s: float | None, patience_s: float =
         views = Views(dispatcher, core.random)
         try:
             wait_s = await _check(views, deadline_s)
-            excused_s = min(wait_s, patience_s)
-            deadline_s, patience_s = deadline_s + excused_s, patience_s - excused_s
+            excused_s = min(wait_s, extra_wait_s)
+            deadline_s, extra_wait_s = deadline_s + excused_s, extra_wait_s - excused_s
             await _wait_for_turn(wait_s, deadline_s)
             await _pause_and_open(views, deadline_s)
         except _AttemptFailed as problem:

@@ -12,14 +12,14 @@ import { showNodes } from "./nodes.js";
 import { showRing } from "./ring.js";
 
 const EVERY_MS = 1000;
-const PATIENCE_MS = 5000;
+const TIMEOUT_MS = 5000;
 
 let number = 0;
 let since = 0;
 
 const ask = async () => {
   const answer = await fetch(`state?after=${number}&since=${since}`, {
-    signal: AbortSignal.timeout(PATIENCE_MS),
+    signal: AbortSignal.timeout(TIMEOUT_MS),
   });
   if (!answer.ok) throw new Error(`${answer.status}`);
   return answer.status === 204 ? null : answer.json();

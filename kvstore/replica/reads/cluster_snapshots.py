@@ -26,7 +26,7 @@ from kvstore.replica.requests import ReadRequest, SectionResult, SnapshotRead, S
 from kvstore.storage.state.partition_view import PartitionView
 
 PAUSE_S_MAX: Final = 0.5
-"""A pause ends by itself after this long, so that a dead client or node costs little."""
+"""A pause ends automatically after this long, so that a dead client or node costs little."""
 USER_REST_FACTOR: Final = 7
 """One user's snapshots pause writes for at most an eighth of the time."""
 REST_FACTOR: Final = 5

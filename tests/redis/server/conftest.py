@@ -14,7 +14,7 @@ from tests.redis.conftest import words_of
 from tests.redis.memory import MemoryClient
 from tests.support.virtual_time import VirtualLoop
 
-PATIENCE_S = 100
+TIMEOUT_S = 100
 
 
 def pytest_asyncio_loop_factories() -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
@@ -68,7 +68,7 @@ class Peer(asyncio.Transport):
         return [await self.reply() for _ in requests]
 
     async def reply(self) -> Any:
-        return await asyncio.wait_for(self.replies.get(), PATIENCE_S)
+        return await asyncio.wait_for(self.replies.get(), TIMEOUT_S)
 
     async def received(self) -> list[Any]:
         """Returns what arrives until everything has settled."""

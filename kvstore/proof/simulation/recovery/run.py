@@ -17,7 +17,7 @@ from kvstore.errors import HistoryGone, InvalidArgument, KVStoreError, Unavailab
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.recovery.ledger import PREFIX, Ledger
-from kvstore.proof.simulation.recovery.stage import PATIENCE_S, Stage
+from kvstore.proof.simulation.recovery.stage import TIMEOUT_S, Stage
 from kvstore.proof.simulation.run import collected, logs_into
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.machine import State
@@ -215,7 +215,7 @@ class RecoveryRun:
         node.start()
 
     def _run_until(self, condition: Callable[[], bool]) -> None:
-        self._kernel.run_until(self._kernel.now_ns + int(PATIENCE_S * NS_PER_S), condition)
+        self._kernel.run_until(self._kernel.now_ns + int(TIMEOUT_S * NS_PER_S), condition)
 
     # The aftermath
 
@@ -239,12 +239,12 @@ class RecoveryRun:
         stage.pass_time(self._shape.load.timeout_s)  # until the last writes have ended
 
         async def keys() -> set[bytes]:
-            return {key async for key in client.scan_keys(prefix=PREFIX, timeout_s=PATIENCE_S)}
+            return {key async for key in client.scan_keys(prefix=PREFIX, timeout_s=TIMEOUT_S)}
 
         at_risk = {each for plan in stage.plans for each in (*plan.at_risk, *plan.empty)}
         self._ledger.judge(stage.do(keys), at_risk)
         if stage.plans:
-            for scrub in stage.do(lambda: client.scrub(timeout_s=PATIENCE_S)):
+            for scrub in stage.do(lambda: client.scrub(timeout_s=TIMEOUT_S)):
                 if scrub.verdict not in ("agreed", "partial"):
                     raise Violation("replicas are equal", str(scrub))
 
@@ -261,9 +261,9 @@ class _Witness:
         """Saves a watch cursor and a session token."""
 
         async def look() -> None:
-            async with self._client.watch(prefix=PREFIX, timeout_s=PATIENCE_S) as changes:
+            async with self._client.watch(prefix=PREFIX, timeout_s=TIMEOUT_S) as changes:
                 self._cursor = changes.cursor
-            await self._cache(b"old", PATIENCE_S)
+            await self._cache(b"old", TIMEOUT_S)
 
         self._stage.do(look)
 
@@ -286,16 +286,16 @@ class _Witness:
             self._stage.do(lambda: self._check(self._stage.client(), highest_revision))
 
     async def _check(self, fresh: AsyncClient[bytes], highest_revision: int) -> None:
-        cached = await self._read_cached(PATIENCE_S)
-        if cached != (stored := await fresh.get(_CACHED, timeout_s=PATIENCE_S)):
+        cached = await self._read_cached(TIMEOUT_S)
+        if cached != (stored := await fresh.get(_CACHED, timeout_s=TIMEOUT_S)):
             raise Violation("caches follow", f"the cache has {cached!r}, the cluster {stored!r}")
-        revision = await fresh.put(_CACHED, b"later", timeout_s=PATIENCE_S)
+        revision = await fresh.put(_CACHED, b"later", timeout_s=TIMEOUT_S)
         if revision <= highest_revision:
             raise Violation("revisions grow", f"{revision} follows {highest_revision}")
         with suppress(InvalidArgument):
-            await fresh.merge_token(self._token, timeout_s=PATIENCE_S)
+            await fresh.merge_token(self._token, timeout_s=TIMEOUT_S)
             raise Violation("old tokens fail", "a session token of before was accepted")
         with suppress(HistoryGone):
-            async with fresh.watch(cursor=self._cursor, timeout_s=PATIENCE_S) as changes:
+            async with fresh.watch(cursor=self._cursor, timeout_s=TIMEOUT_S) as changes:
                 await changes.take(wait_s=10.0)
             raise Violation("old cursors fail", "a watch went on from a cursor of before")

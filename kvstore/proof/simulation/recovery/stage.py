@@ -23,7 +23,7 @@ from kvstore.proof.simulation.shape import Shape
 
 T = TypeVar("T")
 
-PATIENCE_S: Final = 60.0
+TIMEOUT_S: Final = 60.0
 """The virtual time within which every step, including a whole recovery, must finish."""
 _POLL_S: Final = 0.1
 
@@ -54,11 +54,11 @@ class Stage:
         self.kernel.run_until(self.kernel.now_ns + int(seconds * NS_PER_S))
 
     def wait(self, what: str, holds: Callable[[], bool]) -> None:
-        """Waits for a condition. Raises Violation after PATIENCE_S."""
-        deadline_s = self.cluster.now_s + PATIENCE_S
+        """Waits for a condition. Raises Violation after TIMEOUT_S."""
+        deadline_s = self.cluster.now_s + TIMEOUT_S
         while not holds():
             if self.cluster.now_s > deadline_s:
-                raise Violation("liveness", f"not within {PATIENCE_S:g} s: {what}")
+                raise Violation("liveness", f"not within {TIMEOUT_S:g} s: {what}")
             self.pass_time(_POLL_S)
 
     def wait_until_whole(self) -> None:
@@ -107,8 +107,8 @@ class Stage:
             return await work()
 
         task = self._app_loop.create_task(run())
-        if not self.kernel.run_until(self.kernel.now_ns + int(PATIENCE_S * NS_PER_S), task.done):
-            raise Violation("liveness", f"a call did not end within {PATIENCE_S:g} s")
+        if not self.kernel.run_until(self.kernel.now_ns + int(TIMEOUT_S * NS_PER_S), task.done):
+            raise Violation("liveness", f"a call did not end within {TIMEOUT_S:g} s")
         return task.result()
 
     # Disasters
