@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import asyncio
+import json
 import subprocess
 import sys
 from collections.abc import Iterable
@@ -63,13 +64,16 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_it_names_the_test_that_finds_a_mistake_or_fails(
-    capsys: pytest.CaptureFixture[str],
+    capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     one_file = ("tests/security/test_access.py",)  # a quick one
     names = ("token-by-its-id", "epoch-stays")
     tried = [replace(CATALOGUE[name], tests=one_file) for name in names]
-    assert asyncio.run(find_all(tried, jobs=2)) == 1
+    cache = tmp_path / "finders.json"
+    cache.write_text(json.dumps({"token-by-its-id": f"{one_file[0]}::test_renamed_since"}))
+    assert asyncio.run(find_all(tried, jobs=2, cache=cache)) == 1
     said = capsys.readouterr().out
+    assert f": {json.loads(cache.read_text())['token-by-its-id']}\n" in said
     assert ": tests/security/test_access.py::" in said
     assert "NOT FOUND: A new map has the epoch of the old one" in said
     assert said.endswith("1 of 2 found\n  not: epoch-stays\n")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import json
 import os
 import re
 import signal
@@ -26,6 +27,8 @@ from tools.mutants.planting import (
 )
 
 TEST_S_MAX: Final = 60
+FINDERS: Final = ROOT / "build" / "mutants.json"
+"""The test that found each mistake last time. The next run tries that test first."""
 _TEST: Final = re.compile(r"^(tests/.*?::.*?)(?: (?:FAILED|ERROR|\++ Timeout)\b.*)?$", re.MULTILINE)
 
 
@@ -44,7 +47,7 @@ def main(arguments: Sequence[str]) -> int:
         mutants = [catalogue[name] for name in options.names or catalogue]
         if command:
             return run_with(mutants, command)
-        return asyncio.run(find_all(mutants, options.jobs))
+        return asyncio.run(find_all(mutants, options.jobs, FINDERS))
     except PlantingError as problem:
         print(f"mutants: {problem}", file=sys.stderr)
         return 2
@@ -63,10 +66,11 @@ def run_with(mutants: Sequence[Mutant], command: Sequence[str]) -> int:
         return subprocess.run(command, env=environment(tree), check=False).returncode
 
 
-async def find_all(mutants: Sequence[Mutant], jobs: int) -> int:
-    """Prints which test finds each mistake, as soon as one does."""
+async def find_all(mutants: Sequence[Mutant], jobs: int, cache: Path) -> int:
+    """Prints which test finds each mistake, as soon as one does, and stores it in `cache`."""
     free = asyncio.Semaphore(jobs)
-
+    cached: dict[str, str] = json.loads(cache.read_text()) if cache.exists() else {}
+    cache.parent.mkdir(exist_ok=True)
     missed = []
     finders: dict[str, str] = {}
 
@@ -74,7 +78,8 @@ async def find_all(mutants: Sequence[Mutant], jobs: int) -> int:
         async with free:
             started_s = time.monotonic()
             try:
-                said = finders[mutant.name] = await finder_of(mutant)
+                said = finders[mutant.name] = await finder_of(mutant, cached.get(mutant.name))
+                cache.write_text(json.dumps(cached | finders, indent=1))
             except PlantingError as problem:
                 missed.append(mutant.name)
                 said = f"NOT FOUND: {problem}"
@@ -89,12 +94,15 @@ async def find_all(mutants: Sequence[Mutant], jobs: int) -> int:
     return 1 if missed else 0
 
 
-async def finder_of(mutant: Mutant) -> str:
-    """Returns the first test that fails with the mistake planted.
+async def finder_of(mutant: Mutant, likely: str | None) -> str:
+    """Returns the first test that fails with the mistake planted, beginning with `likely`.
 
     Raises PlantingError when there is none.
     """
     with planted(mutant) as tree:
+        with suppress(PlantingError):  # the test may have been renamed
+            if likely is not None and (test := await first_failure(tree, [likely])):
+                return test
         near, others = tests_for(mutant)
         test = await first_failure(tree, near) or await first_failure(tree, others)
     if test is None:
