@@ -16,8 +16,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, TypeVar
 
+from kvstore.codec.key_ranges import KeyRangeSet
 from kvstore.errors import InvalidArgument
-from kvstore.security.spans import KeyRangeSet
 
 USERS_MAX: Final = 1000
 ROLES_MAX: Final = 1000
@@ -166,8 +166,8 @@ class Access:
                 return NO_RIGHTS
             roles = [self.roles[name] for name in self.users[user].roles if name in self.roles]
             known = self._rights[user] = Rights(
-                KeyRangeSet(prefix for role in roles for prefix in role.read),
-                KeyRangeSet(prefix for role in roles for prefix in role.write),
+                KeyRangeSet.of_prefixes(prefix for role in roles for prefix in role.read),
+                KeyRangeSet.of_prefixes(prefix for role in roles for prefix in role.write),
                 any(role.is_admin for role in roles),
             )
         return known

@@ -6,7 +6,7 @@ from bisect import bisect_left, bisect_right
 from itertools import takewhile
 from typing import Final
 
-from kvstore.client.watch.key_index import KeyRange
+from kvstore.codec.key_ranges import KeyRange
 from kvstore.codec.scan import after_prefix
 
 PREFIXES_MAX: Final = 32

@@ -18,12 +18,12 @@ from random import Random
 from typing import Any, Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.watch.key_index import KeyRange, are_within
 from kvstore.client.watch.long_poll import LongPoll
 from kvstore.client.watch.poll import PollRequests, history_gone
 from kvstore.client.watch.subscribers import Deliver, PartitionAnswer, Subscriber, Subscribers
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.codec.byteslist import CodecError
+from kvstore.codec.key_ranges import KeyRange, are_within
 from kvstore.errors import CorruptionError, KVStoreError, PermissionDenied, Unavailable
 
 WAIT_MS: Final = 4000

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
-from operator import itemgetter
-from typing import Final, Generic, TypeVar
+from collections.abc import Iterable
+from typing import Generic, TypeVar
+
+from kvstore.codec.key_ranges import KeyRange, common_prefix_length, merged
 
 T = TypeVar("T")
-
-KeyRange = tuple[bytes, bytes | None]
-"""The keys with start ≤ key < end. An end of None means no upper bound."""
-
-_START: Final = itemgetter(0)
 
 
 def united(ranges: Iterable[KeyRange], at_most: int) -> tuple[KeyRange, ...]:
@@ -21,13 +17,7 @@ def united(ranges: Iterable[KeyRange], at_most: int) -> tuple[KeyRange, ...]:
     To stay within `at_most` ranges, it closes the gaps between the neighbours with the longest
     common prefix.
     """
-    found: list[KeyRange] = []
-    for start, end in sorted(ranges, key=_START):
-        if found and _reaches(found[-1][1], start):
-            first, last = found[-1]
-            found[-1] = (first, None if end is None or last is None else max(last, end))
-        else:
-            found.append((start, end))
+    found = merged(ranges)
     if len(found) <= at_most:
         return tuple(found)
     gaps = sorted(range(1, len(found)), key=lambda place: _likeness(found[place - 1], found[place]))
@@ -39,29 +29,9 @@ def united(ranges: Iterable[KeyRange], at_most: int) -> tuple[KeyRange, ...]:
     )
 
 
-def _reaches(end: bytes | None, start: bytes) -> bool:
-    return end is None or start <= end
-
-
 def _likeness(before: KeyRange, after: KeyRange) -> int:
     """Returns the length of the common prefix of the end of `before` and the start of `after`."""
-    one, other = before[1] or b"", after[0]
-    size = min(len(one), len(other))
-    difference = int.from_bytes(one[:size]) ^ int.from_bytes(other[:size])
-    return size - (difference.bit_length() + 7) // 8
-
-
-def are_within(ranges: Iterable[KeyRange], wide: Sequence[KeyRange]) -> bool:
-    """Returns whether the sorted, disjoint ranges `wide` cover all of `ranges`."""
-    return all(_is_within(each, wide) for each in ranges)
-
-
-def _is_within(wanted: KeyRange, wide: Sequence[KeyRange]) -> bool:
-    place = bisect_right(wide, wanted[0], key=_START) - 1
-    if place < 0:
-        return False
-    end = wide[place][1]
-    return end is None or (wanted[1] is not None and wanted[1] <= end)
+    return common_prefix_length(before[1] or b"", after[0])
 
 
 class KeyIndex(Generic[T]):

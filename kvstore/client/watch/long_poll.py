@@ -6,7 +6,7 @@ from asyncio import Task
 from collections.abc import Iterable
 from typing import Final
 
-from kvstore.client.watch.key_index import KeyRange, are_within
+from kvstore.codec.key_ranges import KeyRange, are_within
 
 SETTLE_S: Final = 0.01
 SETTLE_S_MAX: Final = 0.1

@@ -9,10 +9,10 @@ from typing import Final
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.transport.channel import CONNECT_TIMEOUT_S
 from kvstore.client.transport.retry import Verdict, judge
-from kvstore.client.watch.key_index import KeyRange
 from kvstore.client.watch.sources import Sources
 from kvstore.client.watch.subscribers import PartitionAnswer
 from kvstore.cluster.ids import PartitionId, ReplicaId
+from kvstore.codec.key_ranges import KeyRange
 from kvstore.errors import HistoryGone
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.methods import Method

@@ -12,8 +12,9 @@ from typing import Any, Final
 
 from kvstore.client.values import record_of
 from kvstore.client.watch.change import Change, ChangeKind
-from kvstore.client.watch.key_index import KeyIndex, KeyRange, are_within, united
+from kvstore.client.watch.key_index import KeyIndex, united
 from kvstore.codec.command import OperationKind
+from kvstore.codec.key_ranges import KeyRange, are_within
 from kvstore.codec.watch.events import Events, TransactionEvents, decode_events
 
 RANGES_MAX: Final = 64

@@ -9,9 +9,10 @@ index (client/watch/key_index.py) is built for fast lookups instead.
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from typing import Final, Generic, TypeVar
+
+from kvstore.codec.key_ranges import KeyRange, KeyRangeSet, common_prefix_length
 
 SHARED_BYTES_MAX: Final = 64
 """The longest indexed prefix. A key needs at most this many lookups, plus one."""
@@ -19,34 +20,16 @@ SHARED_BYTES_MAX: Final = 64
 T = TypeVar("T")
 
 
-class KeyRanges:
-    """Sorted, disjoint key ranges, each from an inclusive start to an exclusive end.
+class KeyRanges(KeyRangeSet):
+    """The keys that a watch call wants. An empty list of ranges means all keys."""
 
-    An end of None is unbounded. An empty list of ranges means all keys.
-    """
+    __slots__ = ("prefixes",)
 
-    __slots__ = ("_ends", "_starts", "prefixes")
-
-    def __init__(self, ranges: Sequence[tuple[bytes, bytes | None]]) -> None:
-        self._starts = [start for start, _end in ranges]
-        self._ends = [end for _start, end in ranges]
-        self.prefixes: Final = tuple(dict.fromkeys(shared(*each) for each in ranges)) or (b"",)
+    def __init__(self, ranges: Sequence[KeyRange]) -> None:
+        wanted: Sequence[KeyRange] = ranges or [(b"", None)]
+        super().__init__(wanted)
+        self.prefixes: Final = tuple(dict.fromkeys(shared(start, end) for start, end in wanted))
         """Every key in the ranges starts with one of these prefixes."""
-
-    @property
-    def are_all(self) -> bool:
-        """Whether the ranges cover all keys."""
-        return not self._starts or (self._starts[0] == b"" and self._ends[0] is None)
-
-    def has(self, key: bytes) -> bool:
-        """Whether `key` is in one of the ranges."""
-        if not self._starts:
-            return True
-        place = bisect_right(self._starts, key) - 1
-        if place < 0:
-            return False
-        end = self._ends[place]
-        return end is None or key < end
 
 
 def shared(start: bytes, end: bytes | None) -> bytes:
@@ -54,8 +37,7 @@ def shared(start: bytes, end: bytes | None) -> bytes:
     if end is None:
         return b""
     size = min(len(start), len(end), SHARED_BYTES_MAX)
-    difference = int.from_bytes(start[:size]) ^ int.from_bytes(end[:size])
-    length = size - (difference.bit_length() + 7) // 8
+    length = common_prefix_length(start[:size], end)
     # The range of the prefix "ab" ends at "ac", yet all its keys start with "ab", not just "a".
     if length < size and end[length:] == bytes((start[length] + 1,)):
         length += 1

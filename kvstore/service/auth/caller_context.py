@@ -9,12 +9,11 @@ from typing import Final
 
 from kvstore.cluster.ids import NodeId
 from kvstore.cluster.partition.map import ClusterMap
+from kvstore.codec.key_ranges import KeyRange
 from kvstore.errors import PermissionDenied
 from kvstore.security.access import Access, Rights
 from kvstore.security.caller import Caller
 
-KeyRange = tuple[bytes, bytes | None]
-"""An inclusive start key and an exclusive end key. An end of None means no upper bound."""
 NEWS_S: Final = 1.0
 """A change of users reaches all connected nodes within this time (docs/security.md)."""
 

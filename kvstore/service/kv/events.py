@@ -11,13 +11,14 @@ from typing import Final
 from kvstore.client.watch.poll import NOBODY_CAN_WATCH
 from kvstore.cluster import levels
 from kvstore.cluster.ids import GroupId, PartitionId, group_of
+from kvstore.codec.key_ranges import KeyRange
 from kvstore.codec.limits import KEY_BYTES_MAX
 from kvstore.errors import InvalidArgument, ResourceExhausted, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import Code
 from kvstore.replica.watch.events_call import EventsCall, FoundEvents
 from kvstore.replica.watch.key_ranges import KeyRanges
-from kvstore.service.auth.caller_context import KeyRange, require_ranges
+from kvstore.service.auth.caller_context import require_ranges
 from kvstore.service.kv.quotas import AnswerRoom
 from kvstore.service.kv.rollbacks import refusals
 from kvstore.service.kv.watch_shares import CALL_BYTES, WatchShares

@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.client.watch.key_index import KeyIndex, KeyRange, are_within, united
+from kvstore.client.watch.key_index import KeyIndex, united
+from kvstore.codec.key_ranges import KeyRange, are_within
 
 keys = st.binary(min_size=1, max_size=3)
 

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from kvstore.client.watch.key_index import KeyRange, are_within, united
+from kvstore.client.watch.key_index import united
 from kvstore.client.watch.subscribers import (
     RANGES_MAX,
     PartitionAnswer,
@@ -19,6 +19,7 @@ from kvstore.client.watch.subscribers import (
     Subscribers,
 )
 from kvstore.codec.command import OperationKind
+from kvstore.codec.key_ranges import KeyRange, are_within
 from kvstore.codec.watch.events import Events, TransactionEvents, encode_events
 
 KEYS = (b"a", b"b", b"c")

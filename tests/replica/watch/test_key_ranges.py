@@ -5,29 +5,29 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvstore.codec.key_ranges import KeyRange
 from kvstore.replica.watch.key_ranges import KeyRanges, PrefixIndex, shared
 
 keys = st.text("ab\x7f\xff", max_size=4).map(lambda text: text.encode("latin-1"))
 
 
 @st.composite
-def ranges(draw: st.DrawFn) -> KeyRanges:
+def ranges(draw: st.DrawFn) -> list[KeyRange]:
     ends = sorted(draw(st.sets(keys, max_size=6)))
     pairs = list(zip(ends[::2], ends[1::2], strict=False))
     last = [(ends[-1], None)] if len(ends) % 2 else []
-    return KeyRanges([*pairs, *last])
+    return [*pairs, *last]
 
 
 @given(ranges(), keys)
 def test_a_key_is_in_the_ranges_that_begin_before_it_and_end_after_it(
-    wanted: KeyRanges, key: bytes
+    pairs: list[KeyRange], key: bytes
 ) -> None:
-    pairs = list(zip(wanted._starts, wanted._ends, strict=True))
     among = any(start <= key and (end is None or key < end) for start, end in pairs)
-    assert wanted.has(key) is (among or not pairs)
+    assert KeyRanges(pairs).has(key) is (among or not pairs)
 
 
-@given(st.lists(ranges(), max_size=6), keys)
+@given(st.lists(ranges().map(KeyRanges), max_size=6), keys)
 def test_a_key_finds_all_who_want_it(callers: list[KeyRanges], key: bytes) -> None:
     index: PrefixIndex[int] = PrefixIndex()
     for subscriber, wanted in enumerate(callers):

@@ -7,6 +7,7 @@ import pytest
 from kvstore.codec.byteslist import decode_places
 from kvstore.codec.change import Action, Fence, Mutation, encode_change, increment_operand
 from kvstore.codec.command import CLIENT_KINDS, STEP_KINDS, Command, OperationKind
+from kvstore.codec.key_ranges import KeyRangeSet
 from kvstore.codec.range_check import KEYS_END, RangeCheck
 from kvstore.codec.routing import ANCHOR_PREFIX
 from kvstore.codec.scan import Scan, ViewAction
@@ -19,12 +20,13 @@ from kvstore.codec.transaction import (
     encode_transaction,
 )
 from kvstore.security.access import Rights
-from kvstore.security.spans import KeyRangeSet
 from kvstore.service.auth import key_checks
 from kvstore.service.auth.key_checks import Denied, require_reads, require_writes
 
 BOTH, READ, WRITE, NONE = b"both/", b"read/", b"write/", b"none/"
-RIGHTS = Rights(reads=KeyRangeSet([BOTH, READ]), writes=KeyRangeSet([BOTH, WRITE]))
+RIGHTS = Rights(
+    reads=KeyRangeSet.of_prefixes([BOTH, READ]), writes=KeyRangeSet.of_prefixes([BOTH, WRITE])
+)
 PUT, DELETE, CHANGE = OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE
 
 

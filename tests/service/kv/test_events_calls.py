@@ -11,6 +11,7 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.cluster.ids import group_of
 from kvstore.codec.command import OperationKind, encode_command
+from kvstore.codec.key_ranges import KeyRangeSet
 from kvstore.codec.watch.events import decode_events
 from kvstore.codec.watch.history import HistoryOrder, encode_order
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
@@ -18,7 +19,6 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.replica.watch.history import HistoryLimits
 from kvstore.security.access import Access, Rights
 from kvstore.security.caller import Caller
-from kvstore.security.spans import KeyRangeSet
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 from kvstore.service.kv import events
 from kvstore.service.kv.kv_service import KVService
@@ -133,7 +133,10 @@ async def test_a_user_leaves_room_for_other_users_however_many_connections_it_ha
         peer = f"[::1]:{port}"
         CALLER_CONTEXT.set(
             CallerContext(
-                Caller(peer, user=user), Access(), None, Rights(KeyRangeSet([b""]), KeyRangeSet([]))
+                Caller(peer, user=user),
+                Access(),
+                None,
+                Rights(KeyRangeSet.of_prefixes([b""]), KeyRangeSet([])),
             )
         )
         return await node.ask(wait_ms=20_000, caller=peer)

@@ -8,6 +8,7 @@ from typing import Any, cast
 
 import pytest
 
+from kvstore.codec.key_ranges import KeyRangeSet
 from kvstore.errors import ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2 import frames
@@ -15,7 +16,6 @@ from kvstore.net.http2.served_call import Handler
 from kvstore.replica.requests import SectionResult, Status
 from kvstore.security.access import Access, Rights
 from kvstore.security.caller import Caller
-from kvstore.security.spans import KeyRangeSet
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 from kvstore.service.kv.batch import BatchReply
 from kvstore.service.kv.quotas import AnswerRoom
@@ -215,7 +215,10 @@ async def test_all_connections_of_a_user_have_one_share() -> None:
     def take(user: str, peer: str) -> bool:
         CALLER_CONTEXT.set(
             CallerContext(
-                Caller(peer, user=user), Access(), None, Rights(KeyRangeSet([b""]), KeyRangeSet([]))
+                Caller(peer, user=user),
+                Access(),
+                None,
+                Rights(KeyRangeSet.of_prefixes([b""]), KeyRangeSet([])),
             )
         )
         return room.take(Call(peer).context, MIB)

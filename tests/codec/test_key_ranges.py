@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.security.spans import KeyRangeSet
+from kvstore.codec.key_ranges import KeyRangeSet
 
 # Few bytes, so that prefixes touch, overlap and end in 0xff.
 BYTES = st.text("ab\xfe\xff", max_size=3).map(lambda text: text.encode("latin-1"))
@@ -16,14 +16,16 @@ KEYS = BYTES.filter(bool)
 def test_a_key_is_allowed_if_it_begins_with_one_of_the_prefixes(
     prefixes: list[bytes], key: bytes
 ) -> None:
-    assert KeyRangeSet(prefixes).has(key) == any(key.startswith(each) for each in prefixes)
+    assert KeyRangeSet.of_prefixes(prefixes).has(key) == any(
+        key.startswith(each) for each in prefixes
+    )
 
 
 @given(st.lists(BYTES, max_size=4), st.lists(KEYS, max_size=4))
 def test_the_keys_that_are_not_allowed_are_found_among_several(
     prefixes: list[bytes], keys: list[bytes]
 ) -> None:
-    spans = KeyRangeSet(prefixes)
+    spans = KeyRangeSet.of_prefixes(prefixes)
     missing = [place for place, key in enumerate(keys) if not spans.has(key)]
     assert spans.missing(keys) == missing
 
@@ -32,27 +34,27 @@ def test_the_keys_that_are_not_allowed_are_found_among_several(
 def test_no_key_of_an_allowed_range_is_beyond_the_prefixes(
     prefixes: list[bytes], start: bytes, end: bytes | None, key: bytes
 ) -> None:
-    spans = KeyRangeSet(prefixes)
+    spans = KeyRangeSet.of_prefixes(prefixes)
     if spans.have_all(start, end) and start <= key and (end is None or key < end):
         assert spans.has(key)
 
 
 @given(st.lists(BYTES, max_size=4), KEYS)
 def test_the_range_of_an_allowed_key_is_allowed(prefixes: list[bytes], key: bytes) -> None:
-    spans = KeyRangeSet(prefixes)
+    spans = KeyRangeSet.of_prefixes(prefixes)
     assert spans.have_all(key, key + b"\0") == spans.has(key)
 
 
 def test_prefixes_that_touch_allow_ranges_over_both() -> None:
-    spans = KeyRangeSet([b"b", b"a"])
+    spans = KeyRangeSet.of_prefixes([b"b", b"a"])
     assert spans.have_all(b"a", b"c")
     assert not spans.have_all(b"a", b"c\0")
     assert not spans.have_all(b"a", None)
 
 
 def test_the_empty_prefix_means_all_keys_and_no_prefix_none() -> None:
-    assert KeyRangeSet([b"x", b""]).are_all
-    assert KeyRangeSet([b""]).have_all(b"", None)
+    assert KeyRangeSet.of_prefixes([b"x", b""]).are_all
+    assert KeyRangeSet.of_prefixes([b""]).have_all(b"", None)
     assert not KeyRangeSet([]).are_all
     assert not KeyRangeSet([]).has(b"x")
     assert not KeyRangeSet([]).have_all(b"x", b"y")

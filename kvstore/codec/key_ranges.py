@@ -1,0 +1,104 @@
+"""Key ranges and sets of them, as used by permissions and watches."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable, Sequence
+from operator import itemgetter
+from typing import Final
+
+from kvstore.codec.scan import after_prefix
+
+KeyRange = tuple[bytes, bytes | None]
+"""The keys with start ≤ key < end. An end of None means no upper bound."""
+
+_START: Final = itemgetter(0)
+_LEAST_KEY: Final = b"\0"
+"""The smallest possible key, since keys are never empty. Clients read the empty range below this
+key to learn a partition's progress."""
+
+
+def merged(ranges: Iterable[KeyRange]) -> list[KeyRange]:
+    """Returns the keys of `ranges` as sorted ranges that neither touch nor overlap."""
+    found: list[KeyRange] = []
+    for start, end in sorted(ranges, key=_START):
+        if found:
+            first, last = found[-1]
+            if last is None:
+                break
+            if start <= last:
+                found[-1] = (first, None if end is None else max(last, end))
+                continue
+        found.append((start, end))
+    return found
+
+
+def are_within(ranges: Iterable[KeyRange], wide: Sequence[KeyRange]) -> bool:
+    """Returns whether `wide`, a result of `merged`, covers all of the non-empty `ranges`."""
+    for start, end in ranges:
+        place = bisect_right(wide, start, key=_START) - 1
+        if place < 0:
+            return False
+        last = wide[place][1]
+        if last is not None and (end is None or last < end):
+            return False
+    return True
+
+
+def common_prefix_length(one: bytes, other: bytes) -> int:
+    """Returns the number of leading bytes that two keys have in common."""
+    size = min(len(one), len(other))
+    difference = int.from_bytes(one[:size]) ^ int.from_bytes(other[:size])
+    return size - (difference.bit_length() + 7) // 8
+
+
+class KeyRangeSet:
+    """The keys in any of the given ranges. One binary search checks a key or a whole range."""
+
+    __slots__ = ("_ranges", "_starts", "are_all")
+
+    def __init__(self, ranges: Iterable[KeyRange]) -> None:
+        self._ranges = merged(ranges)
+        self._starts = [start for start, _end in self._ranges]
+        self.are_all: Final = self._ranges == [(b"", None)]
+        """Whether the set covers every key."""
+
+    @staticmethod
+    def of_prefixes(prefixes: Iterable[bytes]) -> KeyRangeSet:
+        """Returns the keys that have one of `prefixes`. The empty prefix covers all keys."""
+        return KeyRangeSet([(prefix, after_prefix(prefix)) for prefix in prefixes])
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the set has no key."""
+        return not self._ranges
+
+    def has(self, key: bytes) -> bool:
+        """Returns whether `key` is in the set."""
+        return self.are_all or self._has_between(key, key)
+
+    def missing(self, keys: Sequence[bytes]) -> list[int]:
+        """Returns the indexes of the `keys` that are not in the set."""
+        if self.are_all or not keys:
+            return []
+        # Most calls stay within one range, so the smallest and the largest key usually suffice.
+        least = greatest = keys[0]
+        if len(keys) > 1:
+            least, greatest = min(keys), max(keys)
+        if self._has_between(least, greatest):
+            return []
+        return [place for place, key in enumerate(keys) if not self.has(key)]
+
+    def have_all(self, start: bytes, end: bytes | None) -> bool:
+        """Returns whether the set covers start ≤ key < end. An `end` of None is unbounded."""
+        if self.are_all or (end is not None and end <= max(start, _LEAST_KEY)):
+            return True
+        return are_within([(start, end)], self._ranges)
+
+    def _has_between(self, least: bytes, greatest: bytes) -> bool:
+        """Returns whether the set covers least ≤ key ≤ greatest."""
+        place = bisect_right(self._starts, least) - 1
+        if place < 0:
+            return False
+        end = self._ranges[place][1]
+        return end is None or greatest < end
