@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 from functools import cache
 from importlib.metadata import version
-from typing import Final
+from typing import Final, Protocol
 
 import structlog
 
@@ -63,6 +63,11 @@ _RECORD_TICKS: Final = 32
 _TIMES_WINDOW_MS: Final = 60_000
 
 _log = structlog.get_logger("kvstore.node")
+
+
+class _Job(Protocol):
+    def tick(self) -> None:
+        """Does the job's work for one tick."""
 
 
 class Node:
@@ -190,8 +195,6 @@ class Node:
             self.host,
             lambda command: self._services.move_ends.tell(command),  # noqa: PLW0108 - made below
         )
-        self._membership = MembershipReconciler(self.host, self._moves.may_follow)
-        self._node_recorder = NodeRecorder(self.host, self._peers.met)
         self._search = AddressSearch(
             self.host, self._peers, self._settings.other_addresses, self._seams.open_channel
         )
@@ -271,9 +274,26 @@ class Node:
             self._async_cleanup,
         )
         await self._server.start(self._services.methods)
-        self._rebuild_watch = RebuildWatch(self._directory, self._settings.tick_ms)
+        self._jobs = self._periodic_jobs()
         self._next_tick_s = self._loop.time()
         self._tick()
+
+    def _periodic_jobs(self) -> list[_Job]:
+        """Returns the jobs that run on every tick, after the host, in order."""
+        return [
+            self._replica_manager,
+            self._leader_balancer,
+            MembershipReconciler(self.host, self._moves.may_follow),
+            self._moves,
+            self._services.open_transactions,
+            NodeRecorder(self.host, self._peers.met),
+            self._services.planning,
+            self._search,
+            self._compactor,
+            self._disk_guard,
+            RebuildWatch(self._directory, self._settings.tick_ms),
+            self._services.auth_interceptor,
+        ]
 
     async def find_address(self) -> None:
         """Checks that the address that peers have for this node still reaches it. If not, announces
@@ -409,18 +429,8 @@ class Node:
         self.host.tick()
         self._round_times.note(self.host.take_longest_round_s())
         with self.host.guard:
-            self._replica_manager.tick()
-            self._leader_balancer.tick()
-            self._membership.tick()
-            self._moves.tick()
-            self._services.open_transactions.tick()
-            self._node_recorder.tick()
-            self._services.planning.tick()
-            self._search.tick()
-            self._compactor.tick()
-            self._disk_guard.tick()
-            self._rebuild_watch.tick()
-            self._services.auth_interceptor.tick()
+            for job in self._jobs:
+                job.tick()
             if self.host.ticks % _RECORD_TICKS == 0 and self.host.meta.map is not None:
                 record_cluster(self._settings, self._directory, self.host.meta.map)
                 self._directory.record_requirements(self._requirements)

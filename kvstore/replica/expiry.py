@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import deque
-from collections.abc import Container, Sequence
+from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, field
 from struct import Struct
 from typing import Final
@@ -32,9 +32,11 @@ from kvstore.codec.command import (
 from kvstore.codec.record import HEADER_BYTES, is_over, record_expiry_ms, with_time_left
 from kvstore.codec.steps import keys_of
 from kvstore.replica.context import Shared
+from kvstore.replica.part import Part
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest
 from kvstore.replica.reservations import Reservations
+from kvstore.replica.space import Space
 from kvstore.storage.state.expiry import living_records
 
 Due = tuple[bytes, int]
@@ -76,10 +78,15 @@ class _Reign:
     """The index of the last entry that `tick` proposed."""
 
 
-class KeyExpirer:
+class KeyExpirer(Part):
     """Advances the clocks of the partitions led here, and proposes the expiry of their keys."""
 
-    def __init__(self, shared: Shared, reservations: Reservations) -> None:
+    def __init__(
+        self, shared: Shared, reservations: Reservations, keeps_up: Callable[[], bool]
+    ) -> None:
+        """`keeps_up` returns whether the log and the engine can take more writes."""
+        self._keeps_up = keeps_up
+        self._space = shared.space
         self._reservations = reservations
         self._replicas = shared.replicas
         self._monotonic_s = shared.monotonic_s
@@ -225,9 +232,9 @@ class KeyExpirer:
 
     # Background expiry
 
-    def tick(self, *, may_propose: bool) -> None:
+    def tick(self) -> None:
         """Proposes the expiry of overdue keys in the partitions that this node leads."""
-        self._may_propose = may_propose
+        may_propose = self._may_propose = self._keeps_up() and self._space.space is not Space.NONE
         replicas = list(self._replicas.values())
         first = self._turn % max(1, len(replicas))
         room = ENDED_PER_TICK_MAX * (1 + min(self._late_ms // LATE_MS, _LATE_MAX))

@@ -52,8 +52,6 @@ from kvstore.replica.context import (
     Stores,
     has_payload,
 )
-from kvstore.replica.old_results import OldResults
-from kvstore.replica.reads.cluster_snapshots import ClusterSnapshots
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import LevelRead, ReadRequest, SnapshotRead, WriteRequest
 from kvstore.replica.rounds import Rounds
@@ -105,53 +103,46 @@ class Host:
         self.guard: Final = Participation(self._close, hooks.on_failure)
         """A context manager for outside code that works on the host. An exception stops
         the node."""
-        self._scheduler = Scheduler(
-            self.replicas,
-            self.guard,
-            hooks.call_soon,
-            lambda: self._rounds.run(),  # noqa: PLW0108 - made below
-        )
-        self._outbox = PeerOutbox(transport, contacts, self._scheduler)
-        shared = Shared(
-            me=me,
-            config=config,
+        self._lease_us = hooks.lease_us
+        shared = self._share(transport, stores, hooks)
+        self._scheduler, self._outbox = shared.scheduler, shared.outbox
+        rounds = Rounds(shared, random, scrub, history, hooks, self.read, self.propose)
+        self._rounds, self._intake = rounds, rounds.intake
+        # The parts that services, background jobs and metrics use.
+        self.round_times: Final = rounds.times
+        self.pipeline: Final = rounds.pipeline
+        self.applies: Final = rounds.applies
+        self.intent_reads: Final = rounds.intent_reads
+        self.follower_reads: Final = rounds.follower_reads
+        self.scan_views: Final = rounds.scan_views
+        self.cluster_snapshots: Final = rounds.cluster_snapshots
+        self.feeds: Final = rounds.feeds
+        self.scrubber: Final = rounds.scrubber
+        self.sender: Final = rounds.sender
+        self.receiver: Final = rounds.receiver
+        self.installer: Final = rounds.installer
+
+    def _share(self, transport: Transport, stores: Stores, hooks: HostHooks) -> Shared:
+        """Returns the context of the host's parts."""
+        scheduler = Scheduler(self.replicas, self.guard, hooks.call_soon, self._run_round)
+        return Shared(
+            me=self.admission.me,
+            config=self.config,
             stores=stores,
-            space=space,
-            contacts=contacts,
+            space=self.space,
+            contacts=self.contacts,
             monotonic_s=hooks.monotonic_s,
             on_map=hooks.on_map,
             replicas=self.replicas,
             participation=self.guard,
-            scheduler=self._scheduler,
-            outbox=self._outbox,
+            scheduler=scheduler,
+            outbox=PeerOutbox(transport, self.contacts, scheduler),
             admission=self.admission,
-            traces=traces,
+            traces=self.traces,
         )
-        self._lease_us = hooks.lease_us
-        rounds = self._rounds = Rounds(
-            shared, random, scrub, self.read, hooks.call_soon, history, hooks.lease_us
-        )
-        self._checks, self._expirer, self._intake = rounds.checks, rounds.expirer, rounds.intake
-        self.round_times: Final = rounds.times
-        """The histogram of round durations."""
-        self.scrubber: Final = rounds.scrubber
-        self.scan_views: Final = rounds.scan_views
-        self.cluster_snapshots: Final = ClusterSnapshots(shared)
-        self.intent_reads: Final = rounds.intent_reads
-        """Handles reads of keys that a multi-partition transaction has locked."""
-        self.follower_reads: Final = rounds.follower_reads
-        """Serves session and stale reads."""
-        self._histories = rounds.histories
-        self._old_results = OldResults(shared, self.propose)
-        self.feeds: Final = rounds.feeds
-        """Serves the calls that wait for watch events."""
-        self.pipeline: Final = rounds.pipeline
-        """Writes to the commit log."""
-        self.applies: Final = rounds.applies
-        """Applies committed entries to the engine."""
-        self.sender: Final = rounds.sender
-        self.receiver: Final = rounds.receiver
-        self.installer: Final = rounds.installer
+
+    def _run_round(self) -> None:
+        self._rounds.run()
 
     @property
     def rounds(self) -> int:
@@ -187,14 +178,8 @@ class Host:
         group = replica.group
         del self.replicas[group]
         replica.close()
-        for part in (
-            *(self._scheduler, self._intake, self._expirer, self.applies, self.follower_reads),
-            *(self._histories, self.feeds, self.scan_views, self.sender, self.receiver),
-        ):
+        for part in self._rounds.parts:
             part.drop(group)
-        self.cluster_snapshots.drop(group)
-        self.scrubber.drop_replica(group)
-        self.pipeline.forget(group)
 
     def receive(self, sender: ReplicaId, messages: Iterable[GroupMessage]) -> None:
         """Handles a batch of messages from `sender`.
@@ -230,7 +215,7 @@ class Host:
 
     def _receive_own(self, sender: ReplicaId, group: GroupId, message: HostMessage) -> None:
         if isinstance(message, (LeadershipRequest, LeadershipResponse)):
-            self._checks.receive(message)
+            self._rounds.checks.receive(message)
             return
         if isinstance(message, TracedEntry):
             if self.traces is not None:
@@ -309,17 +294,8 @@ class Host:
                 self._outbox.greet()
             if self._intake.has_writes:
                 self._scheduler.schedule()
-            self._rounds.tick()
-            self.scrubber.tick()
-            self._expirer.tick(
-                may_propose=self._rounds.are_keeping_up and self.space.space is not Space.NONE
-            )
-            self._histories.tick(may_propose=self._rounds.are_keeping_up)
-            self._old_results.tick(may_propose=self.space.space is not Space.NONE)
-            self.follower_reads.tick()
-            self.feeds.tick()
-            self.scan_views.tick()
-            self.cluster_snapshots.tick()
+            for part in self._rounds.parts:
+                part.tick()
 
     # Leadership and members
 
@@ -386,7 +362,7 @@ class Host:
 
     def clock_ms(self, replica: Replica) -> int:
         """Returns the current partition clock of `replica`, which must be the leader."""
-        return self._expirer.clock_ms(replica)
+        return self._rounds.expirer.clock_ms(replica)
 
     def change_members(self, group: GroupId, change: MembershipChange) -> None:
         """Proposes a membership change in `group`; raises ProposalRefused if not possible now."""
@@ -419,9 +395,5 @@ class Host:
         self.guard.fail(problem)
 
     def _close(self) -> None:
-        self.sender.close()
-        self.scrubber.close()
-        self.follower_reads.close()
-        self.feeds.close()
-        self.scan_views.close()
-        self.cluster_snapshots.close()
+        for part in self._rounds.parts:
+            part.close()

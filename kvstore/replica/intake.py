@@ -14,13 +14,14 @@ from kvstore.replica.admission import STOPPED
 from kvstore.replica.context import Shared
 from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.heavy_resolves import resolves_ahead
+from kvstore.replica.part import Part
 from kvstore.replica.reads.leadership_checks import LeadershipChecks
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, Status, WriteRequest
 from kvstore.replica.reservations import Reservations
 
 
-class Intake:
+class Intake(Part):
     """Queues writes and linearizable reads, and submits them to the Raft cores in each round."""
 
     def __init__(

@@ -15,13 +15,15 @@ from kvstore.cluster.ids import GroupId, Index
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.replica.context import Shared
+from kvstore.replica.part import Part
 from kvstore.replica.replica import Replica
+from kvstore.replica.space import Space
 
 IDLE_S: Final = 300.0
 """Large results are dropped once their session has been idle for one to two times this long."""
 
 
-class OldResults:
+class OldResults(Part):
     """Checks each partition for idle large results once per IDLE_S, one partition per tick."""
 
     def __init__(self, shared: Shared, propose: Callable[[Replica, bytes], Index]) -> None:
@@ -33,13 +35,13 @@ class OldResults:
         self._due: dict[GroupId, Index] = {}
         """The previously recorded applied index of each partition that has not been checked yet."""
 
-    def tick(self, *, may_propose: bool) -> None:
+    def tick(self) -> None:
         """Records the applied indexes when due, and checks the next partition."""
         replicas, now_s = self._shared.replicas, self._shared.monotonic_s()
         if now_s - self._marked_s >= IDLE_S:
             self._due, self._marked_s = self._marks, now_s
             self._marks = {group: replica.core.applied for group, replica in replicas.items()}
-        if self._due and may_propose:
+        if self._due and self._shared.space.space is not Space.NONE:
             group, through = self._due.popitem()
             if group in replicas:
                 self._drop(replicas[group], through)

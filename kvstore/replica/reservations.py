@@ -19,6 +19,7 @@ from typing import Final
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.command import SIMPLE_KINDS, OperationKind, decode_command, with_operations
 from kvstore.replica.context import Shared
+from kvstore.replica.part import Part
 from kvstore.storage.state.held_ranges import first_in
 from kvstore.storage.state.intents import Claims, Intents, claims_in
 from kvstore.storage.state.partition_state import PartitionState
@@ -94,7 +95,7 @@ class _Reserved:
         return bool(self.from_readers or self.locks)
 
 
-class Reservations:
+class Reservations(Part):
     """The keys and locks that are reserved for waiting writes, in the partitions led here."""
 
     def __init__(self, shared: Shared) -> None:

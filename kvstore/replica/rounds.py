@@ -18,13 +18,16 @@ from collections.abc import Callable, Iterable, Sequence
 from random import Random
 from typing import Final
 
-from kvstore.cluster.ids import META_GROUP
+from kvstore.cluster.ids import META_GROUP, GroupId, Index
 from kvstore.cluster.raft.messages import Entry, Message, SnapshotRequest
 from kvstore.replica.apply_queue import ApplyQueue
-from kvstore.replica.context import Shared
+from kvstore.replica.context import HostHooks, Shared
 from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.intake import Intake
 from kvstore.replica.log.log_pipeline import LogPipeline, Pending
+from kvstore.replica.old_results import OldResults
+from kvstore.replica.part import Part
+from kvstore.replica.reads.cluster_snapshots import ClusterSnapshots
 from kvstore.replica.reads.follower_reads import FollowerReads
 from kvstore.replica.reads.intent_reads import IntentReads
 from kvstore.replica.reads.leadership_checks import LeadershipChecks
@@ -45,20 +48,20 @@ from kvstore.system.histogram import Histogram
 _SERVING_S_MAX: Final = 0.02
 
 
-class Rounds:
-    """Runs the host's rounds, and owns the parts that a round drives."""
+class Rounds(Part):
+    """Runs the host's rounds, and builds the parts that they drive."""
 
     def __init__(
         self,
         shared: Shared,
         random: Random,
         scrub: ScrubPolicy,
-        read: Read,
-        call_soon: Callable[[Callable[[], None]], object],
         history: HistoryLimits,
-        lease_us: Callable[[], int] | None,
+        hooks: HostHooks,
+        read: Read,
+        propose: Callable[[Replica, bytes], Index],
     ) -> None:
-        """`read` submits a linearizable read. `call_soon` and `lease_us` come from HostHooks."""
+        """`read` submits a linearizable read, and `propose` an internal command."""
         stores = shared.stores
         self._shared = shared
         self._scheduler = shared.scheduler
@@ -76,10 +79,10 @@ class Rounds:
             shared.scheduler.schedule,
         )
         self.checks: Final = LeadershipChecks(shared, self._serve)
-        self._reservations = Reservations(shared)
+        reservations = Reservations(shared)
         self._pauses = WritePauses(shared)
-        self.expirer: Final = KeyExpirer(shared, self._reservations)
-        self.intake: Final = Intake(shared, self.checks, self.expirer, self._reservations)
+        self.expirer: Final = KeyExpirer(shared, reservations, self._keeps_up)
+        self.intake: Final = Intake(shared, self.checks, self.expirer, reservations)
         self.scan_views: Final = ScanViews(shared)
         self.intent_reads: Final = IntentReads(shared, self._pauses)
         self._read_budget = TurnBudget(TURN_READ_BYTES_MAX, shared.scheduler.schedule)
@@ -87,22 +90,31 @@ class Rounds:
             self.scan_views, self.expirer, self.intent_reads, self._read_budget
         )
         self.follower_reads: Final = FollowerReads(shared, random, read, self.applies.catch_up)
-        self.histories: Final = Histories(shared, self.expirer, history)
-        self.feeds: Final = PartitionFeeds(shared, call_soon, self.applies.catch_up, self.histories)
+        histories = Histories(shared, self.expirer, history, self._keeps_up)
+        self.feeds: Final = PartitionFeeds(
+            shared, hooks.call_soon, self.applies.catch_up, histories
+        )
         self._watched = self.feeds.parked
         self.scrubber: Final = Scrubber(shared, scrub)
         self.sender: Final = SnapshotSender(shared, random)
         self.receiver: Final = SnapshotReceiver(shared)
         self._arriving = self.receiver.streams
         self.installer: Final = SnapshotInstaller(shared, self.pipeline, self._have_switched)
-        self._lease_us = lease_us
+        self.cluster_snapshots: Final = ClusterSnapshots(shared)
+        self.parts: Final[list[Part]] = [
+            *(self.intake, reservations, self._pauses, self.sender, self.receiver, self.installer),
+            *(self.pipeline, self, self.scrubber, self.expirer, histories),
+            OldResults(shared, propose),
+            *(self.follower_reads, self.feeds, self.scan_views, self.cluster_snapshots),
+        ]
+        """All parts, in the order in which the host ticks, drops and closes them."""
+        self._lease_us = hooks.lease_us
         self._longest_s = 0.0
         self.times: Final = Histogram()
         self.count = 0
 
-    @property
-    def are_keeping_up(self) -> bool:
-        """Whether the log and the engine keep up, so that more writes may be proposed."""
+    def _keeps_up(self) -> bool:
+        """Returns whether the log and the engine keep up, so that more writes may be proposed."""
         return not self.pipeline.is_busy and not self.applies.is_refused
 
     def take_longest_s(self) -> float:
@@ -111,17 +123,16 @@ class Rounds:
         return longest_s
 
     def tick(self) -> None:
-        """Advances timers, and retries work that was refused or lost."""
-        self._reservations.tick()
-        self._pauses.end_finished()
-        self.sender.tick()
-        self.receiver.tick()
-        self.installer.steps.tick()
-        self.pipeline.tick()
+        """Applies the entries that the engine refused, or whose delay is over."""
         was_refused = self.applies.is_refused
         self.applies.tick()
         if was_refused:
             self._serve_what_waited()
+
+    def drop(self, group: GroupId) -> None:
+        """Stops scheduling `group` and applying its entries."""
+        self._scheduler.drop(group)
+        self.applies.drop(group)
 
     def _serve_what_waited(self) -> None:
         """Schedules the reads that waited for entries whose apply was refused or postponed.
@@ -138,7 +149,7 @@ class Rounds:
         """Runs and times one round: proposes, persists, sends, applies and serves reads."""
         began_s = self._shared.monotonic_s()
         self.count += 1
-        if self.intake.has_writes and self.are_keeping_up:
+        if self.intake.has_writes and self._keeps_up():
             self.intake.propose()
             if self._traces is not None:
                 for group, entry in self._traces.on_proposed(began_s, self._shared.replicas):

@@ -26,6 +26,7 @@ from kvstore.replica.log.log_records import (
     encode_entries,
     encode_hard_state,
 )
+from kvstore.replica.part import Part
 from kvstore.system.environment import Worker
 
 
@@ -86,7 +87,7 @@ class PendingRecords:
     positions: Sequence[LogPosition] = ()
 
 
-class LogPipeline:
+class LogPipeline(Part):
     """Queues each group's `Ready` bundles, and writes them to the commit log in batches.
 
     `on_persisted` receives the bundles in the order in which they were added.
@@ -190,7 +191,7 @@ class LogPipeline:
         """
         self._pending.append(PendingRecords(records, on_persisted))
 
-    def forget(self, group: GroupId) -> None:
+    def drop(self, group: GroupId) -> None:
         """Forgets `group`, whose replica has closed. Its queued writes still complete."""
         self._votes.pop(group, None)
 

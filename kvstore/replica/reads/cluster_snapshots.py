@@ -19,6 +19,7 @@ from kvstore.cluster.ids import GroupId, Index, Term
 from kvstore.codec.scan import Scan, encode_page
 from kvstore.errors import ResourceExhausted, SnapshotExpired, Unavailable
 from kvstore.replica.context import Shared
+from kvstore.replica.part import Part
 from kvstore.replica.reads.pause_budget import PauseBudget
 from kvstore.replica.reads.read_server import encoded, first_records
 from kvstore.replica.replica import Replica
@@ -75,7 +76,7 @@ class LocalSnapshot:
         return [replica.core.term for replica in self.replicas] == self.terms
 
 
-class ClusterSnapshots:
+class ClusterSnapshots(Part):
     """The snapshots in which this node takes part, by user and snapshot id."""
 
     def __init__(self, shared: Shared) -> None:

@@ -27,6 +27,7 @@ from kvstore.codec.read_level import with_bound
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.admission import STOPPED
 from kvstore.replica.context import Shared
+from kvstore.replica.part import Part
 from kvstore.replica.reads.intent_reads import met_intents
 from kvstore.replica.reads.read_index import Points, Read, ReadIndexExchange
 from kvstore.replica.reads.read_server import found
@@ -138,7 +139,7 @@ class _Reader:
         return math.inf if as_of_s is None else max(0.0, request.came_s - as_of_s)
 
 
-class FollowerReads:
+class FollowerReads(Part):
     """Serves a node's session and stale reads. Replicas without such reads cost nothing."""
 
     def __init__(

@@ -20,6 +20,7 @@ from kvstore.codec.scan import Page, Scan, ViewAction, encode_page
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.context import Shared
 from kvstore.replica.expiry import KeyExpirer
+from kvstore.replica.part import Part
 from kvstore.replica.reads.intent_reads import IntentReads
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, Status, TransactionsRead
@@ -101,7 +102,7 @@ _NOTHING: Final = Page((), (), more=False)
 CLOSED: Final = SectionResult(Status.OK, encode_page(_NOTHING))
 
 
-class ScanViews:
+class ScanViews(Part):
     """The views that a node keeps open for consistent scans. Time is measured in ticks."""
 
     def __init__(self, shared: Shared) -> None:

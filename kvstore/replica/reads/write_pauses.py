@@ -12,6 +12,7 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId
 from kvstore.replica.context import Shared
+from kvstore.replica.part import Part
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest
 
@@ -26,7 +27,7 @@ class _Pause:
     scans: list[ReadRequest]
 
 
-class WritePauses:
+class WritePauses(Part):
     """Starts and ends the write pauses of the partitions led here, through `Replica.is_paused`."""
 
     def __init__(self, shared: Shared) -> None:
@@ -44,6 +45,10 @@ class WritePauses:
         elif group not in self._next_s or now_s >= self._next_s[group]:
             self._pauses[group] = _Pause(replica, now_s, [scan])
             replica.is_paused = True
+
+    def tick(self) -> None:
+        """Ends the pauses that have timed out."""
+        self.end_finished()
 
     def end_finished(self) -> None:
         """Ends the pauses whose scans are answered, or whose time is up."""

@@ -29,6 +29,7 @@ from kvstore.codec.peer.host_messages import ScrubHash, ScrubReply
 from kvstore.codec.peer.scrub import is_at_full_pace, is_mark
 from kvstore.errors import CorruptionError, KVStoreError
 from kvstore.replica.context import Shared
+from kvstore.replica.part import Part
 from kvstore.replica.replica import Replica
 from kvstore.replica.scrub.scrub_rounds import ScrubResult, ScrubRounds
 from kvstore.replica.scrub.state_hasher import Pace, Reading, StateHasher
@@ -70,7 +71,7 @@ class ScrubRecord:
     tick: int
 
 
-class Scrubber:
+class Scrubber(Part):
     """Hashes this node's replicas at scrub marks, reports the hashes, and acts on verdicts."""
 
     def __init__(self, shared: Shared, policy: ScrubPolicy) -> None:
@@ -119,7 +120,7 @@ class Scrubber:
         last = replica.log.last_index()
         self._old[replica.group] = replica.log.term(last), last
 
-    def drop_replica(self, group: GroupId) -> None:
+    def drop(self, group: GroupId) -> None:
         """Forgets `group`, whose replica has closed."""
         self._drop(group)
         self._old.pop(group, None)

@@ -26,13 +26,14 @@ from kvstore.commitlog.commit_log import LogRecord
 from kvstore.replica.context import EngineSteps, Shared
 from kvstore.replica.log.log_pipeline import LogPipeline
 from kvstore.replica.log.log_records import Bounds, RecordKind, encode_hard_state
+from kvstore.replica.part import Part
 from kvstore.replica.replica import Replica
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import Keyspace, generation_key, replica_prefix, section_prefix
 from kvstore.storage.state.position import Generation, encode_generation
 
 
-class SnapshotInstaller:
+class SnapshotInstaller(Part):
     """Replaces a replica's state and log with a received snapshot, in crash-safe steps."""
 
     def __init__(
@@ -45,6 +46,10 @@ class SnapshotInstaller:
         self.installing = 0
         """The number of snapshot installations in progress. Until they end, the commit log must
         keep all segments, because it does not yet record where those groups' logs now start."""
+
+    def tick(self) -> None:
+        """Retries the steps that the engine refused."""
+        self.steps.tick()
 
     def begin(
         self,

@@ -21,6 +21,7 @@ from kvstore.codec.peer.host_messages import StateAck, StateChunk
 from kvstore.codec.peer.snapshot import whole_records
 from kvstore.errors import CorruptionError, ResourceExhausted
 from kvstore.replica.context import Shared
+from kvstore.replica.part import Part
 from kvstore.replica.replica import Replica
 from kvstore.replica.space import Space
 from kvstore.storage.engine.keys import replica_end, replica_prefix
@@ -46,7 +47,7 @@ class _Stream:
     silent_ticks: int = 0
 
 
-class SnapshotReceiver:
+class SnapshotReceiver(Part):
     """Writes incoming snapshot chunks to the engine, and offers complete snapshots to the core."""
 
     def __init__(self, shared: Shared) -> None:

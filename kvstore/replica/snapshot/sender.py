@@ -23,6 +23,7 @@ from kvstore.codec.byteslist import checksum
 from kvstore.codec.peer.host_messages import StateAck, StateChunk
 from kvstore.codec.peer.snapshot import encode_records
 from kvstore.replica.context import Shared
+from kvstore.replica.part import Part
 from kvstore.replica.replica import Replica
 from kvstore.replica.snapshot.throttle import Window
 from kvstore.storage.engine.engine import EngineView, ViewPages
@@ -86,7 +87,7 @@ class _Stream:
         return self.sequence - len(self.under_way)
 
 
-class SnapshotSender:
+class SnapshotSender(Part):
     """Streams snapshots of this node's replicas to followers, with retries and a rate limit."""
 
     def __init__(self, shared: Shared, random: Random) -> None:

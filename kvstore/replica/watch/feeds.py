@@ -19,6 +19,7 @@ from typing import Final
 from kvstore.cluster.ids import GroupId
 from kvstore.errors import InvariantViolation
 from kvstore.replica.context import Shared
+from kvstore.replica.part import Part
 from kvstore.replica.replica import Replica
 from kvstore.replica.watch.events_call import EventsCall, EventsStatus, FoundEvents
 from kvstore.replica.watch.feed import READ_BYTES, PartitionFeed
@@ -34,7 +35,7 @@ ANSWERS_AT_ONCE: Final = 64
 """The number of parked calls that are answered in one turn of the event loop."""
 
 
-class PartitionFeeds:
+class PartitionFeeds(Part):
     """Serves a node's long polls for events. Partitions without parked calls cost nothing."""
 
     def __init__(

@@ -12,6 +12,7 @@ trimmed. A partition without writes gets no orders.
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -22,6 +23,7 @@ from kvstore.codec.command import ORDER, encode_command, with_clock
 from kvstore.codec.watch.history import HistoryHead, HistoryOrder, HistoryPoint, encode_order
 from kvstore.replica.context import Shared
 from kvstore.replica.expiry import KeyExpirer
+from kvstore.replica.part import Part
 from kvstore.replica.replica import Replica
 
 SHARES: Final = 16
@@ -102,11 +104,19 @@ class _Reign:
     """The log index of the last retention command that was proposed."""
 
 
-class Histories:
+class Histories(Part):
     """Tracks client demand for history in the partitions led here, and proposes
     retention commands."""
 
-    def __init__(self, shared: Shared, expirer: KeyExpirer, limits: HistoryLimits) -> None:
+    def __init__(
+        self,
+        shared: Shared,
+        expirer: KeyExpirer,
+        limits: HistoryLimits,
+        keeps_up: Callable[[], bool],
+    ) -> None:
+        """`keeps_up` returns whether the log and the engine can take more writes."""
+        self._keeps_up = keeps_up
         self._shared = shared
         self._clock_ms = expirer.clock_ms
         self._limits = limits
@@ -131,10 +141,10 @@ class Histories:
             self._look_at(replica)
         return head is not None or self._limits.age_ms > 0
 
-    def tick(self, *, may_propose: bool) -> None:
+    def tick(self) -> None:
         """Periodically checks whether the partitions led here need a retention command."""
         self._ticks += 1
-        if self._ticks % _LOOK_TICKS or not may_propose:
+        if self._ticks % _LOOK_TICKS or not self._keeps_up():
             return
         for group, replica in self._shared.replicas.items():
             state = replica.state

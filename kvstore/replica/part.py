@@ -1,0 +1,21 @@
+"""The base class for the parts of a host."""
+
+from __future__ import annotations
+
+from kvstore.cluster.ids import GroupId
+
+
+class Part:
+    """A part of the host. It overrides the notifications that it needs.
+
+    The host notifies its parts in the order of `Rounds.parts`.
+    """
+
+    def tick(self) -> None:
+        """Advances the part's timers by one tick."""
+
+    def drop(self, group: GroupId) -> None:
+        """Forgets `group`, whose replica has closed."""
+
+    def close(self) -> None:
+        """Releases the part's views and waiting requests, because the host has stopped."""
