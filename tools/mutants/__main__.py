@@ -69,8 +69,7 @@ def run_with(mutants: Sequence[Mutant], command: Sequence[str]) -> int:
 async def find_all(mutants: Sequence[Mutant], jobs: int, cache: Path) -> int:
     """Prints which test finds each mistake, as soon as one does, and stores it in `cache`."""
     free = asyncio.Semaphore(jobs)
-    cached: dict[str, str] = json.loads(cache.read_text()) if cache.exists() else {}
-    cache.parent.mkdir(exist_ok=True)
+    cached = _load_finders(cache)
     missed = []
     finders: dict[str, str] = {}
 
@@ -79,7 +78,7 @@ async def find_all(mutants: Sequence[Mutant], jobs: int, cache: Path) -> int:
             started_s = time.monotonic()
             try:
                 said = finders[mutant.name] = await finder_of(mutant, cached.get(mutant.name))
-                cache.write_text(json.dumps(cached | finders, indent=1))
+                _store_finders(cache, cached | finders)
             except PlantingError as problem:
                 missed.append(mutant.name)
                 said = f"NOT FOUND: {problem}"
@@ -92,6 +91,15 @@ async def find_all(mutants: Sequence[Mutant], jobs: int, cache: Path) -> int:
         missed += [name for name, finder in finders.items() if finder == test]
     print(f"{len(mutants) - len(missed)} of {len(mutants)} found", *missed, sep="\n  not: ")
     return 1 if missed else 0
+
+
+def _load_finders(cache: Path) -> dict[str, str]:
+    return dict(json.loads(cache.read_text())) if cache.exists() else {}
+
+
+def _store_finders(cache: Path, finders: dict[str, str]) -> None:
+    cache.parent.mkdir(exist_ok=True)
+    cache.write_text(json.dumps(finders, indent=1))
 
 
 async def finder_of(mutant: Mutant, likely: str | None) -> str:
