@@ -15,7 +15,8 @@ from hmac import compare_digest
 from http import HTTPStatus
 from ipaddress import ip_address
 
-from kvstore.dashboard.web import HttpRequest, Response, refusal
+from kvstore.dashboard.web import refusal
+from kvstore.net.http1 import HttpRequest, Response
 
 SECRET_HEADER = "x-kvstore-secret"  # noqa: S105 - a name
 

@@ -19,16 +19,10 @@ from kvstore.dashboard.guards import stranger, unentitled
 from kvstore.dashboard.observer import Observer
 from kvstore.dashboard.picture import hot_keys_in, picture_of, rows_of
 from kvstore.dashboard.poller import Poller
-from kvstore.dashboard.web import (
-    HEAD_BYTES_MAX,
-    HttpRequest,
-    Response,
-    Site,
-    json_response,
-    refusal,
-)
+from kvstore.dashboard.web import json_response, refusal, site_of
 from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.net.closing import close_server
+from kvstore.net.http1 import HttpRequest, Response, Site
 from kvstore.spelling.values import checked_address
 
 DEFAULT_LISTEN: Final = "127.0.0.1:7070"
@@ -58,6 +52,8 @@ class Dashboard:
 
     async def answer(self, request: HttpRequest) -> Response:
         """Returns the response to one request."""
+        if request.repeats_header:  # the guards must not have to choose between two values
+            return refusal(HTTPStatus.BAD_REQUEST, "malformed HTTP request")
         refused = stranger(request, self._name)
         if refused is not None:
             return refused
@@ -152,7 +148,7 @@ async def serving(
     except ValueError as problem:
         raise ConfigurationError(f"--listen {problem}") from None
     poller = Poller(Observer(client))
-    site = Site(Dashboard(client, poller, name=host.strip("[]"), secret=secret).answer)
+    site = site_of(Dashboard(client, poller, name=host.strip("[]"), secret=secret).answer)
     server = await _bound(site, host.strip("[]"), int(port), 1 if listen else _PORTS_TRIED)
     async with asyncio.TaskGroup() as tasks:
         looking = tasks.create_task(poller.run())
@@ -167,7 +163,7 @@ async def _bound(site: Site, host: str, port: int, tries: int) -> asyncio.Server
     """Listens on the first free port among `tries` consecutive ports."""
     for each in range(port, port + tries):
         try:
-            return await asyncio.start_server(site.serve, host, each, limit=HEAD_BYTES_MAX)
+            return await site.listen(host, each)
         except OSError as problem:
             if problem.errno != errno.EADDRINUSE or each == port + tries - 1:
                 reason = problem.strerror or problem

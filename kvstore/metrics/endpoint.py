@@ -12,6 +12,7 @@ from typing import Final
 from kvstore.metrics.http_port import METRICS_TYPE, HttpPort, probe, response
 from kvstore.metrics.report import report
 from kvstore.metrics.sources import MetricSources
+from kvstore.net.http1 import Response
 from kvstore.service.catch_up import STARTING, outage_reason
 
 _PATHS: Final = "there are /metrics, /healthz, /readyz and /caughtupz\n"
@@ -28,18 +29,18 @@ class Endpoint(HttpPort):
         self.lag_reason = STARTING
         """Why the running node has not caught up; empty once it has."""
 
-    async def page(self, path: bytes) -> bytes:
+    async def page(self, path: str) -> Response:
         """Returns the metrics or the result of a probe."""
         node = self.node
         match path:
-            case b"/healthz":
+            case "/healthz":
                 return response(HTTPStatus.OK, "alive\n")
-            case b"/readyz":
+            case "/readyz":
                 return probe("ready", outage_reason(node.view) if node else STARTING)
-            case b"/caughtupz":
+            case "/caughtupz":
                 return probe("caught up", self.lag_reason if node else STARTING)
-            case b"/metrics" if node is not None:
+            case "/metrics" if node is not None:
                 return response(HTTPStatus.OK, await report(node), METRICS_TYPE)
-            case b"/metrics":
+            case "/metrics":
                 return response(HTTPStatus.SERVICE_UNAVAILABLE, "starting\n")
         return response(HTTPStatus.NOT_FOUND, _PATHS)

@@ -1,4 +1,4 @@
-"""A small HTTP server for `--metrics-listen`. Each connection serves one request."""
+"""The HTTP port of `--metrics-listen`, for nodes and Redis gateways."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ from typing import Final, Self
 
 import structlog
 
+from kvstore.net.closing import close_server
+from kvstore.net.http1 import TEXT_TYPE, HttpRequest, Response, Site
 from kvstore.service.rpc.listener import bind
 
 METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
-_TEXT_TYPE: Final = "text/plain; charset=utf-8"
-_REQUEST_BYTES_MAX: Final = 16 << 10
+_HEAD_BYTES_MAX: Final = 16 << 10
 _TIMEOUT_S: Final = 10.0
 _CONNECTIONS_MAX: Final = 64
 
@@ -27,59 +28,39 @@ class HttpPort(ABC):
         """Binds `listen` ("host:port"). Raises ConfigurationError on failure."""
         self._socket = bind(listen, "--metrics-listen")
         self._server: asyncio.Server
-        self._connections = 0
 
     @abstractmethod
-    async def page(self, path: bytes) -> bytes:
+    async def page(self, path: str) -> Response:
         """Returns the `response` to a GET of `path`."""
 
     async def __aenter__(self) -> Self:
-        self._server = await asyncio.start_server(
-            self._answer, sock=self._socket, limit=_REQUEST_BYTES_MAX
+        site = Site(
+            answer=self._answer,
+            refusal=lambda status, reason: response(status, f"{reason}\n"),
+            head_bytes_max=_HEAD_BYTES_MAX,
+            connections_max=_CONNECTIONS_MAX,
+            timeout_s=_TIMEOUT_S,
         )
+        self._server = await site.listen_on(self._socket)
         host, port, *_ = self._socket.getsockname()
         _log.info("metrics are served", host=host, port=port)
         return self
 
     async def __aexit__(self, *_exception: object) -> None:
-        self._server.close()
+        await close_server(self._server)
 
-    async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._connections += 1
-        try:
-            if self._connections <= _CONNECTIONS_MAX:
-                async with asyncio.timeout(_TIMEOUT_S):
-                    head = await reader.readuntil(b"\r\n\r\n")
-                    writer.write(await self._response(head))
-                    await writer.drain()
-        except (TimeoutError, ConnectionError, asyncio.IncompleteReadError):
-            pass  # the client disconnected or timed out
-        except asyncio.LimitOverrunError:
-            writer.write(response(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE))
-        finally:
-            self._connections -= 1
-            writer.close()
-
-    async def _response(self, head: bytes) -> bytes:
-        method, _, rest = head.partition(b" ")
-        if method not in (b"GET", b"HEAD"):
-            return response(HTTPStatus.METHOD_NOT_ALLOWED)
-        path = rest.split(b" ", 1)[0].split(b"?", 1)[0]
-        page = await self.page(path)
-        return page if method == b"GET" else page.partition(b"\r\n\r\n")[0] + b"\r\n\r\n"
+    async def _answer(self, request: HttpRequest) -> Response:
+        if request.method not in ("GET", "HEAD"):
+            return response(HTTPStatus.METHOD_NOT_ALLOWED, "Method Not Allowed\n")
+        return await self.page(request.path)
 
 
-def probe(success: str, problem: str) -> bytes:
+def probe(success: str, problem: str) -> Response:
     """Returns the response to a health probe, which fails if there is a `problem`."""
     status = HTTPStatus.SERVICE_UNAVAILABLE if problem else HTTPStatus.OK
     return response(status, f"{problem or success}\n")
 
 
-def response(status: HTTPStatus, text: str = "", content_type: str = _TEXT_TYPE) -> bytes:
-    """Returns a complete HTTP response."""
-    body = (text or f"{status.phrase}\n").encode()
-    head = (
-        f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Type: {content_type}\r\n"
-        f"Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"
-    )
-    return head.encode() + body
+def response(status: HTTPStatus, text: str, content_type: str = TEXT_TYPE) -> Response:
+    """Returns a response with `text` as its body."""
+    return Response(status, text.encode(), content_type)

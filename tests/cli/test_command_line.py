@@ -265,14 +265,21 @@ def test_simple_commands_load_neither_grpc_nor_rich_nor_the_node(
     arguments: tuple[str, ...],
 ) -> None:
     loaded = _modules_after(*arguments)
-    assert not loaded & {"grpc", "rich", "rocksdict", "asyncio", "structlog"}
+    assert not loaded & {"grpc", "rich", "rocksdict", "asyncio", "structlog", "h11"}
 
 
 @pytest.mark.parametrize("verb", [("get", "a", "--receipt"), ("put", "a", "b", "--ttl", "5")])
 def test_common_commands_load_neither_grpc_nor_rich_nor_each_other(verb: tuple[str, ...]) -> None:
     loaded = _modules_after("--endpoints", NOBODY, "--timeout", "0.1", *verb)
     assert "kvstore.client" in loaded
-    assert not loaded & {"grpc", "rich", "pydantic", "kvstore.cli.keys.ranges", "kvstore.cli.shell"}
+    assert not loaded & {
+        "grpc",
+        "h11",
+        "rich",
+        "pydantic",
+        "kvstore.cli.keys.ranges",
+        "kvstore.cli.shell",
+    }
 
 
 def test_a_node_loads_neither_rich_nor_the_client() -> None:

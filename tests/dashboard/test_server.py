@@ -116,6 +116,7 @@ def test_without_allow_changes_there_are_none() -> None:
         (b"PUT / HTTP/1.1\r\nHost: localhost\r\n\r\n", b"405"),
         (b"GET / HTTP/1.1\r\n\r\n", b"421"),
         (b"GET / HTTP/1.1\r\nHost: localhost\r\nHost: elsewhere\r\n\r\n", b"400"),
+        (b"GET / HTTP/1.1\r\nHost: localhost\r\nOrigin: a\r\nOrigin: b\r\n\r\n", b"400"),
         (b"nonsense\r\n\r\n", b"400"),
         (b"GET /" + b"x" * 70_000 + b" HTTP/1.1\r\n\r\n", b"431"),
         (b"POST /change HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9999999\r\n\r\n", b"413"),

@@ -8,6 +8,7 @@ from typing import Final
 
 from kvstore.errors import KVStoreError
 from kvstore.metrics.http_port import METRICS_TYPE, HttpPort, probe, response
+from kvstore.net.http1 import Response
 from kvstore.redis.server.gateway import Gateway
 from kvstore.system.exposition import Figure, MetricKind, lines_of
 from kvstore.system.histogram import Histogram
@@ -36,14 +37,14 @@ class GatewayEndpoint(HttpPort):
         self._durations = Histogram()
         gateway.shared.statistics.observe = self._durations.observe
 
-    async def page(self, path: bytes) -> bytes:
+    async def page(self, path: str) -> Response:
         """Returns the metrics or the result of a probe."""
         match path:
-            case b"/healthz":
+            case "/healthz":
                 return probe("alive", "")
-            case b"/readyz":
+            case "/readyz":
                 return probe("ready", await self._outage_reason())
-            case b"/metrics":
+            case "/metrics":
                 text = "".join(f"{line}\n" for line in self._lines())
                 return response(HTTPStatus.OK, text, METRICS_TYPE)
         return response(HTTPStatus.NOT_FOUND, "there are /metrics, /healthz and /readyz\n")
