@@ -32,6 +32,9 @@ EVERYTHING = {
     "serviceMonitor": {"enabled": True},
     "backup": {"enabled": True, "claimName": "backups", "tokenSecretName": "token"},
     "settings": {"history_bytes": 1_000_000_000, "log-json": True, "replace_after": 90.5},
+    "podLabels": {"app.kubernetes.io/part-of": "shop"},
+    "persistence": {"size": "1.5Ti"},
+    "resources": {"requests": {"memory": "500M"}, "limits": {"memory": 2_000_000_000}},
 }
 
 pytestmark = pytest.mark.skipif(HELM is None, reason="needs helm: see tests/install_programs.sh")
@@ -196,6 +199,10 @@ def test_the_longest_release_name_gives_names_that_kubernetes_accepts() -> None:
         ({"settings": {"replicas": 5}}, "use the value replicationFactor"),
         ({"settings": {"data-dir": "/data"}}, "sets settings.data-dir itself"),
         ({"podAnnotations": {"scrape": True}}, "podAnnotations"),
+        ({"podLabels": {"app.kubernetes.io/name": "db"}}, "remove it from podLabels"),
+        ({"persistence": {"size": "10GB"}}, 'persistence.size is "10GB"'),
+        ({"resources": {"limits": {"memory": "1GiB"}}}, "resources.limits.memory is"),
+        ({"jobs": {"resources": {"requests": {"memory": "512m"}}}}, "write 512Mi"),
     ],
 )
 def test_values_that_cannot_work_are_refused(values: dict[str, object], advice: str) -> None:

@@ -33,3 +33,26 @@
 {{- fail (printf "the chart sets settings.%s itself: remove it" $setting) -}}
 {{- end -}}
 {{- end -}}
+
+{{- range $label, $_ := include "kvstore.selector" (list . "node") | fromYaml -}}
+{{- if hasKey $.Values.podLabels $label -}}
+{{- fail (printf "the chart finds its pods by the label %s: remove it from podLabels" $label) -}}
+{{- end -}}
+{{- end -}}
+
+{{- $sizes := dict "persistence.size" .Values.persistence.size -}}
+{{- range $path, $resources := dict "resources" .Values.resources "redis.resources" .Values.redis.resources "jobs.resources" .Values.jobs.resources -}}
+{{- range $kind, $amounts := $resources -}}
+{{- if kindIs "map" $amounts -}}
+{{- range $resource, $size := pick $amounts "memory" "ephemeral-storage" -}}
+{{- $_ := set $sizes (printf "%s.%s.%s" $path $kind $resource) $size -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- /* Kubernetes would accept 512m, too, and read it as half a byte. */ -}}
+{{- range $path, $size := $sizes -}}
+{{- if not (regexMatch `^\d+(\.\d+)?([KMGTPE]i|[kMGTPE]|[eE]\d+)?$` (include "kvstore.text" $size)) -}}
+{{- fail (printf "%s is %q, which is not a size in Kubernetes' notation: write 512Mi or 10Gi, for example" $path (toString $size)) -}}
+{{- end -}}
+{{- end -}}
