@@ -15,6 +15,7 @@ from kvstore import (
     InvalidArgument,
     Put,
     Tls,
+    TransactionConflict,
     Undecodable,
 )
 from kvstore.client.configuration import parse_environment, parse_url
@@ -26,6 +27,22 @@ async def test_exists_tells_an_empty_value_from_an_absent_key(kv):
     assert await kv.exists("empty")
     assert await kv.with_codec(Codec.JSON).exists("empty"), "the value is not decoded"
     assert not await kv.exists("absent")
+
+
+async def test_exists_in_a_transaction_sees_its_writes_and_counts_as_a_read(kv):
+    await kv.put("{t}old", "not JSON")
+
+    async def overtaken():
+        async with kv.with_codec(Codec.JSON).begin() as txn:
+            assert (await txn.exists("{t}old"), await txn.exists("{t}new")) == (True, False)
+            txn.delete("{t}old")
+            txn.put("{t}new", None)
+            assert (await txn.exists("{t}old"), await txn.exists("{t}new")) == (False, True)
+            assert not await txn.exists("{t}other")
+            await kv.put("{t}other", "")
+
+    with pytest.raises(TransactionConflict):
+        await overtaken()
 
 
 async def test_delete_many_counts_the_keys_that_existed(kv):
@@ -112,9 +129,16 @@ def test_the_blocking_client_has_the_same_calls(monkeypatch):
             app.put(b"a", "1")
             app.put_many({"b": "2"})
             assert kv.exists("app/a")
+            assert app.run(lambda txn: txn.exists("a"))
             assert kv.delete_many(["app/a", "app/b", "a"]) == 2
             with app.lock("job"):
                 assert not kv.lock("app/job").acquire(blocking=False)
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_a_url_in_the_place_of_endpoints_points_to_from_url(kind):
+    with pytest.raises(InvalidArgument, match=r"Client\.from_url"):
+        kind("kvstore://a:7001,b:7001/app/")
 
 
 def test_a_url_and_the_variables_give_the_same_arguments():

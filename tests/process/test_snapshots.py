@@ -33,6 +33,7 @@ def test_every_blocking_read_shows_the_moment_of_the_snapshot(cluster: LocalClus
             kv.delete_range(prefix="")
             kv.put("later", "1")
             assert (then.get("lease"), then.get("later"), then.count()) == (b"held", None, 3)
+            assert (then.exists("lease"), then.exists("later")) == (True, False)
             assert list(then.scan_keys(reverse=True, limit=2)) == [b"lease", b"a/2"]
             ((_, record),) = then.scan_records(start="l")
             assert then.get_record("lease") == record

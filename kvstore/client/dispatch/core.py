@@ -250,6 +250,11 @@ def parsed_endpoints(endpoints: str | Sequence[str]) -> tuple[str, ...]:
             "endpoints must be 'host:port,host:port' or a sequence of such strings, "
             f"not {type(endpoints).__name__}"
         )
+    if any(each.strip().lower().startswith("kvstore://") for each in endpoints):
+        raise InvalidArgument(
+            "endpoints must be 'host:port,host:port', not a URL; in Python, Client.from_url and "
+            "AsyncClient.from_url take a URL"
+        )
     names = dict.fromkeys(name for each in endpoints for name in split_list(each))
     if not 1 <= len(names) <= ENDPOINTS_MAX:
         raise InvalidArgument(f"{len(names)} endpoints; the limit is 1 to {ENDPOINTS_MAX}")

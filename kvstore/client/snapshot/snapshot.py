@@ -100,6 +100,10 @@ class AsyncSnapshot(Generic[V]):
         """Returns the value that `key` had, or None if the key did not exist."""
         return (await self.get_many([key], timeout_s=timeout_s)).get(as_bytes("key", key))
 
+    async def exists(self, key: bytes | str, *, timeout_s: float | None = None) -> bool:
+        """Returns whether `key` existed."""
+        return bool(await self._records([key], timeout_s))
+
     async def get_record(
         self, key: bytes | str, *, timeout_s: float | None = None
     ) -> Record | None:

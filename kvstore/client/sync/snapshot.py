@@ -74,6 +74,10 @@ class SyncSnapshot(Generic[V]):
         """Returns the value that `key` had, or None if the key did not exist."""
         return self._background.run(self._source.get(key, timeout_s=timeout_s))
 
+    def exists(self, key: bytes | str, *, timeout_s: float | None = None) -> bool:
+        """Returns whether `key` existed."""
+        return self._background.run(self._source.exists(key, timeout_s=timeout_s))
+
     def get_record(self, key: bytes | str, *, timeout_s: float | None = None) -> Record | None:
         """Returns the value of `key` with its version, revisions and expiry, or None."""
         return self._background.run(self._source.get_record(key, timeout_s=timeout_s))

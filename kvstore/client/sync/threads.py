@@ -281,6 +281,10 @@ class Transaction(TransactionWrites[V]):
         """Returns the value of `key`, or None."""
         return self._background.run(self._source.get(key))
 
+    def exists(self, key: bytes | str) -> bool:
+        """Returns whether `key` exists. Like `get`, this conflicts with any change of the key."""
+        return self._background.run(self._source.exists(key))
+
     def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
         """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
         return self._background.run(self._source.get_many(collected(keys)))

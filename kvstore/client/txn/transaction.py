@@ -119,6 +119,11 @@ class AsyncTransaction(TransactionWrites[V]):
         """Returns the value of `key`, or None."""
         return (await self.get_many([key])).get(as_bytes("key", key))
 
+    async def exists(self, key: bytes | str) -> bool:
+        """Returns whether `key` exists. Like `get`, this conflicts with any change of the key."""
+        (full,) = (await self._read_named([key])).values()
+        return self._writes.value_of(full, self._found[full]) is not None
+
     async def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
         """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
         named = await self._read_named(keys)
