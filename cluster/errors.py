@@ -7,6 +7,8 @@ NO_MAJORITY_ADVICE = (
     " for nodes that are only stopped or cut off)"
 )
 """What to tell an operator whose cluster has no majority."""
+REJOINING = "its data are lost or damaged, and it waits for a majority to let it rejoin"
+"""The message with which a node refuses all calls while it waits for a new replica id."""
 
 
 class InvariantViolation(Exception):

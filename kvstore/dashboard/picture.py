@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 from kvstore.client.admin.hot_keys import HotKey
 from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
+from kvstore.cluster.errors import REJOINING
 from kvstore.cluster.ids import NodeId
 from kvstore.codec.text import to_cell
 from kvstore.dashboard.event_log import Event
@@ -107,6 +108,8 @@ def hot_keys_in(keys: Iterable[HotKey]) -> list[dict[str, Any]]:
 
 def why_silent(problem: str) -> str:
     """Translates a node's connection error into its likely cause."""
+    if REJOINING in problem:
+        return REJOINING.capitalize()
     if any(each in problem for each in ("refused", "Connect call failed")):
         return "Its process has ended"
     if any(each in problem for each in ("Deadline", "no answer", "no connection")):
@@ -157,7 +160,7 @@ def _node(
 
 def _state(node: NodeStatus, *, is_draining: bool) -> str:
     if not node.is_reachable:
-        return "down"
+        return "rejoining" if node.is_rejoining else "down"
     if node.short_of_space:
         return "full"
     return "draining" if is_draining else "up"

@@ -70,6 +70,8 @@ def verdict_on(
 
 def _availability(status: ClusterStatus) -> Verdict:
     halted = halted_partitions(status)
+    if halted and status.slow_nodes:
+        return _slow(status)
     if halted:
         return _halted(status, halted)
     if silent_nodes(status):
@@ -132,23 +134,40 @@ def _halted(status: ClusterStatus, halted: int) -> Verdict:
     of_all = len(status.partitions)
     what = "no partition" if halted == of_all else f"{halted:,} of {of_all:,} partitions"
     can = "can" if halted == of_all else "cannot"
-    more = (
-        "Too few of their replicas are left to agree. What was acknowledged is on the disks of the"
-        " nodes that are down: start these again. Only if their disks are gone for good, use"
-        " `kvstore recover`."
+    todo = (
+        "What was acknowledged is on the disks of the nodes that are down: start these again. Only"
+        " if their disks are gone for good, use `kvstore recover`."
     )
+    if not any(node.is_reachable for node in status.nodes):
+        todo = "No node has responded: they may be down, overloaded or cut off from here."
+    elif all(node.is_reachable or node.is_rejoining for node in status.nodes):
+        todo = (
+            "A node without its data can rejoin only through a majority. Give the nodes their old"
+            " disks back or, if these are gone for good, use `kvstore recover`."
+        )
+    more = f"Too few of their replicas are left to agree. {todo}"
     return Verdict(Mood.TROUBLE, f"{_down(status)}; {what} {can} be used", (more,))
 
 
+def _slow(status: ClusterStatus) -> Verdict:
+    more = (
+        f"Other nodes still hear from {_names(status.slow_nodes)}, so the cluster may be overloaded"
+        " or cut off from here. Look again in a few seconds."
+    )
+    return Verdict(Mood.WARNING, f"{_names(silent_nodes(status))} did not respond in time", (more,))
+
+
 def _some_silent(status: ClusterStatus) -> Verdict:
-    silent = silent_nodes(status)
+    silent = _stopped_nodes(status)
     electing = _electing(status)
     usable = "All keys can be read and written."
     if electing:
         usable = "Their reads and writes wait a moment."
     rest = electing or _short(status) or "no partition lacks a replica"
     todo = "Start these nodes again, and they catch up automatically."
-    if len(silent) == 1:
+    if not silent:
+        todo = "A node that rejoins copies its data from the others."
+    elif len(silent) == 1:
         todo = (
             f"Start {silent[0]} again, and it catches up automatically. If it will not come back:"
             f" {_replacement(status, silent[0])}"
@@ -197,7 +216,8 @@ def _all_there(status: ClusterStatus) -> Verdict:
         f" {count(partitions, 'partition', 'partitions')},"
         f" {count(replicas, 'replica', 'replicas')} of each."
     )
-    troubles, notices, goes_on = [*_disks(status)], [*_notices(status)], [*_under_way(status)]
+    troubles = [*_disks(status), *_missing_replicas(status)]
+    notices, goes_on = [*_notices(status)], [*_under_way(status)]
     if troubles:
         return Verdict(
             Mood.WARNING,
@@ -217,6 +237,17 @@ def _disks(status: ClusterStatus) -> Iterator[str]:
             yield f"The disk of {node.node_id} is full, and it takes no writes"
         elif node.unfit_reason:
             yield f"{node.node_id} should not lead: {node.unfit_reason}"
+
+
+def _missing_replicas(status: ClusterStatus) -> Iterator[str]:
+    """Yields a headline and advice if partitions lack replicas after a recovery."""
+    if status.shape is None or not (short := status.underreplicated):
+        return
+    wanted = status.shape.replication_factor
+    have = count(len(short), "partition has", "partitions have")
+    yield f"{have} fewer than {wanted} replicas since the recovery"
+    if (missing := wanted - len(status.nodes)) > 0:
+        yield f"Take a backup, and add {count(missing, 'node', 'nodes')} with --join."
 
 
 def _notices(status: ClusterStatus) -> Iterator[tuple[str, str]]:
@@ -247,8 +278,17 @@ def _under_way(status: ClusterStatus) -> Iterator[str]:
 
 
 def _down(status: ClusterStatus) -> str:
-    silent = silent_nodes(status)
-    return f"{_names(silent)} {'is' if len(silent) == 1 else 'are'} down"
+    """Describes the nodes that do not serve."""
+    phrases = []
+    if stopped := _stopped_nodes(status):
+        phrases.append(f"{_names(stopped)} {'is' if len(stopped) == 1 else 'are'} down")
+    if waiting := [node.node_id for node in status.nodes if node.is_rejoining]:
+        phrases.append(f"{_names(waiting)} {'waits' if len(waiting) == 1 else 'wait'} to rejoin")
+    return "; ".join(phrases)
+
+
+def _stopped_nodes(status: ClusterStatus) -> list[NodeId]:
+    return [node.node_id for node in status.nodes if not (node.is_reachable or node.is_rejoining)]
 
 
 def _names(names: Sequence[str]) -> str:

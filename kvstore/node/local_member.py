@@ -52,6 +52,11 @@ class LocalMember:
         return voters if (me or self.me) in voters else frozenset()
 
 
+def must_rejoin(settings: NodeSettings, directory: DataDirectory) -> bool:
+    """Returns whether the node needs a new replica id, because its data are lost or damaged."""
+    return directory.damage is not None or (settings.rejoin and directory.cluster_id is None)
+
+
 async def find_local_member(
     settings: NodeSettings, directory: DataDirectory, seams: Seams
 ) -> LocalMember:
@@ -62,7 +67,7 @@ async def find_local_member(
     has_data = directory.damage is None and directory.cluster_id is not None
     if directory.damage is not None:
         await _replace_damaged(settings, directory, seams)
-    elif settings.rejoin and directory.cluster_id is None:
+    elif must_rejoin(settings, directory):
         query = RejoinQuery(directory.node_id, None, 0, directory.incarnation, seams.level)
         await _begin_incarnation(settings, directory, seams, query, "its data are lost")
     elif settings.rejoin:

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 import structlog
 
-from kvstore.cluster.errors import MemoryLost
+from kvstore.cluster.errors import REJOINING, MemoryLost
 from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, member_of
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.partition.map import ClusterMap
@@ -32,6 +32,7 @@ from kvstore.node.local_member import (
     LocalMember,
     find_local_member,
     incarnation_ended,
+    must_rejoin,
     record_cluster,
 )
 from kvstore.node.older_peers import OlderPeers
@@ -53,6 +54,7 @@ from kvstore.replica.space import SpaceWatch
 from kvstore.replica.traces import Traces
 from kvstore.replica.watch.history import HistoryLimits
 from kvstore.service.node_view import NodeView
+from kvstore.service.rpc.refusing import refusing
 from kvstore.storage.apply.meta_machine import MetaMachine
 
 _DRAIN_S_MAX: Final = 2.0
@@ -114,7 +116,7 @@ class Node:
         await finish_recovery(settings, seams, inheritance.requirements)
         try:
             node._open_directory()
-            node._local_member = await find_local_member(settings, node._directory, seams)
+            node._local_member = await node._find_local_member()
             if not node._local_member.has_data and node._directory.members is not None:
                 await inheritance.ask_new_peers(node._local_member.addresses.values())
             node._storage.open(node._raft, must_exist=node._local_member.has_data)
@@ -145,11 +147,25 @@ class Node:
 
     def _open_directory(self) -> None:
         """Binds the port and opens the data directory."""
+        self._bind()
+        self._storage = Storage(self._settings, self._seams, self._cleanup)
+        self._directory = self._storage.directory
+
+    def _bind(self) -> None:
         self._server = self._seams.bind(self._settings.listen)
         # Release the port on close: the node may restart within this process.
         self._async_cleanup.push_async_callback(self._server.stop, None)
-        self._storage = Storage(self._settings, self._seams, self._cleanup)
-        self._directory = self._storage.directory
+
+    async def _find_local_member(self) -> LocalMember:
+        """Returns the node's membership. While it waits to rejoin, the node tells callers so."""
+        settings, directory, seams = self._settings, self._directory, self._seams
+        if not (seams.has_real_peers and must_rejoin(settings, directory)):
+            return await find_local_member(settings, directory, seams)
+        await self._server.start(refusing(lambda: REJOINING))
+        member = await find_local_member(settings, directory, seams)
+        await self._server.stop(None)
+        self._bind()
+        return member
 
     async def _keep_promises(self) -> None:
         """Waits for the leases that the previous process granted to expire, if this process grants

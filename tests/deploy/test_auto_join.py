@@ -165,6 +165,7 @@ def test_empty_nodes_that_a_recovery_removes_while_they_wait_join_as_new_nodes(
     nodes.until(lambda: all("to assign a replica id" in nodes.log(node) for node in ("n2", "n3")))
 
     options = ("--endpoints", nodes.endpoints, "--timeout", str(TIMEOUT_S))
+    nodes.until(lambda: command(*options, "status").out.count(b" rejoining ") == 2)
     recovered = command(*options, "recover", "--lost", "n2,n3", "--yes")
     assert recovered.code == 0, recovered.err
     nodes.until_caught_up(*FOUNDERS)

@@ -123,6 +123,8 @@ def test_only_an_admin_recovers_a_secure_cluster_whose_survivor_has_crashed(
 
         assert done.code == 0, done.err
         assert run_as("app", "get", "order/7").out == b"paid"
+        status_when(command, lambda status: status["healthy"])
+        assert run_as("root", "status", "--check").code == 1, "each partition has a single copy"
         done = run_as("root", "recover", "--rolled-back", "--yes")
         assert b"all login tokens but yours are revoked" in done.out
         assert run_as("root", "get", "order/7").out == b"paid"

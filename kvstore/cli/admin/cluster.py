@@ -23,7 +23,7 @@ from kvstore.cli.options import (
 from kvstore.cli.parser import Parser, whole
 from kvstore.cli.printing import reporting_change, say, write_json, write_line, write_table
 from kvstore.cli.progress import progress
-from kvstore.cluster.errors import NO_MAJORITY_ADVICE
+from kvstore.cluster.errors import NO_MAJORITY_ADVICE, REJOINING
 from kvstore.dashboard.security import security_of
 from kvstore.errors import ConfigurationError
 from kvstore.spelling.values import checked_address, split_list
@@ -36,9 +36,10 @@ if TYPE_CHECKING:
 def add_status(parser: Parser) -> None:
     """Show nodes, partitions, leaders and lag.
 
-    The command asks every node. It shows a node as down if it does not respond within a second, and
-    as full if its disk is too full for writes. On a terminal it prints a verdict and a short
-    table. In a pipe, or with --output, it prints all partitions and these figures:
+    The command asks every node. It shows a node as down if it does not respond within a second, as
+    rejoining if it has lost its data and waits for a majority, and as full if its disk is too full
+    for writes. On a terminal it prints a verdict and a short table. In a pipe, or with --output,
+    it prints all partitions and these figures:
 
       leads       partitions that the node leads, meta included
       write ms    the slowest write to its commit log in the last minute
@@ -117,7 +118,9 @@ def _notes(found: ClusterStatus) -> Iterator[str]:
     for sentence in security.warnings:
         yield f"note: {sentence}"
     for node in found.nodes:
-        if node.problem:
+        if node.is_rejoining:
+            yield f"note: node {node.node_id}: {REJOINING}"
+        elif node.problem:
             yield f"note: node {node.node_id} did not answer: {node.problem}"
         if node.unfit_reason:
             yield f"note: node {node.node_id} should not lead: {node.unfit_reason}"

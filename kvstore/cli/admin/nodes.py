@@ -3,22 +3,25 @@ moving."""
 
 from __future__ import annotations
 
+import asyncio
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from kvstore.cli.exits import ExitCode
-from kvstore.cli.options import Options, Output, as_record, write_rows
+from kvstore.cli.options import DEFAULT_TIMEOUT_S, Options, Output, as_record, write_rows
 from kvstore.cli.parser import Parser
 from kvstore.cli.printing import reporting_change, say, write_json, write_line
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE
 from kvstore.errors import Unavailable
 
 if TYPE_CHECKING:
-    from kvstore.client import ClusterStatus, NodeStatus
+    from kvstore.client import AsyncClient, ClusterStatus, NodeStatus
     from kvstore.client.admin.reshaping import ShapeChange
     from kvstore.client.admin.status import NodeShape, Shape
 
 _COLUMNS = ("node", "state", "zone", "partitions", "coming", "leaders", "data MiB", "waits for")
+_POLL_S = 0.25
+_OVERLOAD_ADVICE = "the nodes may be overloaded or electing a leader; try a longer --timeout"
 
 
 def add_nodes(parser: Parser) -> None:
@@ -41,7 +44,7 @@ def add_nodes(parser: Parser) -> None:
 
 
 def _nodes(options: Options, _typed: Namespace) -> None:
-    found = options.run(lambda client: client.status())
+    found = _status_with_shape(options)
     shape = shape_of(found)
     rows = []
     for node in found.nodes:
@@ -81,6 +84,22 @@ def _nodes(options: Options, _typed: Namespace) -> None:
         write_line(f"note: {shape.waiting}")
 
 
+def _status_with_shape(options: Options) -> ClusterStatus:
+    """Returns the status. Until the timeout, asks again while the meta group's leader is slow or
+    is being elected."""
+
+    async def ask(client: AsyncClient) -> ClusterStatus:
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + (options.timeout_s or DEFAULT_TIMEOUT_S)
+        while True:
+            found = await client.status()
+            if found.meta.leader is not None or found.lacks_majority or loop.time() >= deadline_s:
+                return found
+            await asyncio.sleep(_POLL_S)
+
+    return options.run(ask)
+
+
 def shape_of(found: ClusterStatus) -> Shape:
     """Returns the placement that the meta group's leader reports. Raises Unavailable if missing."""
     if found.shape is None and found.meta.leader is not None:
@@ -89,9 +108,10 @@ def shape_of(found: ClusterStatus) -> Shape:
             f" not report moves: upgrade all nodes first"
         )
     if found.shape is None:
+        advice = NO_MAJORITY_ADVICE if found.lacks_majority else _OVERLOAD_ADVICE
         raise Unavailable(
-            "no node that answers leads the meta group, which knows how partitions are spread"
-            + (f": {NO_MAJORITY_ADVICE}" if found.lacks_majority else "")
+            "no node that answers leads the meta group, which knows how partitions are spread:"
+            f" {advice}"
         )
     return found.shape
 
@@ -122,7 +142,7 @@ def add_status(parser: Parser) -> None:
 
 
 def _status(options: Options, _typed: Namespace) -> int:
-    shape = shape_of(options.run(lambda client: client.status()))
+    shape = shape_of(_status_with_shape(options))
     if options.output is Output.JSON:
         write_json(_balance(shape))
     else:

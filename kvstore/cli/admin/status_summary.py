@@ -42,7 +42,9 @@ def problems(status: ClusterStatus) -> Iterator[str]:
 
 
 def state_of(node: NodeStatus) -> str:
-    """Returns "down", "full" or "up"."""
+    """Returns "rejoining", "down", "full" or "up"."""
+    if node.is_rejoining:
+        return "rejoining"
     return "down" if node.problem else "full" if node.short_of_space else "up"
 
 

@@ -22,7 +22,7 @@ class NodeFigures:
     node: str
     address: str
     state: str
-    """One of up, joining, draining, down, full, or unfit (to lead)."""
+    """One of up, joining, draining, down, rejoining, full, or unfit (to lead)."""
     leads: int
     """The number of partitions that the node leads."""
     lag: int
@@ -44,7 +44,7 @@ class NodeFigures:
     @property
     def is_well(self) -> bool:
         """Whether the node needs no attention."""
-        return self.state not in {"down", "full", "unfit"}
+        return self.state not in {"down", "rejoining", "full", "unfit"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,7 +164,7 @@ def _node(
 
 def _state_of_node(status: ClusterStatus, node: NodeStatus) -> str:
     if not node.is_reachable:
-        return "down"
+        return "rejoining" if node.is_rejoining else "down"
     if node.short_of_space:
         return "full"
     if node.unfit_reason:

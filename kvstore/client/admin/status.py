@@ -11,6 +11,7 @@ from kvstore.client.admin.hot_keys import HotSpot, ask_hot_spots
 from kvstore.client.transport.channel import STATUS
 from kvstore.client.transport.connection import Connections
 from kvstore.client.transport.retry import judge
+from kvstore.cluster.errors import REJOINING
 from kvstore.cluster.ids import META_GROUP, GroupId, NodeId, PartitionId, ReplicaId, group_of
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.generated.kvstore.v1 import admin_pb2
@@ -95,6 +96,11 @@ class NodeStatus:
         """Whether the node responded."""
         return self.problem is None
 
+    @property
+    def is_rejoining(self) -> bool:
+        """Whether the node runs without usable data, and waits for the cluster to readmit it."""
+        return self.problem is not None and REJOINING in self.problem
+
 
 _TOLD: Final = [
     each.name
@@ -137,6 +143,8 @@ class Shape:
     """Whether all changes are complete."""
     waiting: str
     """Why a cluster-wide change is blocked. Empty if nothing is blocked."""
+    replication_factor: int = 0
+    """The number of replicas that each partition should have, or 0 before release 0.3.0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,6 +188,16 @@ class ClusterStatus:
     """The placement of partitions, or None if no responding node leads the meta group."""
     hot_spots: tuple[HotSpot, ...] = ()
     """The partitions with far more than their share of the load, hottest first."""
+    slow_nodes: tuple[NodeId, ...] = ()
+    """The nodes that did not respond, although responding nodes still hear from them."""
+    is_recovered: bool = False
+    """Whether the cluster has ever been recovered with `kvstore recover`."""
+
+    @property
+    def underreplicated(self) -> tuple[GroupStatus, ...]:
+        """The partitions that have not regained all their replicas since a recovery."""
+        wanted = self.shape.replication_factor if self.shape and self.is_recovered else 0
+        return tuple(group for group in self.partitions if len(group.replicas) < wanted)
 
     @property
     def older_nodes(self) -> tuple[NodeId, ...]:
@@ -194,8 +212,13 @@ class ClusterStatus:
 
     @property
     def lacks_majority(self) -> bool:
-        """Whether some group has no leader, and too few responding members to elect one."""
+        """Whether some group has no leader, and too few responding members to elect one.
+
+        False if the missing responses prove nothing: no node responded, or some are only slow.
+        """
         up = {node.node_id for node in self.nodes if node.is_reachable}
+        if not up or self.slow_nodes:
+            return False
         return any(
             group.leader is None and 2 * len(up.intersection(group.replicas)) <= len(group.replicas)
             for group in (self.meta, *self.partitions)
@@ -236,6 +259,26 @@ async def ask_status(
         level,
         _shape(cluster_map, leaders, heard),
         hot_spots,
+        _slow_nodes(nodes, heard),
+        is_recovered=cluster_map.recovery_index > 0,
+    )
+
+
+def _slow_nodes(
+    nodes: Sequence[NodeStatus], answers: Sequence[admin_pb2.StatusResponse]
+) -> tuple[NodeId, ...]:
+    """Returns the nodes that did not respond, but that a responding voter follows as its leader.
+
+    Unlike a learner, a voter gives up on a silent leader after an election timeout.
+    """
+    followed = {
+        replica.leader_replica_id
+        for answer in answers
+        for replica in answer.replicas
+        if answer.replica_id in replica.voter_ids
+    }
+    return tuple(
+        node.node_id for node in nodes if not node.is_reachable and node.replica in followed
     )
 
 

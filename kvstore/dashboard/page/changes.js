@@ -1,6 +1,7 @@
 // Changes, for dashboards that were started with --allow-changes. Each one asks first.
 
 import { byId, el, setChildren, setText } from "./dom.js";
+import { isOut } from "./format.js";
 
 const HEADER = "X-Kvstore-Secret";
 const KEPT = "kvstore-secret";
@@ -33,7 +34,7 @@ export const changeButtons = (parent, { name, state, holds }) => {
     text: "Partitions move back to it.",
   };
   const fitting = state === "draining" ? undrain : drain;
-  buttons(parent, state === "down" ? [] : [{ ...fitting, node: name }]);
+  buttons(parent, isOut(state) ? [] : [{ ...fitting, node: name }]);
 };
 
 export const balanceButtons = (parent, { is_paused: isPaused }) => {

@@ -47,3 +47,6 @@ export const time = (seconds, withSeconds = true) =>
   });
 
 export const count = (value, one, many) => `${number(value)} ${value === 1 ? one : many}`;
+
+// Whether a node in this state serves none of its partitions.
+export const isOut = (state) => state === "down" || state === "rejoining";

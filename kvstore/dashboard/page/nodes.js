@@ -5,8 +5,14 @@ import { byId, el, setAttribute, setChildren, setText } from "./dom.js";
 import { bytes, duration, milliseconds, number, percent } from "./format.js";
 import { COLOURED_NODES_MAX, showOfNode } from "./ring.js";
 
-const STATES = { down: "× down", full: "! full", draining: "→ emptying", up: "✓ up" };
-const ORDER = ["down", "full", "draining", "up"];
+const STATES = {
+  down: "× down",
+  rejoining: "… rejoining",
+  full: "! full",
+  draining: "→ emptying",
+  up: "✓ up",
+};
+const ORDER = Object.keys(STATES);
 const MANY = 16;
 
 const COLUMNS = [

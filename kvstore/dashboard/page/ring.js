@@ -1,7 +1,7 @@
 // The ring of partitions: who leads each, who has copies, and which copies are out of reach.
 
 import { byId, el, setAttribute, setChildren, setText, svg } from "./dom.js";
-import { count, number } from "./format.js";
+import { count, isOut, number } from "./format.js";
 import { SIZE, cellOf, labelOf, layoutOf, outlineOf, partitionAt } from "./ring-shape.js";
 
 export const COLOURED_NODES_MAX = 8;
@@ -84,7 +84,7 @@ export const showRing = (news) => {
   state = news;
   layout = layoutOf(state.partitions.length);
   setAttribute(ring, "aria-valuemax", layout.partitions - 1);
-  const down = state.nodes.map((node) => node.state === "down" || state.is_silent);
+  const down = state.nodes.map((node) => isOut(node.state) || state.is_silent);
   const shape = JSON.stringify([state.partitions.map((each) => each.slice(0, 2)), down]);
   if (shape !== drawn) {
     drawn = shape;
@@ -153,7 +153,7 @@ const describe = () => {
   const others = inOrder(leader, replicas)
     .slice(leader < 0 ? 0 : 1)
     .map((each) => state.nodes[each]);
-  const copies = others.map((node) => (node.state === "down" ? `${node.name} (down)` : node.name));
+  const copies = others.map(({ name, state: own }) => (isOut(own) ? `${name} (${own})` : name));
   const detail =
     `Partition ${partition}: ${name}${copies.length ? `, copies on ${copies.join(", ")}` : ""}. ` +
     `${count(reads, "read", "reads")} and ${count(writes, "write", "writes")} a second` +
@@ -186,7 +186,7 @@ const drawLegend = () => {
     return entry;
   };
   setChildren(byId("ring-legend"), coloured, make, (entry, node, place) => {
-    setAttribute(entry.firstChild, "class", node.state === "down" ? "gone" : `node-${place}`);
+    setAttribute(entry.firstChild, "class", isOut(node.state) ? "gone" : `node-${place}`);
     setText(entry.lastChild, `${node.name} leads ${node.leads}`);
   });
 };

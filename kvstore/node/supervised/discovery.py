@@ -16,22 +16,19 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from enum import Enum, auto
 from itertools import count
-from types import SimpleNamespace
 from typing import Final
 
 import structlog
 
 from kvstore.client.transport.channel import GET_MAP, STATUS, OpenChannel, ask_nodes, call_once
-from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.http2.connecting import addresses_of
-from kvstore.net.methods import python_name
 from kvstore.net.status import CallFailed
 from kvstore.node.seams import Seams
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import parse_address
-from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, Methods, service
+from kvstore.service.rpc.refusing import refusing
 
 SEARCHING: Final = "this node has no data, and is looking for its cluster"
 READY_TO_FOUND: Final = "this node has no data, and waits for the other initial nodes"
@@ -62,13 +59,13 @@ async def discover(settings: NodeSettings, seams: Seams) -> map_pb2.ClusterMap |
 
     Waits until one of these outcomes is certain.
     """
-    refusal = _Refusal()
+    reason = SEARCHING
     server = seams.bind(settings.listen)
     try:
-        await server.start(refusal.methods())
+        await server.start(refusing(lambda: reason))
         cluster_map = await _search(settings, seams.open_channel)
         if cluster_map is None:
-            refusal.reason = READY_TO_FOUND
+            reason = READY_TO_FOUND
             await _wait_for_founders(settings, seams.open_channel)
         return cluster_map
     finally:
@@ -160,19 +157,3 @@ async def _ask(address: str, founders: int, open_channel: OpenChannel) -> Peer:
     is_member = bool(status.cluster_id) or status.replica_id > founders
     has_entries = any(replica.last_index for replica in status.replicas)
     return Peer.HAS_DATA if is_member or has_entries else Peer.FOUNDING
-
-
-class _Refusal:
-    """Refuses every call as unavailable, so that clients retry elsewhere."""
-
-    def __init__(self) -> None:
-        self.reason = SEARCHING
-
-    def methods(self) -> list[Methods]:
-        services = (KV, ADMIN, PEER)
-        names = [python_name(method.name) for each in services for method in each.methods]
-        handlers = SimpleNamespace(**dict.fromkeys(names, self._refuse))
-        return [service(each, handlers) for each in services]
-
-    async def _refuse(self, _request: object, _context: Context) -> None:
-        raise Unavailable(self.reason)

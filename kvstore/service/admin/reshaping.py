@@ -179,6 +179,7 @@ class ReshapeService:
             moves=len(moving),
             is_settled=self._planning.is_settled,
             waiting=waiting.get(WHOLE_CLUSTER, ""),
+            replication_factor=cluster_map.settings.replication_factor,
         )
 
 

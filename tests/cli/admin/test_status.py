@@ -6,16 +6,33 @@ import json
 import sys
 from collections.abc import Callable
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
+from kvstore import AsyncClient
 from kvstore.cli.options import Options
 from kvstore.client.admin.status import ClusterStatus
+from kvstore.cluster.errors import REJOINING
+from kvstore.cluster.ids import NodeId
 from tests.conftest import Command, Finished
 from tests.dashboard.clusters import cluster_of
 
 Status = Callable[..., Finished]
 WELL = cluster_of()
+OVERLOADED = replace(
+    cluster_of(down="n2 n3"),
+    meta=replace(WELL.meta, leader=None),
+    shape=None,
+    slow_nodes=(NodeId("n2"),),
+)
+
+
+def short_of_nodes(nodes: int, *, is_recovered: bool) -> ClusterStatus:
+    found = cluster_of(nodes)
+    assert found.shape is not None
+    shape = replace(found.shape, replication_factor=3)
+    return replace(found, shape=shape, is_recovered=is_recovered)
 
 
 @pytest.fixture
@@ -65,6 +82,9 @@ def test_scripts_get_a_line_for_each_node_and_partition(status: Status) -> None:
         (cluster_of(about={"n3": {"short_of_space": True}}), "The disk of n3 is full"),
         (cluster_of(about={"n3": {"warnings": ("a certificate expires",)}}), "n3: a certificate"),
         (cluster_of(about={"n1": {"rebuilds": 1}}), "n1 has replaced damaged data"),
+        (cluster_of(about={"n2": {"problem": REJOINING}}), "n2 waits to rejoin"),
+        (OVERLOADED, "n2 and n3 did not respond in time"),
+        (short_of_nodes(1, is_recovered=True), "16 partitions have fewer than 3 replicas"),
     ],
 )
 def test_check_fails_and_says_what_is_wrong(
@@ -77,6 +97,31 @@ def test_check_fails_and_says_what_is_wrong(
     assert status(found).code == 0
 
 
-def test_check_passes_in_silence_if_all_is_well(status: Status) -> None:
-    finished = status(WELL, "--check")
+@pytest.mark.parametrize(
+    "found",
+    [WELL, short_of_nodes(3, is_recovered=True), short_of_nodes(1, is_recovered=False)],
+    ids=["well", "refilled after a recovery", "founded by one node"],
+)
+def test_check_passes_in_silence_if_all_is_well(status: Status, found: ClusterStatus) -> None:
+    finished = status(found, "--check")
     assert (finished.code, finished.err) == (0, "")
+
+
+def test_nodes_waits_for_a_slow_leader(command: Command, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(AsyncClient, "status", AsyncMock(side_effect=[OVERLOADED, WELL]))
+    finished = command("nodes", "--timeout", "60")
+    assert (finished.code, finished.err) == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("found", "advice"),
+    [(OVERLOADED, "a longer --timeout"), (replace(OVERLOADED, slow_nodes=()), "kvstore recover")],
+)
+def test_nodes_advises_a_recovery_only_if_a_majority_is_lost(
+    command: Command, monkeypatch: pytest.MonkeyPatch, found: ClusterStatus, advice: str
+) -> None:
+    monkeypatch.setattr(AsyncClient, "status", AsyncMock(return_value=found))
+    finished = command("nodes", "--timeout", "1ms")
+    assert finished.code == 3
+    assert advice in finished.err
+    assert ("recover" in finished.err) == found.lacks_majority

@@ -3,10 +3,9 @@ When an upgrade lowers replicaCount, one hook drains the leaving nodes while the
 If it fails, the upgrade changes nothing. A second hook removes the nodes from the cluster.
 */ -}}
 
-{{- /* A pod that never started is not a member. `kvstore nodes` fails during an election. */ -}}
+{{- /* A pod that never started is not a member. */ -}}
 {{- define "kvstore.leavingMembers" -}}
-for _ in $(seq 30); do members=$(kvstore nodes) && break; sleep 2; done
-test -n "$members"
+members=$(kvstore nodes)
 leaving=
 for node in {{ include "kvstore.leavingNodes" . }}; do
   if echo "$members" | grep -q "^$node "; then leaving="$leaving $node"; fi

@@ -426,18 +426,20 @@ class StatusResponse(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., version: _Optional[str] = ..., map_epoch: _Optional[int] = ..., uptime_s: _Optional[float] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., rounds: _Optional[int] = ..., log_syncs: _Optional[int] = ..., messages_sent: _Optional[int] = ..., log_bytes: _Optional[int] = ..., short_of_space: bool = ..., free_bytes: _Optional[int] = ..., loop_lag_ms_p99: _Optional[float] = ..., loop_lag_ms_max: _Optional[float] = ..., round_ms_p99: _Optional[float] = ..., round_ms_max: _Optional[float] = ..., log_write_ms_max: _Optional[float] = ..., unfit_reason: _Optional[str] = ..., scrubs: _Optional[int] = ..., scrub_mismatches: _Optional[int] = ..., scrub_age_s: _Optional[float] = ..., scrubbed_replicas: _Optional[int] = ..., rebuilds: _Optional[int] = ..., level: _Optional[int] = ..., cluster_level: _Optional[int] = ..., data_bytes: _Optional[int] = ..., shape: _Optional[_Union[Shape, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., access_epoch: _Optional[int] = ..., open_transactions: _Optional[int] = ..., form: _Optional[str] = ..., tls: _Optional[str] = ..., auth: _Optional[str] = ...) -> None: ...
 
 class Shape(_message.Message):
-    __slots__ = ("nodes", "is_paused", "moves", "is_settled", "waiting")
+    __slots__ = ("nodes", "is_paused", "moves", "is_settled", "waiting", "replication_factor")
     NODES_FIELD_NUMBER: _ClassVar[int]
     IS_PAUSED_FIELD_NUMBER: _ClassVar[int]
     MOVES_FIELD_NUMBER: _ClassVar[int]
     IS_SETTLED_FIELD_NUMBER: _ClassVar[int]
     WAITING_FIELD_NUMBER: _ClassVar[int]
+    REPLICATION_FACTOR_FIELD_NUMBER: _ClassVar[int]
     nodes: _containers.RepeatedCompositeFieldContainer[NodeShape]
     is_paused: bool
     moves: int
     is_settled: bool
     waiting: str
-    def __init__(self, nodes: _Optional[_Iterable[_Union[NodeShape, _Mapping]]] = ..., is_paused: bool = ..., moves: _Optional[int] = ..., is_settled: bool = ..., waiting: _Optional[str] = ...) -> None: ...
+    replication_factor: int
+    def __init__(self, nodes: _Optional[_Iterable[_Union[NodeShape, _Mapping]]] = ..., is_paused: bool = ..., moves: _Optional[int] = ..., is_settled: bool = ..., waiting: _Optional[str] = ..., replication_factor: _Optional[int] = ...) -> None: ...
 
 class NodeShape(_message.Message):
     __slots__ = ("replica_id", "zone", "weight", "is_draining", "votes", "partitions", "coming", "silent_s", "waiting")

@@ -1,0 +1,61 @@
+"""What the status concludes from the nodes that do not respond."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, cast
+
+import pytest
+
+from kvstore.client.admin.status import ClusterStatus, ask_status
+from kvstore.dashboard.verdict import verdict_on
+from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.status import CallFailed, Code
+from tests.partition.maps import map_of
+
+MAP = map_of(3, 1)
+
+
+@dataclass
+class Connection:
+    response: pb.StatusResponse | None
+
+    async def call(self, *_arguments: object) -> pb.StatusResponse:
+        if self.response is None:
+            raise CallFailed(Code.DEADLINE_EXCEEDED, "no answer within 1 s")
+        return self.response
+
+
+@dataclass
+class Connections:
+    """Only the first node responds, if it has a `replica` to report."""
+
+    replica: pb.ReplicaStatus | None
+
+    def to(self, address: str) -> Connection:
+        if self.replica is None or address != MAP.nodes[0].address:
+            return Connection(None)
+        return Connection(pb.StatusResponse(replica_id=1, replicas=[self.replica]))
+
+
+async def status_of(replica: pb.ReplicaStatus | None) -> ClusterStatus:
+    return await ask_status(cast("Any", Connections(replica)), MAP, 1.0)
+
+
+@pytest.mark.parametrize(
+    ("replica", "is_lost"),
+    [
+        (None, False),
+        (pb.ReplicaStatus(role="follower", leader_replica_id=2, voter_ids=[1, 2, 3]), False),
+        (pb.ReplicaStatus(role="pre-candidate", voter_ids=[1, 2, 3]), True),
+        (pb.ReplicaStatus(role="follower", leader_replica_id=2, voter_ids=[2, 3]), True),
+    ],
+    ids=["all are silent", "a voter has a leader", "a voter has none", "a learner remembers one"],
+)
+async def test_a_recovery_is_advised_only_if_a_node_confirms_the_loss(
+    replica: pb.ReplicaStatus | None, is_lost: bool
+) -> None:
+    status = await status_of(replica)
+    assert status.lacks_majority == is_lost
+    assert ("kvstore recover" in " ".join(verdict_on(status).more)) == is_lost
+    assert not status.is_healthy
