@@ -23,10 +23,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from enum import IntEnum, unique
+from enum import Enum, IntEnum, auto, unique
 from struct import Struct
 from typing import Final
 
+from kvstore.cluster.levels import ELASTIC, VERSIONED_RULES
 from kvstore.codec.byteslist import ABSENT, CodecError, decode_list, encode_list
 
 COMMAND_FORMAT: Final = 3
@@ -89,40 +90,112 @@ class OperationKind(IntEnum):
     revision, and refuses lower tokens from now on. Leaders only, from rules version 1 on."""
 
 
-CLIENT_KINDS: Final = bytes(
-    (OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE, OperationKind.TRANSACTION)
+class Origin(Enum):
+    """Where an operation comes from."""
+
+    CLIENT = auto()
+    STEP = auto()
+    """A step of a cross-partition transaction, from its client or from a node."""
+    BRANCH = auto()
+    """A branch of a transaction. The operation never stands in a command directly."""
+    LEADER = auto()
+
+
+class Keys(Enum):
+    """Which keys an operation uses."""
+
+    NONE = auto()
+    """Its key is empty, or only names the partition."""
+    OWN = auto()
+    TRANSACTION = auto()
+    """Those of the transaction in its argument (`steps.transaction_in`)."""
+
+
+class Right(Enum):
+    """The permission that a user needs (service/auth/key_checks.py). Apply never checks it."""
+
+    NOBODY = auto()
+    READ = auto()
+    WRITE = auto()
+    CHANGE = auto()
+    """Write; also read if the result reveals the value, and write for the lock of a fence."""
+    PARTS = auto()
+    """Whatever each comparison, range and operation of its transaction needs."""
+    END = auto()
+    """Read or write."""
+    CLEANUP = auto()
+    """Read or write, or nothing for an anchor key."""
+
+
+class Clock(Enum):
+    """When an operation needs the leader's clock, which makes its command *timed*."""
+
+    NEVER = auto()
+    BY_ARGUMENT = auto()
+    """If it sets a TTL or checks a range."""
+    ALWAYS = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Traits:
+    """The properties of one kind of operation: a row of OPERATIONS."""
+
+    origin: Origin
+    level: int
+    """The lowest feature level at which the operation may enter a log."""
+    keys: Keys
+    right: Right
+    clock: Clock = Clock.NEVER
+
+
+OPERATIONS: Final[dict[int, Traits]] = {
+    OperationKind.PUT: Traits(Origin.CLIENT, 0, Keys.OWN, Right.WRITE),
+    OperationKind.DELETE: Traits(Origin.CLIENT, 0, Keys.OWN, Right.WRITE),
+    OperationKind.CHANGE: Traits(Origin.CLIENT, 0, Keys.OWN, Right.CHANGE, Clock.BY_ARGUMENT),
+    OperationKind.TRANSACTION: Traits(
+        Origin.CLIENT, 0, Keys.TRANSACTION, Right.PARTS, Clock.BY_ARGUMENT
+    ),
+    OperationKind.GET: Traits(Origin.BRANCH, 0, Keys.OWN, Right.READ),
+    OperationKind.EXPIRE: Traits(Origin.LEADER, 0, Keys.OWN, Right.NOBODY, Clock.ALWAYS),
+    OperationKind.HISTORY: Traits(Origin.LEADER, ELASTIC, Keys.NONE, Right.NOBODY, Clock.ALWAYS),
+    OperationKind.PREPARE: Traits(
+        Origin.STEP, ELASTIC, Keys.TRANSACTION, Right.PARTS, Clock.ALWAYS
+    ),
+    OperationKind.COMMIT: Traits(Origin.STEP, ELASTIC, Keys.TRANSACTION, Right.PARTS, Clock.ALWAYS),
+    OperationKind.RESOLVE: Traits(Origin.STEP, ELASTIC, Keys.NONE, Right.CLEANUP),
+    OperationKind.ABORT: Traits(Origin.STEP, ELASTIC, Keys.NONE, Right.END),
+    OperationKind.FORGET: Traits(Origin.STEP, ELASTIC, Keys.NONE, Right.CLEANUP),
+    OperationKind.YIELD: Traits(Origin.LEADER, VERSIONED_RULES, Keys.NONE, Right.NOBODY),
+    OperationKind.DROP_RESULTS: Traits(Origin.LEADER, VERSIONED_RULES, Keys.NONE, Right.NOBODY),
+    OperationKind.POSTPONE: Traits(Origin.LEADER, VERSIONED_RULES, Keys.NONE, Right.NOBODY),
+    OperationKind.RAISE_FLOORS: Traits(Origin.LEADER, VERSIONED_RULES, Keys.NONE, Right.NOBODY),
+}
+"""What validation, permissions, clients and leaders need to know about each operation.
+
+Hot paths test a whole command at once, with `bytes.translate` and one of the sets below.
+"""
+
+
+def _kinds_from(origin: Origin) -> bytes:
+    return bytes([kind for kind, row in OPERATIONS.items() if row.origin is origin])
+
+
+CLIENT_KINDS: Final = _kinds_from(Origin.CLIENT)
+STEP_KINDS: Final = _kinds_from(Origin.STEP)
+TRANSACTION_KINDS: Final = bytes(
+    [kind for kind, row in OPERATIONS.items() if row.keys is Keys.TRANSACTION]
 )
-"""The operations that a client may request."""
-STEP_KINDS: Final = bytes(
-    (
-        OperationKind.PREPARE,
-        OperationKind.COMMIT,
-        OperationKind.RESOLVE,
-        OperationKind.ABORT,
-        OperationKind.FORGET,
-    )
-)
-"""The steps of a cross-partition transaction."""
-TIMED_STEPS: Final = frozenset((OperationKind.PREPARE, OperationKind.COMMIT))
-"""The steps that always need the leader's clock."""
+"""The operations whose argument contains a transaction."""
 SIMPLE_KINDS: Final = bytes((OperationKind.PUT, OperationKind.DELETE))
 """The client operations that do not depend on the current value."""
 HEAD_KINDS: Final = SIMPLE_KINDS + bytes((OperationKind.EXPIRE,))
 """The operations that need only the header of the record that they replace."""
 BLIND_KINDS: Final = bytes((OperationKind.PUT,))
 """Operations whose result does not depend on whether the key exists."""
-_LEADER_KINDS: Final = bytes(
-    (
-        OperationKind.EXPIRE,
-        OperationKind.YIELD,
-        OperationKind.DROP_RESULTS,
-        OperationKind.POSTPONE,
-        OperationKind.RAISE_FLOORS,
-    )
-)
-_KINDS: Final = CLIENT_KINDS + STEP_KINDS + _LEADER_KINDS
 ORDER: Final = bytes((OperationKind.HISTORY,))
 """The `kinds` of a HISTORY command."""
+_KINDS: Final = (CLIENT_KINDS + STEP_KINDS + _kinds_from(Origin.LEADER)).replace(ORDER, b"")
+"""The operations that may share a command."""
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages

@@ -32,7 +32,8 @@ from struct import Struct, error
 from typing import Any, Final
 
 from kvstore.codec.byteslist import CodecError, decode_list, encode_list, u64s
-from kvstore.codec.command import Command, OperationKind
+from kvstore.codec.change import needs_clock
+from kvstore.codec.command import OPERATIONS, TRANSACTION_KINDS, Clock, Command, OperationKind
 from kvstore.codec.transaction import Transaction, decode_transaction, encode_transaction
 
 STEP_FORMAT: Final = 1
@@ -321,13 +322,22 @@ def keys_of(command: Command) -> list[bytes]:
 
 def transaction_in(kind: int, argument: bytes) -> Transaction | None:
     """Returns the transaction in a TRANSACTION, PREPARE or COMMIT operation; otherwise None."""
-    if kind == OperationKind.TRANSACTION:
-        return decode_transaction(argument)
+    if kind not in TRANSACTION_KINDS:
+        return None
     if kind == OperationKind.PREPARE:
         return decode_prepare(argument).transaction
     if kind == OperationKind.COMMIT:
         return decode_commit(argument).transaction
-    return None
+    return decode_transaction(argument)
+
+
+def is_timed_operation(kind: int, argument: bytes) -> bool:
+    """Returns whether an operation needs the leader's clock."""
+    clock = OPERATIONS[kind].clock
+    if clock is not Clock.BY_ARGUMENT:
+        return clock is Clock.ALWAYS
+    transaction = transaction_in(kind, argument)
+    return needs_clock(argument) if transaction is None else transaction.is_timed
 
 
 def encode_step_answer(answer: StepAnswer) -> bytes:

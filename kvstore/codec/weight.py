@@ -12,19 +12,17 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvstore.codec.change import ChangeAnswer, ChangeStatus, encode_answer
-from kvstore.codec.command import Command, OperationKind
+from kvstore.codec.command import TRANSACTION_KINDS, Command, OperationKind
 from kvstore.codec.limits import SECTION_OPERATIONS_MAX
 from kvstore.codec.steps import (
     StepAnswer,
     StepStatus,
-    decode_commit,
-    decode_prepare,
     encode_step_answer,
+    transaction_in,
 )
 from kvstore.codec.transaction import (
     Branch,
     TransactionAnswer,
-    decode_transaction,
     encode_transaction_answer,
 )
 
@@ -32,10 +30,7 @@ COMPLEX_WEIGHT_MAX: Final = 4096
 """The limit for a command with changes or transactions, which take far longer than plain puts.
 The largest transaction fits."""
 
-_WITH_TRANSACTION: Final = bytes(
-    (OperationKind.TRANSACTION, OperationKind.PREPARE, OperationKind.COMMIT)
-)
-_COMPLEX: Final = _WITH_TRANSACTION + bytes((OperationKind.CHANGE,))
+_COMPLEX: Final = TRANSACTION_KINDS + bytes((OperationKind.CHANGE,))
 _PART_BYTES_MIN: Final = 8
 """Every comparison and operation of a transaction is encoded in at least this many bytes."""
 
@@ -48,24 +43,19 @@ def weight_max(kinds: bytes) -> int:
 
 def weight_of(kind: int, argument: bytes) -> int:
     """Returns the weight of one operation. Raises CodecError."""
-    if kind not in _WITH_TRANSACTION:
+    transaction = transaction_in(kind, argument)
+    if transaction is None:
         return 1
-    if kind == OperationKind.PREPARE:
-        transaction = decode_prepare(argument).transaction
-    elif kind == OperationKind.COMMIT:
-        transaction = decode_commit(argument).transaction
-    else:
-        transaction = decode_transaction(argument)
     branches = len(transaction.then.kinds) + len(transaction.otherwise.kinds)
     return 1 + len(transaction.comparisons) + len(transaction.ranges) + branches
 
 
 def weight_bound(kinds: bytes, arguments: Sequence[bytes]) -> int:
     """Returns an upper bound for the weight of some operations, without decoding them."""
-    if len(kinds.translate(None, _WITH_TRANSACTION)) == len(kinds):
+    if len(kinds.translate(None, TRANSACTION_KINDS)) == len(kinds):
         return len(kinds)
     pairs = zip(kinds, arguments, strict=True)
-    size = sum([len(argument) for kind, argument in pairs if kind in _WITH_TRANSACTION])
+    size = sum([len(argument) for kind, argument in pairs if kind in TRANSACTION_KINDS])
     return len(kinds) + size // _PART_BYTES_MIN
 
 

@@ -12,8 +12,7 @@ from typing import Final
 
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import GroupId, Index
-from kvstore.cluster.levels import VERSIONED_RULES
-from kvstore.codec.command import OperationKind, encode_command
+from kvstore.codec.command import OPERATIONS, OperationKind, encode_command
 from kvstore.replica.context import Shared
 from kvstore.replica.part import Part
 from kvstore.replica.replica import Replica
@@ -51,7 +50,7 @@ class OldResults(Part):
         if (
             state is None
             or cluster_map is None
-            or cluster_map.level < VERSIONED_RULES
+            or cluster_map.level < OPERATIONS[OperationKind.DROP_RESULTS].level
             or not replica.is_leader
             or not state.sessions.has_large_results(through)
         ):

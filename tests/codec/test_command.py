@@ -9,12 +9,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvstore.codec import command as codec
 from kvstore.codec.byteslist import CodecError, encode_list
 from kvstore.codec.command import (
     CLIENT_KINDS,
     Command,
+    Keys,
     OperationKind,
+    Origin,
     RequestId,
+    Right,
     decode_command,
     encode_command,
     is_timed,
@@ -117,6 +121,13 @@ def test_the_numbers_of_operations_are_forever() -> None:
         "POSTPONE": 15,
         "RAISE_FLOORS": 20,
     }
+
+
+def test_every_operation_has_a_row_and_only_leaders_need_no_permission() -> None:
+    assert list(codec.OPERATIONS) == list(OperationKind)
+    for row in codec.OPERATIONS.values():
+        assert (row.right is Right.NOBODY) is (row.origin is Origin.LEADER)
+        assert (row.right is Right.PARTS) is (row.keys is Keys.TRANSACTION)
 
 
 def test_clients_do_not_expire_keys_nor_read_in_commands() -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from kvstore.cluster.ids import META_GROUP, Index, PartitionId, group_of
 from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.meta import RaiseLevel
-from kvstore.codec.change import ChangeStatus, decode_answer, needs_clock
-from kvstore.codec.command import TIMED_STEPS, OperationKind, encode_command
+from kvstore.codec.change import ChangeStatus, decode_answer
+from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.results import decode_results
 from kvstore.codec.steps import (
     Prepare,
@@ -14,6 +14,7 @@ from kvstore.codec.steps import (
     decode_step_answer,
     encode_prepare,
     encode_resolve,
+    is_timed_operation,
 )
 from kvstore.codec.transaction import Operations, Transaction
 from kvstore.replica.requests import Status
@@ -37,10 +38,7 @@ def resolve(name, intent=0):
 
 def command_of(*steps):
     parts = operations(*steps)
-    timed = any(
-        kind in TIMED_STEPS or (kind == OperationKind.CHANGE and needs_clock(argument))
-        for kind, _key, argument in steps
-    )
+    timed = any(is_timed_operation(kind, argument) for kind, _key, argument in steps)
     return encode_command(parts.kinds, parts.keys, parts.arguments, timed=timed, knows_intents=True)
 
 

@@ -21,18 +21,16 @@ from typing import Any, ClassVar, Final, Self, TypeVar
 
 from kvstore.client.consistency import Consistency, Receipt, hand_out
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.change import ChangeStatus, needs_clock
+from kvstore.codec.change import ChangeStatus
 from kvstore.codec.command import (
     SIMPLE_KINDS,
     STEP_KINDS,
-    TIMED_STEPS,
-    OperationKind,
     RequestId,
     encode_command,
 )
 from kvstore.codec.results import Refusal, decode_results, is_large
-from kvstore.codec.steps import StepStatus, decode_step_answer
-from kvstore.codec.transaction import MAY_REPEAT, decode_transaction, why_repeat
+from kvstore.codec.steps import StepStatus, decode_step_answer, is_timed_operation
+from kvstore.codec.transaction import MAY_REPEAT, why_repeat
 from kvstore.codec.weight import count_that_fits
 from kvstore.generated.kvstore.v1 import kv_pb2
 
@@ -241,7 +239,7 @@ class WriteSection(Section):
         kinds = bytes(self.codes)
         # Most commands have only simple operations, which need no inspection.
         timed = bool(kinds.translate(None, SIMPLE_KINDS)) and any(
-            map(_is_timed, self.codes, self.arguments)
+            map(is_timed_operation, self.codes, self.arguments)
         )
         body = encode_command(
             kinds,
@@ -322,14 +320,6 @@ def _why_repeat(code: int, extra: bytes) -> ChangeStatus | None:
         return why_repeat(code, extra) if extra[:1] in MAY_REPEAT else None
     is_busy = extra[:1] == _STEP_FAILED and decode_step_answer(extra).rest[:1] == _BUSY
     return ChangeStatus.BUSY if is_busy else None
-
-
-def _is_timed(code: int, argument: bytes) -> bool:
-    if code == OperationKind.CHANGE:
-        return needs_clock(argument)
-    if code == OperationKind.TRANSACTION:
-        return decode_transaction(argument).is_timed
-    return code in TIMED_STEPS
 
 
 def settle(futures: list[Future[T]], results: Iterable[T], receipt: Receipt | None = None) -> None:

@@ -12,8 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvstore.cluster.ids import group_of
-from kvstore.cluster.levels import VERSIONED_RULES
-from kvstore.codec.command import OperationKind, encode_command
+from kvstore.codec.command import OPERATIONS, OperationKind, encode_command
 from kvstore.codec.floors import Floors, encode_floors
 from kvstore.errors import InvalidArgument, PermissionDenied, ResourceExhausted, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
@@ -62,7 +61,7 @@ class RevisionService:
     def _check(self, request: pb.RaiseRevisionsRequest) -> None:
         if not self._view.partitions:
             raise Unavailable("the cluster is still starting")
-        if self._view.cluster_level < VERSIONED_RULES:
+        if self._view.cluster_level < OPERATIONS[OperationKind.RAISE_FLOORS].level:
             raise never("revisions cannot be raised until all nodes run 0.3.0: finish the upgrade")
         if request.floor > FLOOR_MAX:
             raise InvalidArgument(f"floor is {request.floor}; the limit is {FLOOR_MAX}")

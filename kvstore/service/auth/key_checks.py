@@ -11,11 +11,11 @@ from typing import Final, NamedTuple
 
 from kvstore.codec.byteslist import encode_places
 from kvstore.codec.change import Action, decode_change
-from kvstore.codec.command import SIMPLE_KINDS, Command, OperationKind
+from kvstore.codec.command import OPERATIONS, SIMPLE_KINDS, Command, Right
 from kvstore.codec.routing import ANCHOR_PREFIX
 from kvstore.codec.scan import Scan, ViewAction
-from kvstore.codec.steps import decode_commit, decode_prepare
-from kvstore.codec.transaction import Transaction, decode_transaction
+from kvstore.codec.steps import transaction_in
+from kvstore.codec.transaction import Transaction
 from kvstore.security.access import Rights
 from kvstore.service.auth.caller_context import in_words
 
@@ -100,7 +100,10 @@ def require_reads(query: Sequence[bytes] | Scan, rights: Rights) -> None:
 
 
 def _check(kind: int, key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
-    check = _CHECKS.get(kind)
+    right = OPERATIONS[kind].right
+    if right is Right.PARTS and (transaction := transaction_in(kind, argument)) is not None:
+        return _forbidden_in(transaction, rights)
+    check = _CHECKS.get(right)
     return Forbidden("do that with key", key) if check is None else check(key, argument, rights)
 
 
@@ -123,18 +126,6 @@ def _check_change(key: bytes, argument: bytes, rights: Rights) -> Forbidden | No
         change.returns_previous or change.if_value is not None or change.action is Action.INCREMENT
     )
     return _check_read(key, b"", rights) if reveals_value else None
-
-
-def _check_transaction(_key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
-    return _forbidden_in(decode_transaction(argument), rights)
-
-
-def _check_prepare(_key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
-    return _forbidden_in(decode_prepare(argument).transaction, rights)
-
-
-def _check_commit(_key: bytes, argument: bytes, rights: Rights) -> Forbidden | None:
-    return _forbidden_in(decode_commit(argument).transaction, rights)
 
 
 def _check_end(key: bytes, _argument: bytes, rights: Rights) -> Forbidden | None:
@@ -165,17 +156,11 @@ def _forbidden_in(transaction: Transaction, rights: Rights) -> Forbidden | None:
     return None
 
 
-_CHECKS: Final[Mapping[int, Callable[[bytes, bytes, Rights], Forbidden | None]]] = {
-    OperationKind.PUT: _check_write,
-    OperationKind.DELETE: _check_write,
-    OperationKind.CHANGE: _check_change,
-    OperationKind.TRANSACTION: _check_transaction,
-    OperationKind.GET: _check_read,
-    OperationKind.PREPARE: _check_prepare,
-    OperationKind.COMMIT: _check_commit,
-    OperationKind.RESOLVE: _check_cleanup,
-    OperationKind.ABORT: _check_end,
-    OperationKind.FORGET: _check_cleanup,
+_CHECKS: Final[Mapping[Right, Callable[[bytes, bytes, Rights], Forbidden | None]]] = {
+    Right.READ: _check_read,
+    Right.WRITE: _check_write,
+    Right.CHANGE: _check_change,
+    Right.END: _check_end,
+    Right.CLEANUP: _check_cleanup,
 }
-"""The permission check of each kind of operation. ADD NEW OPERATIONS HERE: a missing kind is denied
-to every caller who may not read and write all keys."""
+"""The checks of the rights that concern an operation's own key."""

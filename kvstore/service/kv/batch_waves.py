@@ -12,9 +12,8 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from kvstore.cluster.ids import PartitionId, group_of
-from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.command import SIMPLE_KINDS, Command, with_operations
+from kvstore.codec.command import OPERATIONS, SIMPLE_KINDS, Command, OperationKind, with_operations
 from kvstore.codec.limits import SECTION_OPERATIONS_MAX
 from kvstore.codec.weight import postpone_complex, weight_bound, weight_max, weight_of
 from kvstore.errors import InvalidArgument, Unavailable
@@ -168,7 +167,10 @@ class Waves:
         weight, fitting = await self._weigh(command)
         places: Sequence[int] = range(len(command.kinds))
         # Older nodes could not read a POSTPONE, and would take the whole command themselves.
-        if fitting < len(places) and self._view.cluster_level >= VERSIONED_RULES:
+        if (
+            fitting < len(places)
+            and self._view.cluster_level >= OPERATIONS[OperationKind.POSTPONE].level
+        ):
             places = postpone_complex(command, fitting)
             body = with_operations(body, command)
         await self._check(command, places, partition)

@@ -23,7 +23,6 @@ from kvstore.codec.command import (
     CLIENT_KINDS,
     SIMPLE_KINDS,
     STEP_KINDS,
-    TIMED_STEPS,
     Command,
     OperationKind,
     decode_command,
@@ -38,6 +37,7 @@ from kvstore.codec.steps import (
     decode_forget,
     decode_prepare,
     decode_resolve,
+    is_timed_operation,
 )
 from kvstore.codec.transaction import Subject, Transaction, decode_transaction
 from kvstore.errors import InvalidArgument
@@ -137,7 +137,7 @@ def _check_operations(
             timed |= _check_transaction(transaction, limits)
         elif kind in STEP_KINDS:
             _check_step(kind, argument, partition, partitions, limits)
-            timed |= kind in TIMED_STEPS
+            timed |= is_timed_operation(kind, argument)
         else:
             limits.check_value(argument)
     return timed

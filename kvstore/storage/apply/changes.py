@@ -12,6 +12,7 @@ from struct import Struct
 from typing import Final
 
 from kvstore.cluster.ids import Index
+from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import (
     Action,
     ChangeAnswer,
@@ -25,9 +26,12 @@ from kvstore.codec.change import (
 from kvstore.codec.command import (
     BLIND_KINDS,
     BODY_AT,
+    CLIENT_KINDS,
     HEAD_KINDS,
+    OPERATIONS,
     STEP_KINDS,
     Command,
+    Keys,
     OperationKind,
 )
 from kvstore.codec.floors import ALL_LOCKS, Floors, decode_floors
@@ -66,7 +70,7 @@ WORK_BYTES_MAX: Final = 32 << 20
 _U64: Final = Struct("<Q")
 _HELD: Final = ChangeAnswer(ChangeStatus.HELD)
 _STEPS: Final = STEP_KINDS + bytes((OperationKind.YIELD,))
-_WRITES_ONE: Final = bytes((OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE))
+_WRITES_ONE: Final = bytes([kind for kind in CLIENT_KINDS if OPERATIONS[kind].keys is Keys.OWN])
 
 
 class PartitionChanges:
@@ -231,15 +235,22 @@ class PartitionChanges:
             stored = self._records.get(key)
             self._budget -= len(stored or b"")
             return stored, ChangeAnswer(ChangeStatus.BUSY) if self._budget < 0 else None
-        elif kind == OperationKind.EXPIRE:
+        else:
+            self._do_for_leader(kind, key, argument)
+        return extra, None
+
+    def _do_for_leader(self, kind: int, key: bytes, argument: bytes) -> None:
+        """Applies an operation that only leaders propose, and that has no result."""
+        if kind == OperationKind.EXPIRE:
             self._expire(key, _U64.unpack(argument)[0])
         elif kind == OperationKind.DROP_RESULTS:
             self._state.sessions.drop_large_results(Index(_U64.unpack(argument)[0]))
         elif kind == OperationKind.RAISE_FLOORS:
             self._raise_floors(decode_floors(argument))
-        else:
+        elif kind == OperationKind.HISTORY:
             self._history.follow(decode_order(argument), self.revision, self.clock_ms)
-        return extra, None
+        else:
+            raise CodecError(f"operation {kind} is not known here")
 
     def _is_held(self, kind: int, key: bytes) -> bool:
         """Whether an intent on `key` blocks an operation of this `kind`."""

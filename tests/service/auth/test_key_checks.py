@@ -6,7 +6,13 @@ import pytest
 
 from kvstore.codec.byteslist import decode_places
 from kvstore.codec.change import Action, Fence, Mutation, encode_change, increment_operand
-from kvstore.codec.command import CLIENT_KINDS, STEP_KINDS, Command, OperationKind
+from kvstore.codec.command import (
+    OPERATIONS,
+    STEP_KINDS,
+    Command,
+    OperationKind,
+    Origin,
+)
 from kvstore.codec.key_ranges import KeyRangeSet
 from kvstore.codec.range_check import KEYS_END, RangeCheck
 from kvstore.codec.routing import ANCHOR_PREFIX
@@ -154,8 +160,12 @@ def test_a_denial_stays_short() -> None:
     assert str(denial).endswith("of the operation on this key")
 
 
-def test_every_operation_of_clients_has_its_rule() -> None:
-    assert set(CLIENT_KINDS) <= key_checks._CHECKS.keys()
+@pytest.mark.parametrize(
+    "kind", [k for k, row in OPERATIONS.items() if row.origin is Origin.LEADER]
+)
+def test_the_operations_of_leaders_are_denied_to_users(kind: int) -> None:
+    command = Command(bytes([kind]), [BOTH], [b""])
+    assert list(key_checks.denied_places(command, RIGHTS)) == [0]
 
 
 def test_reads_are_of_keys_that_may_be_read() -> None:
