@@ -11,14 +11,13 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvstore.client.dispatch.core import Core
-from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.levels import require_versioned_rules
 from kvstore.client.scan.range_ops import all_or_first_error
 from kvstore.client.snapshot.views import Views
 from kvstore.client.transport.retry import Failure, Verdict, backoff_s, judge
 from kvstore.cluster.ids import ReplicaId
-from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.cluster.partition.map import NodeInfo
-from kvstore.errors import ResourceExhausted, Unavailable
+from kvstore.errors import ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed
 
@@ -39,7 +38,7 @@ async def take_snapshot(core: Core, timeout_s: float | None, extra_wait_s: float
     against `timeout_s`. Raises Unavailable, ResourceExhausted and PermissionDenied.
     """
     dispatcher, deadline_s = await core.begin(timeout_s)
-    await _require_level(dispatcher, deadline_s)
+    await require_versioned_rules(dispatcher, deadline_s, "a snapshot")
     loop, failures = dispatcher.loop, 0
     failure: Failure | None = None
     while True:
@@ -64,13 +63,6 @@ async def take_snapshot(core: Core, timeout_s: float | None, extra_wait_s: float
             raise failure.error()
         dispatcher.refresher.request()
         await asyncio.sleep(delay_s)
-
-
-async def _require_level(dispatcher: Dispatcher, deadline_s: float) -> None:
-    if dispatcher.routing.map.level < VERSIONED_RULES:
-        await dispatcher.refresh(deadline_s)
-    if dispatcher.routing.map.level < VERSIONED_RULES:
-        raise Unavailable("snapshots need release 0.3.0 on every node: finish the upgrade")
 
 
 async def _check(views: Views, deadline_s: float) -> float:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from kvstore.cluster.ids import GroupId, Index, group_of
-from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.codec.limits import check_versioned_rules
 from kvstore.control.intent_resolver import IntentResolver
 from kvstore.errors import InvalidArgument, PermissionDenied, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
@@ -36,8 +36,7 @@ class SnapshotCalls:
     async def snapshot(self, request: pb.SnapshotRequest, context: Context) -> pb.SnapshotResponse:
         """Performs one step of a snapshot."""
         require_cluster(self._view.cluster_id, request.cluster_id)
-        if self._view.cluster_level < VERSIONED_RULES:
-            raise Unavailable("snapshots need release 0.3.0 on every node: finish the upgrade")
+        check_versioned_rules(self._view.cluster_level, "a snapshot")
         user, left_s = current_user(), time_left_s(context)
         match request.step:
             case pb.SNAPSHOT_STEP_CHECK:

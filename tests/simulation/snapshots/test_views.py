@@ -33,7 +33,7 @@ from kvstore.proof.simulation.clients.keeper import Keeper
 from kvstore.replica.reads.cluster_snapshots import AGE_S_MAX, IDLE_S_MAX, SNAPSHOTS_MAX
 from kvstore.replica.space import Space
 from kvstore.security.access import Role
-from tests.simulation.snapshots.steps import attempts, everything, open_snapshots
+from tests.simulation.snapshots.steps import CHECK, attempts, everything, open_snapshots, sent
 from tests.simulation.stage import Program, Stage, a_stage, key_in, replica_of
 
 KEYS = [key_in(partition) for partition in range(4)]
@@ -142,14 +142,17 @@ def test_a_wrong_step_is_refused_and_pauses_nothing(
     assert not open_snapshots(stage)
 
 
-@pytest.mark.parametrize("side", ["client.snapshot.taking", "service.kv.snapshots"])
+@pytest.mark.parametrize("refuser", ["client", "node"])
 def test_snapshots_wait_for_the_end_of_an_upgrade(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch, side: str
+    stage: Stage, monkeypatch: pytest.MonkeyPatch, refuser: str
 ) -> None:
-    monkeypatch.setattr(f"kvstore.{side}.VERSIONED_RULES", LEVEL + 1)
+    monkeypatch.setattr("kvstore.codec.limits.VERSIONED_RULES", LEVEL + 1)
+    if refuser == "client":  # otherwise the client sees no need to check
+        monkeypatch.setattr("kvstore.client.levels.VERSIONED_RULES", LEVEL + 1)
     program = stage.program()
-    with pytest.raises(Unavailable, match="finish the upgrade"):
+    with pytest.raises(Unavailable, match=r"a snapshot needs .* finish the upgrade"):
         program.run(everything(program.kv, 0.5))
+    assert bool(sent(program, CHECK)) is (refuser == "node")
     assert attempts(program) == 0
 
 
