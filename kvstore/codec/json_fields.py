@@ -86,7 +86,8 @@ class JsonFields:
         """Consumes a field that is a list of integers."""
         value = self._left.get(name)
         if type(value) is list and _INTEGERS.issuperset(map(type, value)):
-            return self._left.pop(name)  # type: ignore[return-value]
+            del self._left[name]
+            return value
         return [_number(path, item) for path, item in self._list(name)]
 
     def texts(self, name: str) -> list[str]:

@@ -119,8 +119,9 @@ class IntentResolver:
             with self._host.guard:
                 if refusal is None:
                     intent_reads.settle(replica, intent, requests, done_at)
-                for request in requests if refusal is not None else ():
-                    request.settle(refusal)  # type: ignore[arg-type]  # not None here
+                else:
+                    for request in requests:
+                        request.settle(refusal)
             requests = intent_reads.take(*place)
             if not requests:
                 del self._asked[place]
