@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from enum import IntEnum, unique
 
-from kvstore.codec.deletes import only_deletes
+from kvstore.replica.deletes import only_deletes
 
 
 @unique

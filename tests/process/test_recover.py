@@ -1,4 +1,4 @@
-"""`kvstore recover` on real nodes. tests/simulation/test_recovery.py has the finer cases."""
+"""`kvstore recover` on real nodes. tests/simulation/faults/test_recovery.py has the finer cases."""
 
 from __future__ import annotations
 

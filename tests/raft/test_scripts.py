@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.raft.script_file import read_script
-from tests.raft.script_runner import REWRITE, run_script
+from tests.raft.scripting.script_file import read_script
+from tests.raft.scripting.script_runner import REWRITE, run_script
 
 SCRIPTS = sorted((Path(__file__).parent / "scripts").glob("*.txt"))
 

@@ -12,7 +12,7 @@ from kvstore.codec.command import encode_command
 from kvstore.codec.watch.events import decode_events
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.replica.watch.events_call import EventsStatus
-from tests.replica.test_host_under_faults import Faults
+from tests.replica.faults.test_host_under_faults import Faults
 from tests.replica.watched import PUT, Call, Ranges, Watched
 
 STEPS = 300

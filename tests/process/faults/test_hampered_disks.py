@@ -42,7 +42,7 @@ def loops_refusal() -> str | None:
 
 pytestmark = [
     pytest.mark.process,
-    pytest.mark.chaos,  # tests/replica/test_hampered_followers.py is quick, and in memory
+    pytest.mark.chaos,  # tests/replica/faults/test_hampered_followers.py is quick, and in memory
     pytest.mark.timeout(120),
     pytest.mark.skipif(loops_refusal() is not None, reason=str(loops_refusal())),
 ]

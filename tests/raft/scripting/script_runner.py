@@ -80,8 +80,8 @@ import difflib
 import os
 from pathlib import Path
 
-from tests.raft.script_commands import Commands
-from tests.raft.script_file import Script, ScriptError, Step, read_script
+from tests.raft.scripting.script_commands import Commands
+from tests.raft.scripting.script_file import Script, ScriptError, Step, read_script
 
 REWRITE = "KVSTORE_REWRITE_SCRIPTS"
 

@@ -13,10 +13,10 @@ from kvstore.cluster.raft.core import Raft
 from kvstore.cluster.raft.lease import LeaseConfig
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.cluster.raft.ready import HardState
-from tests.raft.script_file import ScriptError, Words
-from tests.raft.script_member import Member
-from tests.raft.script_print import message_line, status_lines
-from tests.raft.script_world import World
+from tests.raft.scripting.script_file import ScriptError, Words
+from tests.raft.scripting.script_member import Member
+from tests.raft.scripting.script_print import message_line, status_lines
+from tests.raft.scripting.script_world import World
 
 TICK_US = 1000
 

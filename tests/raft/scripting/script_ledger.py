@@ -6,7 +6,7 @@ from kvstore.cluster.ids import Index, ReplicaId, Term
 from kvstore.cluster.raft.core import Raft
 from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.raft.ready import Ready, Role
-from tests.raft.script_print import log_positions
+from tests.raft.scripting.script_print import log_positions
 
 
 class Ledger:

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.raft.messages import Message
-from tests.raft.script_file import ScriptError, Words
-from tests.raft.script_print import KINDS, kind_of
+from tests.raft.scripting.script_file import ScriptError, Words
+from tests.raft.scripting.script_print import KINDS, kind_of
 
 
 class Network:

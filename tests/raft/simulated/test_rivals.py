@@ -17,7 +17,7 @@ from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.raft.config import RaftConfig
 from tests.raft import operators
 from tests.raft.harness import Cluster, Faults
-from tests.raft.test_simulation import TIGHT, heal_all
+from tests.raft.simulated.test_simulation import TIGHT, heal_all
 
 HASTY = replace(TIGHT, election_ticks_min=3, election_ticks_max=5)
 """An election takes no longer than some messages do."""

@@ -12,7 +12,7 @@ from kvstore.cluster.raft.lease import LeaseConfig
 from kvstore.cluster.raft.messages import TimeoutNow
 from tests.raft import operators
 from tests.raft.harness import Cluster, Faults
-from tests.raft.test_simulation import WITH_LEASES
+from tests.raft.simulated.test_simulation import WITH_LEASES
 
 EAGER = replace(
     WITH_LEASES,

@@ -17,11 +17,11 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.core import Raft
 from kvstore.cluster.raft.messages import Message, SnapshotRequest
 from kvstore.cluster.raft.ready import HardState, Role
-from tests.raft.script_file import ScriptError
-from tests.raft.script_ledger import Ledger
-from tests.raft.script_member import Member
-from tests.raft.script_network import Network
-from tests.raft.script_print import (
+from tests.raft.scripting.script_file import ScriptError
+from tests.raft.scripting.script_ledger import Ledger
+from tests.raft.scripting.script_member import Member
+from tests.raft.scripting.script_network import Network
+from tests.raft.scripting.script_print import (
     bundle_lines,
     change_line,
     entries_line,
