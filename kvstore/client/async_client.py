@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 
 from kvstore.client.async_reader import AsyncReader
 from kvstore.client.consistency import Receipt, checked_receipts
+from kvstore.client.dispatch.levels import require_versioned_rules
 from kvstore.client.dispatch.many import delete_each, put_each
-from kvstore.client.levels import require_versioned_rules
 from kvstore.client.lock.lock import LOCK_TTL_S, Lock
 from kvstore.client.scan.range_ops import DeleteProgress, delete_keys
 from kvstore.client.scan.ranges import asked_range
@@ -397,6 +397,7 @@ class AsyncClient(AsyncReader[V]):
         items: Mapping[bytes, V | str] | Mapping[str, V | str],
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> ByKey[int]:
@@ -404,12 +405,13 @@ class AsyncClient(AsyncReader[V]):
 
         The call is not atomic, so readers may see some keys before others. Use a `transaction` of
         Put operations for all or nothing. If any write fails, the call raises BatchFailed, which
-        has the outcome of each key. `ttl` works as in `put`. The call appends one or more receipts
-        per partition to `receipts`.
+        has the outcome of each key. `ttl` and `keep_ttl` work as in `put`. The call appends one or
+        more receipts per partition to `receipts`.
         """
         if self._codec is not None and isinstance(items, Mapping):
             items = {key: self._data("value", value) for key, value in items.items()}  # type: ignore[assignment]
-        return ByKey(await put_each(self._core, self._prefix, items, ttl, receipts, timeout_s))
+        puts = put_each(self._core, self._prefix, items, ttl, keep_ttl, receipts, timeout_s)
+        return ByKey(await puts)
 
     async def delete_many(
         self,

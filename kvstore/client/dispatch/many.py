@@ -14,6 +14,7 @@ from typing import Any, Final
 from kvstore.client.consistency import Receipt, checked_receipts
 from kvstore.client.dispatch.core import Core
 from kvstore.client.dispatch.key_calls import ReadCache
+from kvstore.client.dispatch.levels import require_versioned_rules
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX
 from kvstore.client.dispatch.read_sections import ReceiptReads, kind_of_reads
 from kvstore.client.dispatch.sections import OPERATION_COST_BYTES
@@ -21,7 +22,7 @@ from kvstore.codec.change import Action, Mutation
 from kvstore.codec.command import OperationKind
 from kvstore.errors import BatchFailed, InvalidArgument, KVStoreError, Outcome
 from kvstore.operations import Put
-from kvstore.operations.arguments import as_bytes, checked_ttl_ms
+from kvstore.operations.arguments import as_bytes, checked_flag, checked_ttl_ms
 from kvstore.operations.operation import encoded, result_of
 
 AT_ONCE_BYTES: Final = OUTBOX_BYTES_MAX // 8
@@ -100,7 +101,7 @@ async def delete_each(core: Core, prefix: bytes, keys: Any, receipts: Any, timeo
 
 
 async def put_each(
-    core: Core, prefix: bytes, items: Any, ttl: Any, receipts: Any, timeout_s: Any
+    core: Core, prefix: bytes, items: Any, ttl: Any, keep_ttl: Any, receipts: Any, timeout_s: Any
 ) -> dict[bytes, int]:
     """Implements `AsyncClient.put_many`: returns each key's revision, or raises BatchFailed."""
     if not isinstance(items, Mapping):
@@ -110,24 +111,28 @@ async def put_each(
     }
     if len(pairs) != len(items):
         raise InvalidArgument("a key appears in items twice, as bytes and as str")
-    ttl_ms = checked_ttl_ms(ttl)
+    ttl_ms, keeps_ttl = checked_ttl_ms(ttl), checked_flag("keep_ttl", keep_ttl)
+    is_plain = ttl_ms is None and not keeps_ttl
     receipts = checked_receipts(receipts)
     dispatcher, deadline_s = await core.begin(timeout_s)
     limits = dispatcher.routing.limits
     for key, value in pairs.items():
         limits.check_key(key)
         limits.check_value(value)
+    if keeps_ttl:
+        await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
 
     def ask(key: bytes, value: bytes) -> Future[Any]:
-        if ttl_ms is None:
+        if is_plain:
             return dispatcher.write(_PUT, key, value, deadline_s, receipts)
-        kind, argument = encoded(key, Mutation(Action.PUT, value, ttl_ms=ttl_ms), limits)
+        change = Mutation(Action.PUT, value, ttl_ms=ttl_ms, keeps_ttl=keeps_ttl)
+        kind, argument = encoded(key, change, limits)
         return dispatcher.write(kind, key, argument, deadline_s, receipts)
 
     outcomes: dict[bytes, Any] = {}
     for full, answer in (await for_each(pairs, ask)).items():
         key = full[len(prefix) :]
-        outcomes[key] = answer if ttl_ms is None else _settled(key, answer)
+        outcomes[key] = answer if is_plain else _settled(key, answer)
     return _revisions(outcomes)
 
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvstore.client.dispatch.core import Core
-from kvstore.client.levels import require_versioned_rules
+from kvstore.client.dispatch.levels import require_versioned_rules
 from kvstore.client.scan.range_ops import all_or_first_error
 from kvstore.client.snapshot.views import Views
 from kvstore.client.transport.retry import Failure, Verdict, backoff_s, judge

@@ -772,6 +772,7 @@ class Client(ThreadedClient[V]):
         items: Mapping[bytes, V | str] | Mapping[str, V | str],
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> ByKey[int]:
@@ -779,11 +780,13 @@ class Client(ThreadedClient[V]):
 
         The call is not atomic, so readers may see some keys before others. Use a `transaction` of
         Put operations for all or nothing. If any write fails, the call raises BatchFailed, which
-        has the outcome of each key. `ttl` works as in `put`. The call appends one or more receipts
-        per partition to `receipts`.
+        has the outcome of each key. `ttl` and `keep_ttl` work as in `put`. The call appends one or
+        more receipts per partition to `receipts`.
         """
         return self._background.run(
-            self._client.put_many(items, ttl=ttl, receipts=receipts, timeout_s=timeout_s)
+            self._client.put_many(
+                items, ttl=ttl, keep_ttl=keep_ttl, receipts=receipts, timeout_s=timeout_s
+            )
         )
 
     def delete_many(

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Self, cast
 
 from kvstore.client.dispatch.core import Begun, Core
-from kvstore.client.levels import require_versioned_rules
+from kvstore.client.dispatch.levels import require_versioned_rules
 from kvstore.client.scan.ranges import Range, asked_range
 from kvstore.client.txn.compare import (
     changed_key,

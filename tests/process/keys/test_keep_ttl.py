@@ -25,6 +25,10 @@ async def test_only_a_new_key_gets_the_ttl(cluster: LocalCluster) -> None:
         assert await kv.increment(keys[0], ttl=9 * HOUR, keep_ttl=True) == 6
         await kv.transaction(then=[Increment(key, ttl=9 * HOUR, keep_ttl=True) for key in keys])
         await kv.transaction(then=[Put(key, "x", keep_ttl=True) for key in keys])
+        await kv.put_many(dict.fromkeys(keys, "y"), keep_ttl=True)
+        await kv.put_many(dict.fromkeys([*keys, "keep-ttl/many"], "z"), ttl=9 * HOUR, keep_ttl=True)
+        assert await kv.ttl("keep-ttl/many") > HOUR
+        assert await kv.get(keys[0]) == b"z"
         assert [await expiry_of(kv, key) for key in keys] == expiries
         await kv.put("keep-ttl/new", "x", keep_ttl=True)
         assert await kv.ttl("keep-ttl/new") is None

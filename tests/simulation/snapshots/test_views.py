@@ -148,7 +148,7 @@ def test_snapshots_wait_for_the_end_of_an_upgrade(
 ) -> None:
     monkeypatch.setattr("kvstore.codec.limits.VERSIONED_RULES", LEVEL + 1)
     if refuser == "client":  # otherwise the client sees no need to check
-        monkeypatch.setattr("kvstore.client.levels.VERSIONED_RULES", LEVEL + 1)
+        monkeypatch.setattr("kvstore.client.dispatch.levels.VERSIONED_RULES", LEVEL + 1)
     program = stage.program()
     with pytest.raises(Unavailable, match=r"a snapshot needs .* finish the upgrade"):
         program.run(everything(program.kv, 0.5))
