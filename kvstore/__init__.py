@@ -26,9 +26,11 @@ if TYPE_CHECKING:
     from kvstore.client.metrics import ClientMetrics
     from kvstore.client.scan.scan import AsyncScan
     from kvstore.client.snapshot.snapshot import AsyncSnapshot
+    from kvstore.client.sync.scan import SyncScan
     from kvstore.client.sync.snapshot import SyncSnapshot
     from kvstore.client.sync.sync_client import Client, SyncLock
-    from kvstore.client.sync.threads import SyncScan, SyncWatch, Transaction
+    from kvstore.client.sync.transaction import Transaction
+    from kvstore.client.sync.watch import SyncWatch
     from kvstore.client.traces import ClientTraces
     from kvstore.client.txn.transaction import AsyncTransaction
     from kvstore.client.values import Codec, Undecodable
@@ -168,7 +170,9 @@ _HOMES: Final = {
     "kvstore.client.snapshot.snapshot": "AsyncSnapshot",
     "kvstore.client.sync.snapshot": "SyncSnapshot",
     "kvstore.client.sync.sync_client": "Client SyncLock",
-    "kvstore.client.sync.threads": "SyncScan SyncWatch Transaction",
+    "kvstore.client.sync.scan": "SyncScan",
+    "kvstore.client.sync.transaction": "Transaction",
+    "kvstore.client.sync.watch": "SyncWatch",
     "kvstore.client.traces": "ClientTraces",
     "kvstore.client.txn.transaction": "AsyncTransaction",
     "kvstore.client.values": "Codec Undecodable",

@@ -24,7 +24,7 @@ HEAD: Final = '''\
 _NOT_GENERATED: Final = frozenset(
     {"aclose", "backup", "run", "acquire", "release", "from_url", "from_env"}
 )
-"""Methods that threads do not have, or that threads.py has in another form."""
+"""Methods that threads do not have, or that a base class has in another form."""
 _FOR_THREADS: Final = {
     "AsyncScan": ("SyncScan", "SyncScan({}, self._background.iterate, self)"),
     "AsyncSnapshot": ("SyncSnapshot", "SyncSnapshot({}, self._background, self)"),
@@ -46,7 +46,8 @@ _ON_ONE_KEY: Final = frozenset(
 _WORDS: Final = ((r"\bawait ", ""), (r"\basync (with|for)\b", r"\1"), ("aclosing", "closing"))
 """What examples in docstrings say in other words."""
 
-_THREADS: Final = ast.parse((PACKAGE / "sync" / "threads.py").read_text())
+_BASES: Final = {"ThreadedClient": "threads.py", "ThreadedLock": "lock.py"}
+"""The module in sync/ of each handwritten base class."""
 _IMPORT: Final = (ast.Import, ast.ImportFrom)
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -60,8 +61,11 @@ def render() -> str:
             HEAD,
             "from kvstore.client.sync.background import collected",
             "from kvstore.client.sync.snapshot import SyncSnapshot",
-            "from kvstore.client.sync.threads import SyncScan, SyncWatch, ThreadedClient",
-            "from kvstore.client.sync.threads import ThreadedLock, Transaction",
+            "from kvstore.client.sync.threads import ThreadedClient",
+            "from kvstore.client.sync.lock import ThreadedLock",
+            "from kvstore.client.sync.scan import SyncScan",
+            "from kvstore.client.sync.transaction import Transaction",
+            "from kvstore.client.sync.watch import SyncWatch",
             *_imports(trees),
             *dict.fromkeys(_type_variables(trees)),
             *_for_threads(
@@ -76,8 +80,9 @@ def render() -> str:
 def _for_threads(head: str, held: str, *sources: ast.ClassDef) -> Iterator[str]:
     """A class with the methods of `sources`, which `held` does, and the docstring of its base."""
     base = re.split(r"\W", head)[1]
+    module = ast.parse((TARGET.parent / _BASES[base]).read_text())
     yield f"class {head}:"
-    yield f'    """{ast.get_docstring(_class(_THREADS, base), clean=False)}"""'
+    yield f'    """{ast.get_docstring(_class(module, base), clean=False)}"""'
     for method in (each for source in sources for each in _methods(source)):
         yield "    " + _method(method, held).replace("\n", "\n    ")
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
 from kvstore.client.sync.background import Background, collected
-from kvstore.client.sync.threads import SyncScan
+from kvstore.client.sync.scan import SyncScan
 from kvstore.client.values import ByKey, Codec, V
 from kvstore.codec.record import Record
 from kvstore.errors import ClientClosed

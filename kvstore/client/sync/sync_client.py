@@ -10,14 +10,12 @@ from kvstore.client.consistency import Answer, Consistency, Level, Receipt
 from kvstore.client.lock.lock import LOCK_TTL_S
 from kvstore.client.scan.range_ops import CountProgress, DeleteProgress
 from kvstore.client.sync.background import collected
+from kvstore.client.sync.lock import ThreadedLock
+from kvstore.client.sync.scan import SyncScan
 from kvstore.client.sync.snapshot import SyncSnapshot
-from kvstore.client.sync.threads import (
-    SyncScan,
-    SyncWatch,
-    ThreadedClient,
-    ThreadedLock,
-    Transaction,
-)
+from kvstore.client.sync.threads import ThreadedClient
+from kvstore.client.sync.transaction import Transaction
+from kvstore.client.sync.watch import SyncWatch
 from kvstore.client.values import ByKey, Codec, V
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.change import Fence

@@ -1,50 +1,35 @@
-"""The handwritten parts of `Client` and of its scans, watches, locks and transactions."""
+"""The handwritten base of `Client`: its construction, its event loop and its shutdown."""
 
 from __future__ import annotations
 
-import asyncio
-import math
 import os
-import threading
-import time
 import weakref
-from collections.abc import Callable, Coroutine, Generator, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Sequence
 from copy import copy
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 
 from kvstore.client.async_client import AsyncClient
 from kvstore.client.configuration import parse_environment, parse_url
 from kvstore.client.consistency import Level
 from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, Core
-from kvstore.client.lock.lock import Lock
-from kvstore.client.scan.scan import AsyncScan, interrupted
-from kvstore.client.sync.background import Background, collected
+from kvstore.client.sync.background import Background
 from kvstore.client.sync.blocking_calls import AskLoop, BlockingCalls
+from kvstore.client.sync.transaction import Transaction
 from kvstore.client.transport.fork import tell_in_child
-from kvstore.client.txn.transaction import AsyncTransaction
-from kvstore.client.txn.transaction_writes import TransactionWrites
 from kvstore.client.txn.tries import Tries
-from kvstore.client.values import ByKey, V
-from kvstore.codec.record import Record
-from kvstore.errors import ClientClosed, InvalidArgument, InvariantViolation, KVStoreError
+from kvstore.client.values import V
+from kvstore.errors import InvalidArgument, InvariantViolation
 from kvstore.operations.arguments import checked_fence
 from kvstore.security.tls import Tls
 
 if TYPE_CHECKING:
     from kvstore.client.metrics import ClientMetrics
     from kvstore.client.traces import ClientTraces
-    from kvstore.client.watch.change import Change
-    from kvstore.client.watch.watch import AsyncWatch
     from kvstore.codec.change import Fence
-    from kvstore.operations.operation import Write
 
-E = TypeVar("E", bound="bytes | tuple[bytes, Any]")
 T = TypeVar("T")
-
-WAIT_STEP_S: Final = 1.0
 
 
 class ThreadedClient(Generic[V]):
@@ -252,295 +237,3 @@ def _shut_down(
     if calls is not None:
         calls.close()
     background.close(client.aclose())
-
-
-class Transaction(TransactionWrites[V]):
-    """Reads and writes that take effect atomically. Made by `Client.run` and `Client.begin`.
-
-    A read sees the earlier writes of the same transaction. Writes are buffered until the commit, so
-    they return nothing. Keys may be in any partitions.
-    """
-
-    def __init__(
-        self, source: AsyncTransaction[V], background: Background, owner: object = None
-    ) -> None:
-        self._owner = owner
-        """Keeps the Client alive, because garbage collection would close it."""
-        self._source = source
-        self._background = background
-        self._client = source._client
-
-    def __enter__(self) -> Self:
-        self._background.run(self._source.__aenter__())
-        return self
-
-    def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
-        self._background.run(self._source.__aexit__(kind, *error))
-
-    def get(self, key: bytes | str) -> V | None:
-        """Returns the value of `key`, or None."""
-        return self._background.run(self._source.get(key))
-
-    def exists(self, key: bytes | str) -> bool:
-        """Returns whether `key` exists. Like `get`, this conflicts with any change of the key."""
-        return self._background.run(self._source.exists(key))
-
-    def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
-        """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
-        return self._background.run(self._source.get_many(collected(keys)))
-
-    def get_many_records(self, keys: Iterable[bytes | str]) -> ByKey[Record]:
-        """Returns the committed records of `keys` by key, without the transaction's own writes."""
-        return self._background.run(self._source.get_many_records(collected(keys)))
-
-    def ttl(self, key: bytes | str) -> float | None:
-        """Returns the remaining TTL of `key` in seconds, or None if the key does not expire.
-
-        Returns 0.0 if the key does not exist.
-        """
-        return self._background.run(self._source.ttl(key))
-
-    def scan(
-        self,
-        *,
-        prefix: bytes | str | None = None,
-        start: bytes | str | None = None,
-        end: bytes | str | None = None,
-        limit: int | None = None,
-        reverse: bool = False,
-    ) -> list[tuple[bytes, V]]:
-        """Returns the keys and values in a range, which must be unchanged at the commit."""
-        scan = self._source.scan(prefix=prefix, start=start, end=end, limit=limit, reverse=reverse)
-        return self._background.run(scan)
-
-    def count(
-        self,
-        *,
-        prefix: bytes | str | None = None,
-        start: bytes | str | None = None,
-        end: bytes | str | None = None,
-    ) -> int:
-        """Returns the number of keys in a range, which must be unchanged at the commit."""
-        return self._background.run(self._source.count(prefix=prefix, start=start, end=end))
-
-    def delete_range(
-        self,
-        *,
-        prefix: bytes | str | None = None,
-        start: bytes | str | None = None,
-        end: bytes | str | None = None,
-    ) -> None:
-        """Deletes the keys with start ≤ key < end that begin with `prefix`."""
-        self._source.delete_range(prefix=prefix, start=start, end=end)
-
-    def do(self, operation: Write[Any]) -> None:
-        """Adds a Put, Delete, Increment, Append or Touch to the transaction."""
-        self._source.do(operation)
-
-
-class SyncScan(Generic[E]):
-    """An iterator over the entries of a scan, in order. Made by the scan methods of Client.
-
-    Entries are fetched ahead, but `cursor` always points just after the last entry returned.
-    """
-
-    def __init__(
-        self,
-        source: AsyncScan[E],
-        iterate: Callable[[AsyncScan[E]], Generator[E, None, None]],
-        owner: object = None,
-    ) -> None:
-        self._owner = owner
-        """Keeps the Client alive, because garbage collection would close it."""
-        self._source = source
-        self._entries = iterate(source)
-        self._last: bytes | None = None
-        self._is_stepping = False
-        """Stays True if fetching entries is interrupted, as by Ctrl-C."""
-
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> E:
-        if self._is_stepping:
-            raise interrupted()
-        self._is_stepping = True
-        try:
-            entry = next(self._entries)
-        except (StopIteration, KVStoreError):
-            self._is_stepping = False
-            raise
-        self._last = entry if isinstance(entry, bytes) else entry[0]
-        self._is_stepping = False
-        return entry
-
-    def close(self) -> None:
-        """Ends the scan. Safe to call twice, and works with `contextlib.closing`."""
-        self._entries.close()
-
-    @property
-    def cursor(self) -> str:
-        """The position after the last entry returned. Pass it as `cursor` to continue there."""
-        last = self._last
-        return self._source._first_cursor if last is None else self._source.cursor_behind(last)
-
-    @property
-    def revisions(self) -> dict[int, int]:
-        """For a consistent scan, the revision at which each partition is read."""
-        return self._source.revisions
-
-
-class SyncWatch(Generic[V]):
-    """An iterator over the changes of keys as they happen. Made by the watch methods of Client.
-
-    ```python
-    with kv.watch(prefix="user/") as changes:
-        for change in changes:
-            print(change.kind, change.key, change.value)
-    ```
-
-    Without `with`, the watch starts at the first iteration. An iteration that Ctrl-C interrupts
-    leaves its changes for the next iteration, and `cursor` stays before them.
-    """
-
-    def __init__(self, source: AsyncWatch[V], background: Background, owner: object = None) -> None:
-        self._owner = owner
-        """Keeps the Client alive, because garbage collection would close it."""
-        self._source = source
-        self._background = background
-        self._process = background.process
-        self._lock = threading.Lock()
-        """Held by the thread that takes changes, which reads the inbox without the event loop."""
-
-    def __enter__(self) -> Self:
-        self._background.run(self._source.__aenter__())
-        return self
-
-    def __exit__(self, *_error: object) -> None:
-        self.close()
-
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> Change[V]:
-        changes = self.take(1)
-        if not changes:
-            raise StopIteration
-        return changes[0]
-
-    def take(self, limit: int = 256, *, wait_s: float | None = None) -> list[Change[V]]:
-        """Waits for changes, and returns up to `limit` of them.
-
-        Returns an empty list after `wait_s`, or once the watch is closed.
-        """
-        if self._background.process is not self._process:
-            raise RuntimeError(
-                "this watch belongs to the parent of this forked process; start a new watch here,"
-                " which can resume from its cursor"
-            )
-        until_s = math.inf if wait_s is None else time.monotonic() + wait_s
-        while True:
-            # No call may follow once there are changes: an interrupt there would lose them.
-            if changes := self._there(limit):
-                return changes
-            left_s = until_s - time.monotonic()
-            if left_s <= 0 or self._source.is_closed:
-                return changes
-            # In steps: some systems do not interrupt a thread that waits without end.
-            self._background.run(self._source.wait(min(left_s, WAIT_STEP_S)))
-
-    def _there(self, limit: int) -> list[Change[V]]:
-        """Returns the changes that have arrived. After an interrupt they stay for the next call."""
-        run, checkpoint = self._source._run, None
-        if run is None:
-            return []
-        try:
-            with self._lock:
-                checkpoint = run.inbox.checkpoint()
-                return self._source.there(limit)
-        except KVStoreError:
-            raise
-        except BaseException:
-            if checkpoint is not None:
-                with self._lock:
-                    run.inbox.roll_back(checkpoint)
-            raise
-
-    def close(self) -> None:
-        """Ends the watch and all loops over it. Safe to call twice, and from any thread."""
-        if self._background.process is self._process:
-            with suppress(ClientClosed):
-                self._background.run(self._source.aclose())
-
-    @property
-    def cursor(self) -> str:
-        """The position after the last change returned. Pass it as `cursor` to continue there."""
-        return self._source.cursor
-
-    @property
-    def progress(self) -> dict[int, int]:
-        """For each partition, the revision up to which all changes have been returned."""
-        return self._source.progress
-
-    @property
-    def is_in_snapshot(self) -> bool:
-        """Whether `snapshot_and_watch` may still return keys that existed when it began."""
-        return self._source.is_in_snapshot
-
-
-class ThreadedLock:
-    """A named lock with one holder at a time: the blocking form of Lock. Made by `Client.lock`.
-
-    ```python
-    with kv.lock("{jobs}nightly", ttl=10) as lock:
-        kv.put("{jobs}report", "done", fence=lock.fence)
-    ```
-
-    The client's background thread renews the lock, whatever the holder's thread is doing.
-    """
-
-    name: bytes
-    """The key of the lock."""
-
-    def __init__(self, lock: Lock, background: Background, owner: object = None) -> None:
-        self._owner = owner
-        """Keeps the Client alive, because garbage collection would close it."""
-        self.name = lock.name
-        self._lock = lock
-        self._background = background
-
-    def __repr__(self) -> str:
-        return repr(self._lock).replace("Lock", "SyncLock", 1)
-
-    def __enter__(self) -> Self:
-        self.acquire()
-        return self
-
-    def __exit__(self, *_error: object) -> None:
-        self.release()
-
-    def acquire(self, *, blocking: bool = True) -> bool:
-        """Waits until the lock is acquired, and returns True. Raises LockTimeout at the timeout.
-
-        With `blocking=False`, the call tries once, and returns False if the lock is taken.
-        """
-        return self._release_if_interrupted(self._lock.acquire(blocking=blocking))
-
-    def release(self) -> None:
-        """Releases the lock. Does nothing if the lock is not held."""
-        self._release_if_interrupted(self._lock.release())
-
-    def _release_if_interrupted(self, job: Coroutine[Any, Any, T]) -> T:
-        """Runs `job`. After Ctrl-C, releases the lock, which would otherwise be renewed forever."""
-        try:
-            return self._background.run(job)
-        except (KVStoreError, RuntimeError):
-            raise
-        except BaseException:
-            with suppress(ClientClosed):
-                self._background.run(self._release_after_cancel())
-            raise
-
-    async def _release_after_cancel(self) -> None:
-        await asyncio.sleep(0)  # the interrupted job is cancelled in this turn of the event loop
-        await self._lock.release()

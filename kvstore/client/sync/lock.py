@@ -1,0 +1,72 @@
+"""The blocking form of a lock."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from contextlib import suppress
+from typing import Any, Self, TypeVar
+
+from kvstore.client.lock.lock import Lock
+from kvstore.client.sync.background import Background
+from kvstore.errors import ClientClosed, KVStoreError
+
+T = TypeVar("T")
+
+
+class ThreadedLock:
+    """A named lock with one holder at a time: the blocking form of Lock. Made by `Client.lock`.
+
+    ```python
+    with kv.lock("{jobs}nightly", ttl=10) as lock:
+        kv.put("{jobs}report", "done", fence=lock.fence)
+    ```
+
+    The client's background thread renews the lock, whatever the holder's thread is doing.
+    """
+
+    name: bytes
+    """The key of the lock."""
+
+    def __init__(self, lock: Lock, background: Background, owner: object = None) -> None:
+        self._owner = owner
+        """Keeps the Client alive, because garbage collection would close it."""
+        self.name = lock.name
+        self._lock = lock
+        self._background = background
+
+    def __repr__(self) -> str:
+        return repr(self._lock).replace("Lock", "SyncLock", 1)
+
+    def __enter__(self) -> Self:
+        self.acquire()
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.release()
+
+    def acquire(self, *, blocking: bool = True) -> bool:
+        """Waits until the lock is acquired, and returns True. Raises LockTimeout at the timeout.
+
+        With `blocking=False`, the call tries once, and returns False if the lock is taken.
+        """
+        return self._release_if_interrupted(self._lock.acquire(blocking=blocking))
+
+    def release(self) -> None:
+        """Releases the lock. Does nothing if the lock is not held."""
+        self._release_if_interrupted(self._lock.release())
+
+    def _release_if_interrupted(self, job: Coroutine[Any, Any, T]) -> T:
+        """Runs `job`. After Ctrl-C, releases the lock, which would otherwise be renewed forever."""
+        try:
+            return self._background.run(job)
+        except (KVStoreError, RuntimeError):
+            raise
+        except BaseException:
+            with suppress(ClientClosed):
+                self._background.run(self._release_after_cancel())
+            raise
+
+    async def _release_after_cancel(self) -> None:
+        await asyncio.sleep(0)  # the interrupted job is cancelled in this turn of the event loop
+        await self._lock.release()

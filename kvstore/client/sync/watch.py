@@ -1,0 +1,117 @@
+"""The blocking form of a watch."""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Generic, Self
+
+from kvstore.client.sync.background import Background
+from kvstore.client.values import V
+from kvstore.errors import ClientClosed, KVStoreError
+
+if TYPE_CHECKING:
+    from kvstore.client.watch.change import Change
+    from kvstore.client.watch.watch import AsyncWatch
+
+WAIT_STEP_S: Final = 1.0
+
+
+class SyncWatch(Generic[V]):
+    """An iterator over the changes of keys as they happen. Made by the watch methods of Client.
+
+    ```python
+    with kv.watch(prefix="user/") as changes:
+        for change in changes:
+            print(change.kind, change.key, change.value)
+    ```
+
+    Without `with`, the watch starts at the first iteration. An iteration that Ctrl-C interrupts
+    leaves its changes for the next iteration, and `cursor` stays before them.
+    """
+
+    def __init__(self, source: AsyncWatch[V], background: Background, owner: object = None) -> None:
+        self._owner = owner
+        """Keeps the Client alive, because garbage collection would close it."""
+        self._source = source
+        self._background = background
+        self._process = background.process
+        self._lock = threading.Lock()
+        """Held by the thread that takes changes, which reads the inbox without the event loop."""
+
+    def __enter__(self) -> Self:
+        self._background.run(self._source.__aenter__())
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.close()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Change[V]:
+        changes = self.take(1)
+        if not changes:
+            raise StopIteration
+        return changes[0]
+
+    def take(self, limit: int = 256, *, wait_s: float | None = None) -> list[Change[V]]:
+        """Waits for changes, and returns up to `limit` of them.
+
+        Returns an empty list after `wait_s`, or once the watch is closed.
+        """
+        if self._background.process is not self._process:
+            raise RuntimeError(
+                "this watch belongs to the parent of this forked process; start a new watch here,"
+                " which can resume from its cursor"
+            )
+        until_s = math.inf if wait_s is None else time.monotonic() + wait_s
+        while True:
+            # No call may follow once there are changes: an interrupt there would lose them.
+            if changes := self._there(limit):
+                return changes
+            left_s = until_s - time.monotonic()
+            if left_s <= 0 or self._source.is_closed:
+                return changes
+            # In steps: some systems do not interrupt a thread that waits without end.
+            self._background.run(self._source.wait(min(left_s, WAIT_STEP_S)))
+
+    def _there(self, limit: int) -> list[Change[V]]:
+        """Returns the changes that have arrived. After an interrupt they stay for the next call."""
+        run, checkpoint = self._source._run, None
+        if run is None:
+            return []
+        try:
+            with self._lock:
+                checkpoint = run.inbox.checkpoint()
+                return self._source.there(limit)
+        except KVStoreError:
+            raise
+        except BaseException:
+            if checkpoint is not None:
+                with self._lock:
+                    run.inbox.roll_back(checkpoint)
+            raise
+
+    def close(self) -> None:
+        """Ends the watch and all loops over it. Safe to call twice, and from any thread."""
+        if self._background.process is self._process:
+            with suppress(ClientClosed):
+                self._background.run(self._source.aclose())
+
+    @property
+    def cursor(self) -> str:
+        """The position after the last change returned. Pass it as `cursor` to continue there."""
+        return self._source.cursor
+
+    @property
+    def progress(self) -> dict[int, int]:
+        """For each partition, the revision up to which all changes have been returned."""
+        return self._source.progress
+
+    @property
+    def is_in_snapshot(self) -> bool:
+        """Whether `snapshot_and_watch` may still return keys that existed when it began."""
+        return self._source.is_in_snapshot
