@@ -14,6 +14,7 @@ BENCHMARKS: Final = {
     "costs": ("costs", "rounds, messages, syncs and CPU time per put"),
     "etcd": ("etcd.run", "kvstore and etcd on the same machine"),
     "fairness": ("fairness", "the effect of greedy clients on others"),
+    "idle": ("idle", "the cost of an idle node among 10, 30 and 100 simulated nodes"),
     "large": ("large", "a restart, scans and a lost node with a million keys"),
     "mirror": ("mirror", "the lag of a mirror under 2,000 puts a second"),
     "moving": ("moving", "the effect on clients while a node joins and is drained"),

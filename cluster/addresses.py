@@ -103,10 +103,11 @@ class AddressBook:
     def current(self) -> dict[ReplicaId, str]:
         """Returns one address per node, with no address used twice."""
         found = {self._me: self.own}
-        ways = self.ways()
+        ways, taken = self.ways(), {self.own}
         for replica in sorted(ways, key=lambda each: each not in self._heard):
-            free = [address for address in ways[replica] if address not in found.values()]
+            free = [address for address in ways[replica] if address not in taken]
             found[replica] = free[0] if free else nowhere(replica)
+            taken.add(found[replica])
         return found
 
     def _ways_to(self, node: NodeInfo) -> tuple[str, ...]:

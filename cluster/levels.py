@@ -5,7 +5,8 @@
 | 0     | 0.1.0    | a fixed set of nodes at fixed addresses                                |
 | 1     | 0.2.0    | nodes join, leave and change their addresses; partitions move; meta    |
 |       |          | group learners; cross-partition transactions; watches                  |
-| 2     | 0.3.0    | leaders mark commands with the version of the rules that apply them    |
+| 2     | 0.3.0    | leaders mark commands with the version of the rules that apply them;   |
+|       |          | nodes send keep-alives only to their neighbors                         |
 
 Each node announces the level of its release to its peers. The cluster's own level is recorded in
 the map (`ClusterMap.level`). Nothing is stored or sent that a node of that level cannot read.

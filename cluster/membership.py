@@ -12,7 +12,7 @@ from typing import Final
 from kvstore.cluster.ids import ReplicaId
 
 UNKNOWN_SILENCE_TICKS: Final = 1 << 60
-"""The silence reported for an untracked peer: it has left, or this node does not know it yet."""
+"""The silence reported for an unknown peer: it has left, or this node does not know it yet."""
 
 
 class PeerContacts:
@@ -21,13 +21,18 @@ class PeerContacts:
     A peer is *suspected* once it has been silent for `suspect_after_ticks` ticks (at least 1). A
     peer that was never heard from counts as silent since tracking began. All replicas on a node
     fail together, so one counter per peer serves every group.
+
+    Only neighbors are tracked (neighbors.py). The other nodes of the cluster are *distant*, and are
+    never suspected.
     """
 
     __slots__ = (
+        "_distant",
         "_full_until",
         "_heard_at",
         "_me",
         "_now",
+        "_observers",
         "_silent_since",
         "_suspect_after_ticks",
         "_unfit_until",
@@ -41,18 +46,29 @@ class PeerContacts:
         self._now = 0
         self._silent_since: dict[ReplicaId, int] = {}
         self._heard_at: dict[ReplicaId, int] = {}
+        self._distant: set[ReplicaId] = set()
+        self._observers: dict[ReplicaId, None] = {}
         self._unfit_until: dict[ReplicaId, int] = {}
         self._full_until: dict[ReplicaId, int] = {}
         self.watch(peers)
 
-    def watch(self, peers: Iterable[ReplicaId]) -> None:
+    def watch(self, peers: Iterable[ReplicaId], known: Iterable[ReplicaId] = ()) -> None:
         """Tracks exactly `peers` from now on, keeping the state of peers that were already
-        tracked."""
+        tracked. The rest of the `known` peers are distant."""
         kept = set(peers) - {self._me}
+        self._distant = set(known) - kept - {self._me}
+        # A peer that is no longer tracked may still track this node, and must notice no gap.
+        self._observers = {
+            peer: None
+            for peer in (*self._observers, *self._silent_since)
+            if peer in self._distant and self.is_heard(peer)
+        }
         self._silent_since = {
             peer: self._silent_since.get(peer, self._now) for peer in sorted(kept)
         }
-        self._heard_at = {peer: at for peer, at in self._heard_at.items() if peer in kept}
+        self._heard_at = {
+            peer: at for peer, at in self._heard_at.items() if peer in kept or peer in self._distant
+        }
 
     def is_heard(self, peer: ReplicaId) -> bool:
         """Returns whether `peer` has been heard from and is not suspected."""
@@ -63,10 +79,23 @@ class PeerContacts:
         """The tracked peers, in ascending order."""
         return self._silent_since.keys()
 
+    @property
+    def observers(self) -> Collection[ReplicaId]:
+        """The distant peers that track this node, and so expect to hear from it."""
+        return self._observers.keys()
+
     def heard(self, peer: ReplicaId) -> None:
-        """Records a message from `peer`. Ignores an untracked peer, which may have left."""
+        """Records a message from `peer`. Ignores an unknown peer, which may have left."""
         if peer in self._silent_since:
             self._silent_since[peer] = self._heard_at[peer] = self._now
+        elif peer in self._distant:
+            self._heard_at[peer] = self._now
+            self._observers[peer] = None
+
+    def only_replies(self, peer: ReplicaId) -> None:
+        """Records that `peer` does not track this node. Otherwise two former neighbors would reply
+        to each other forever."""
+        self._observers.pop(peer, None)
 
     def says_unfit(self, peer: ReplicaId, *, takes_entries: bool, for_ticks: int) -> None:
         """Records that `peer` is unfit to lead and, unless `takes_entries`, cannot store entries.
@@ -88,15 +117,19 @@ class PeerContacts:
         A peer is returned again only if it has been heard from in between.
         """
         self._now += 1
+        if self._observers:
+            self._observers = {peer: None for peer in self._observers if self.is_heard(peer)}
         # Time advances by one, so the silence of every peer passes through this exact value.
         begun = self._now - self._suspect_after_ticks
         return [peer for peer, since in self._silent_since.items() if since == begun]
 
     def silent_ticks(self, peer: ReplicaId) -> int:
-        """Returns the ticks since `peer` was last heard from, or UNKNOWN_SILENCE_TICKS if
-        untracked."""
+        """Returns the ticks since `peer` was last heard from: 0 for a distant peer, and
+        UNKNOWN_SILENCE_TICKS for an unknown one."""
         since = self._silent_since.get(peer)
-        return UNKNOWN_SILENCE_TICKS if since is None else self._now - since
+        if since is None:
+            return 0 if peer in self._distant else UNKNOWN_SILENCE_TICKS
+        return self._now - since
 
     def suspects(self, limit_ticks: int | None = None) -> list[ReplicaId]:
         """Returns the peers silent for at least `limit_ticks` (default: `suspect_after_ticks`), in

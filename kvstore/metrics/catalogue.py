@@ -216,7 +216,8 @@ FAMILIES: Final[dict[str, tuple[Family, ...]]] = {
         Family(
             "kvstore_silent_nodes",
             MetricKind.GAUGE,
-            "Nodes that are unreachable from this node.",
+            "Neighbors that are unreachable from this node. Voters of the meta group monitor all"
+            " nodes.",
             _silent_nodes,
             worry="More than 0 for longer than a minute.",
         ),

@@ -36,7 +36,7 @@ from kvstore.node.local_member import (
     record_cluster,
 )
 from kvstore.node.older_peers import OlderPeers
-from kvstore.node.peers import KeptIncarnations, Peers
+from kvstore.node.peers import GroupWatch, KeptIncarnations, Peers
 from kvstore.node.policies import first_map, raft_config, scrub_policy
 from kvstore.node.recovery.frozen import finish_recovery
 from kvstore.node.replica_manager import ReplicaManager
@@ -298,6 +298,8 @@ class Node:
         """Returns the jobs that run on every tick, after the host, in order."""
         return [
             self._replica_manager,
+            GroupWatch(self.host, self._peers),
+            self._peers,
             self._leader_balancer,
             MembershipReconciler(self.host, self._moves.may_follow),
             self._moves,

@@ -65,6 +65,8 @@ class OlderPeers:
     def _older(self) -> dict[ReplicaId, tuple[int, str]]:
         """Returns the process id and the address of each older peer."""
         met = self._peers.met
+        if all(said.level >= VERSIONED_RULES for said in met.values()):
+            return {}
         return {
             replica: (met[replica].process, address)
             for replica, address in self._peers.addresses().items()

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from random import Random
+from typing import Final
 
 import structlog
 
 from kvstore.cluster.addresses import AddressBook
-from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.ids import META_GROUP, ReplicaId, replica_of
 from kvstore.cluster.membership import PeerContacts
+from kvstore.cluster.neighbors import Neighbors
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ResourceExhausted
 from kvstore.net.wire.peer import Introduction
 from kvstore.node.local_member import LocalMember
 from kvstore.node.seams import OpenPeerLinks, PeerLinks
+from kvstore.replica.host import Host
 from kvstore.service.peer.handshake import Introductions
 from kvstore.service.peer.peer_service import PeerService
 from kvstore.system.environment import GroupMessage, Worker
+
+CALLED_TICKS: Final = 600
+"""How long a node keeps monitoring a peer after the last call that it forwarded there."""
 
 _log = structlog.get_logger("kvstore.node")
 
@@ -46,6 +52,10 @@ class Peers:
         self._me = local_member.me
         self._contacts = contacts
         self._book = AddressBook(local_member.me, local_member.addresses, initial_nodes)
+        self._ways: dict[ReplicaId, tuple[str, ...]] = {}
+        self._replica_at: dict[str, ReplicaId] = {}
+        self._neighbors = Neighbors(local_member.me, CALLED_TICKS)
+        self._linked_observers: list[ReplicaId] = []
         self._introductions = Introductions(
             me=local_member.me,
             incarnation=incarnation,
@@ -86,10 +96,13 @@ class Peers:
 
         return PeerService(self._introductions, meet, receive)
 
-    def replica_at(self, address: str) -> ReplicaId | None:
-        """Returns the peer at `address`, or None if there is none."""
-        at = [to for to, ways in self._book.ways().items() if ways[0] == address]
-        return at[-1] if at else None
+    def note_call(self, address: str) -> ReplicaId | None:
+        """Monitors the peer at `address` for a while, because this node forwards calls there.
+        Returns that peer, or None if there is none."""
+        peer = self._replica_at.get(address)
+        if peer is not None and self._neighbors.note_call(peer):
+            self._link()
+        return peer
 
     @property
     def own_address(self) -> str:
@@ -111,6 +124,11 @@ class Peers:
             self._book.learn(replica, address)
         self.follow()
 
+    def learn_voters(self, voters: Iterable[ReplicaId]) -> None:
+        """Links to the meta group's voters that another node has reported."""
+        self._neighbors.learn_voters(voters)
+        self._link()
+
     def settle_at(self, address: str) -> None:
         """Sets the address that this node announces for as long as it runs."""
         self._book.hear(self._me, address)
@@ -118,21 +136,64 @@ class Peers:
         self.follow()
 
     def follow(self) -> None:
-        """Updates the failure detector and the links to cover exactly the currently known peers."""
-        ways = self._book.ways()
-        self._contacts.watch(ways)
-        self._links.follow(ways)
+        """Updates the failure detector and the links after a change to the address book."""
+        self._ways = self._book.ways()
+        self._replica_at = {ways[0]: peer for peer, ways in self._ways.items()}
+        self._link()
+
+    def follow_groups(self, host: Host) -> None:
+        """Adds the leaders and members of the host's groups to the neighbors."""
+        voters: set[ReplicaId] = set()
+        members: set[ReplicaId] = set()
+        for group, replica in host.replicas.items():
+            is_meta = group == META_GROUP
+            found = voters if is_meta else members
+            found.update(map(replica_of, replica.voters if is_meta else replica.members))
+            if replica.leader is not None:  # a lagging replica's log may not list its leader
+                found.add(replica.leader)
+        if self._neighbors.follow_groups(frozenset(voters), frozenset(members)):
+            self._link()
+
+    def tick(self) -> None:
+        """Opens and closes links as observers and called peers come and go."""
+        if self._neighbors.tick() or self._linked_observers != list(self._contacts.observers):
+            self._link()
+
+    def _link(self) -> None:
+        """Monitors exactly the neighbors, and keeps links to them and to the observers."""
+        self._contacts.watch(self._neighbors.among(self._ways), self._ways)
+        self._linked_observers = list(self._contacts.observers)
+        linked = (*self._contacts.peers, *self._linked_observers)
+        self._links.follow({peer: self._ways[peer] for peer in linked})
 
     def follow_map(self, cluster_map: ClusterMap) -> str | None:
         """Adopts a new map. Returns why the map rejects this node's incarnation, or None."""
         self._book.follow(cluster_map)
         self._introductions.follow(cluster_map)
+        self._neighbors.follow_map(cluster_map)
         self.follow()
         return self._introductions.objection_to_this_node()
 
     async def close(self) -> None:
         """Closes all links."""
         await self._links.close()
+
+
+class GroupWatch:
+    """Periodically passes the membership of the host's groups to `Peers`."""
+
+    def __init__(self, host: Host, peers: Peers) -> None:
+        self._host = host
+        self._peers = peers
+        self._rounds = -1
+
+    def tick(self) -> None:
+        """Updates the neighbors if due. Call this after the host's tick."""
+        host = self._host
+        is_due = self._rounds < 0 or host.ticks % host.config.election_ticks_min == 0
+        if is_due and host.rounds != self._rounds:  # no group changes without a round
+            self._rounds = host.rounds
+            self._peers.follow_groups(host)
 
 
 class KeptIncarnations:

@@ -1,7 +1,7 @@
 """Rediscovers the addresses of peers, which may have changed while this node was down.
 
 While a majority is unreachable, the node asks every address that it knows where the other nodes
-are.
+are, and which of them vote in the meta group.
 
 The leader of the meta group also asks for the addresses of silent nodes. A returning node may not
 know this leader yet. That node then announces its new address only to other nodes, which do not
@@ -20,7 +20,7 @@ from kvstore.client.transport.channel import GET_MAP, OpenChannel, ask_nodes
 from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.generated.kvstore.v1 import admin_pb2, map_pb2
+from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.node.peers import Peers
 from kvstore.replica.host import Host
 
@@ -89,23 +89,25 @@ class AddressSearch:
             if replica not in silent and address != self._peers.own_address
         ]
         for each in await self._maps(cluster_id, others):
-            said = {ReplicaId(node.replica_id): node.address for node in each.nodes}
+            said = _addresses_in(each)
             # Most responses only repeat the map, and must not overwrite a newer address.
             self._peers.learn({key: at for key, at in said.items() if silent.get(key, at) != at})
 
-    async def _maps(self, cluster_id: str, addresses: list[str]) -> list[map_pb2.ClusterMap]:
+    async def _maps(self, cluster_id: str, addresses: list[str]) -> list[admin_pb2.GetMapResponse]:
         """Returns the maps of the nodes at `addresses`, with the addresses that they now use."""
         request = admin_pb2.GetMapRequest(with_current_addresses=True)
         answers = await ask_nodes(self._open_channel, addresses, GET_MAP, request)
-        return [each.map for each in answers if each and each.map.cluster_id == cluster_id]
+        return [each for each in answers if each and each.map.cluster_id == cluster_id]
 
     async def _ask_for_all(self, cluster_id: str) -> None:
         known_at = dict.fromkeys((*self._peers.tried(), *self._named))
         tried = [address for address in known_at if address != self._peers.own_address]
         known = await self._maps(cluster_id, tried)
         for each in known:
-            self._peers.learn({ReplicaId(node.replica_id): node.address for node in each.nodes})
+            self._peers.learn(_addresses_in(each))
         if known:
+            newest = max(known, key=lambda each: each.map.epoch)
+            self._peers.learn_voters(map(ReplicaId, newest.meta_voter_ids))
             self._failures = 0
             return
         if self._failures % _REMIND_ROUNDS == 1:
@@ -115,3 +117,7 @@ class AddressSearch:
                 tried=tried,
             )
         self._failures += 1
+
+
+def _addresses_in(response: admin_pb2.GetMapResponse) -> dict[ReplicaId, str]:
+    return {ReplicaId(node.replica_id): node.address for node in response.map.nodes}

@@ -156,5 +156,5 @@ class Services:
         """Returns whether the peer at `address` has gone silent. A write forwarded to that peer
         would have an unknown outcome, whereas a write kept here can be refused with certainty.
         """
-        peer = self._peers.replica_at(address)
+        peer = self._peers.note_call(address)
         return peer is not None and self._view.host.admission.is_silent(peer)

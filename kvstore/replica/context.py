@@ -13,10 +13,11 @@ from functools import partial
 from types import TracebackType
 from typing import Final
 
-from kvstore.cluster.ids import REPLICA_MAX, GroupId, ReplicaId
+from kvstore.cluster.ids import META_GROUP, REPLICA_MAX, GroupId, ReplicaId, member_of
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.messages import AppendRequest
+from kvstore.codec.peer.host_messages import KeepAliveReply
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.admission import Admission
 from kvstore.replica.log.log_pipeline import AppendLog
@@ -305,11 +306,16 @@ class PeerOutbox:
             self._spoke_to.add(peer)
             self._transport.send(peer, messages)
 
-    def greet(self) -> None:
-        """Sends an empty keep-alive to each peer that was sent nothing since the last call."""
+    def greet(self, me: ReplicaId) -> None:
+        """Sends a keep-alive to each neighbor and observer that was sent nothing since the last
+        call."""
         for peer in self._contacts.peers:
             if peer not in self._spoke_to:
                 self._transport.send(peer, ())
+        for peer in self._contacts.observers:
+            if peer not in self._spoke_to:
+                reply = KeepAliveReply(member_of(me, 0), member_of(peer, 0))
+                self._transport.send(peer, [(META_GROUP, reply)])
         self._spoke_to.clear()
 
 

@@ -31,6 +31,7 @@ from kvstore.codec.command import with_rules
 from kvstore.codec.meta import encode_meta_command
 from kvstore.codec.peer.host_messages import (
     HostMessage,
+    KeepAliveReply,
     LeadershipRequest,
     LeadershipResponse,
     ReadIndexRequest,
@@ -232,6 +233,8 @@ class Host:
             self.scrubber.receive(group, message)
         elif isinstance(message, (ReadIndexRequest, ReadIndexResponse)):
             self.follower_reads.receive(group, message)
+        elif isinstance(message, KeepAliveReply):
+            self.contacts.only_replies(sender)
         else:
             self.contacts.says_unfit(
                 sender,
@@ -291,7 +294,7 @@ class Host:
                 self._scheduler.on_silent(peer, self.contacts.silent_ticks(peer))
             self._scheduler.tick(None if self._lease_us is None else self._lease_us())
             if self.ticks % self.config.heartbeat_ticks == 0:
-                self._outbox.greet()
+                self._outbox.greet(self.admission.me)
             if self._intake.has_writes:
                 self._scheduler.schedule()
             for part in self._rounds.parts:
@@ -319,7 +322,7 @@ class Host:
         self._scheduler.touch(replica)
 
     def declare_unfit(self, *, takes_entries: bool = True) -> None:
-        """Tells all peers that this node should not lead for now.
+        """Tells its neighbors that this node should not lead for now.
 
         Also tells them whether this node can store entries, which is true only if `takes_entries`
         and the disk is not full.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -54,6 +55,9 @@ class Lost:
     def learn(self, addresses: dict[ReplicaId, str]) -> None:
         for replica, address in addresses.items():
             self.book.learn(replica, address)
+
+    def learn_voters(self, voters: Iterable[ReplicaId]) -> None:
+        pass
 
     def _open(self, address: str) -> Any:
         async def call(*_asked: object) -> admin_pb2.GetMapResponse:

@@ -25,6 +25,7 @@ from kvstore.cluster.scrub import Outcome
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.peer.host_messages import (
     ROW,
+    KeepAliveReply,
     LeadershipRequest,
     LeadershipResponse,
     ReadIndexRequest,
@@ -83,6 +84,7 @@ MESSAGES: st.SearchStrategy[PeerMessage] = st.one_of(
     ),
     st.builds(HeartbeatResponse, st.just(ME), st.just(PEER), TERM, st.integers(0, 1 << 60)),
     st.builds(TimeoutNow, st.just(ME), st.just(PEER), TERM),
+    st.builds(KeepAliveReply, st.just(ME), st.just(PEER)),
     st.builds(ScrubHash, st.just(ME), st.just(PEER), TERM, INDEX, HASH),
     st.builds(
         ScrubReply,

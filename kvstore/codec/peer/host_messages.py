@@ -31,6 +31,15 @@ class UnfitToLead:
     """Whether the sender can still store entries."""
 
 
+@dataclass(slots=True)
+class KeepAliveReply:
+    """A keep-alive to a node that monitors the sender, but that the sender does not monitor
+    (cluster/neighbors.py). Unlike any other message, it asks for no keep-alives in return."""
+
+    sender: MemberId
+    to: MemberId
+
+
 # Leadership checks. A read needs the leadership of its own group confirmed (ReadIndex, dissertation
 # 6.4). But a node that leads many groups has reads for many of them in each round, and a heartbeat
 # per group would cost more than the reads. So one request covers all groups.
@@ -183,6 +192,7 @@ HostMessage = (
     | ScrubHash
     | ScrubReply
     | UnfitToLead
+    | KeepAliveReply
     | ReadIndexRequest
     | ReadIndexResponse
     | LeadershipRequest

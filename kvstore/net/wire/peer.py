@@ -34,6 +34,7 @@ from kvstore.cluster.scrub import Outcome
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.peer.host_messages import (
     ROW,
+    KeepAliveReply,
     LeadershipRequest,
     LeadershipResponse,
     ReadIndexRequest,
@@ -339,6 +340,7 @@ _STATE_ACK: Final = _Plain(
     StateAck, pb.MESSAGE_KIND_STATE_ACK, stream="stream_id", expected="sequence", refused="flag"
 )
 _UNFIT_TO_LEAD: Final = _Plain(UnfitToLead, pb.MESSAGE_KIND_UNFIT_TO_LEAD, takes_entries="flag")
+_KEEP_ALIVE_REPLY: Final = _Plain(KeepAliveReply, pb.MESSAGE_KIND_KEEP_ALIVE_REPLY)
 _READ_INDEX_REQUEST: Final = _Plain(
     ReadIndexRequest, pb.MESSAGE_KIND_POINT_QUESTION, number="sequence"
 )
@@ -354,6 +356,7 @@ _ENCODERS: Final[dict[type[Any], Callable[[_Add, GroupId, Any], None]]] = {
     ScrubHash: _encode_scrub_hash,
     ScrubReply: _encode_scrub_reply,
     UnfitToLead: _UNFIT_TO_LEAD.encode,
+    KeepAliveReply: _KEEP_ALIVE_REPLY.encode,
     ReadIndexRequest: _READ_INDEX_REQUEST.encode,
     ReadIndexResponse: _encode_point_answer,
     LeadershipRequest: partial(_encode_leadership, pb.MESSAGE_KIND_LEADERSHIP_QUESTION),
@@ -370,6 +373,7 @@ _DECODERS: Final[dict[int, Callable[[MemberId, MemberId, pb.Message], PeerMessag
     pb.MESSAGE_KIND_SCRUB_HASH: _decode_scrub_hash,
     pb.MESSAGE_KIND_SCRUB_REPLY: _decode_scrub_reply,
     pb.MESSAGE_KIND_UNFIT_TO_LEAD: _UNFIT_TO_LEAD.decode,
+    pb.MESSAGE_KIND_KEEP_ALIVE_REPLY: _KEEP_ALIVE_REPLY.decode,
     pb.MESSAGE_KIND_POINT_QUESTION: _READ_INDEX_REQUEST.decode,
     pb.MESSAGE_KIND_POINT_ANSWER: _decode_point_answer,
     pb.MESSAGE_KIND_LEADERSHIP_QUESTION: partial(_decode_leadership, LeadershipRequest),

@@ -15,6 +15,7 @@ from kvstore.cluster.raft.configuration_format import decode_configuration
 from kvstore.cluster.raft.messages import AppendRequest, Entry, EntryKind
 from kvstore.codec.command import decode_command
 from kvstore.codec.meta import decode_meta_command, encode_meta_command
+from kvstore.codec.peer.host_messages import KeepAliveReply
 from kvstore.codec.peer.scrub import is_mark
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
 from kvstore.net.status import CallFailed
@@ -57,8 +58,10 @@ class OlderServer(SimulatedServer):
 
 
 def _news_of_rules(message: pb.Round) -> Iterator[str]:
-    """Yields the commands in a peer's batch that releases before feature level 2 cannot read."""
+    """Yields the parts of a peer's batch that releases before feature level 2 cannot read."""
     for group, decoded in decode_round(message):
+        if isinstance(decoded, KeepAliveReply):
+            yield "a reply to a keep-alive"
         if group != META_GROUP and isinstance(decoded, AppendRequest):
             for entry in decoded.entries:
                 is_command = entry.kind is EntryKind.NORMAL and entry.data and not is_mark(entry)

@@ -69,6 +69,8 @@ class Profile:
     """Whether the mixed workload constantly takes snapshots and backups, including of a bank."""
     upgrades: float = 0.3
     """Share of seeds that begin with nodes of older releases."""
+    sizes: tuple[int, ...] = (1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7)
+    """The numbers of initial nodes to draw from, unless the guests share keys."""
     is_disaster: bool = False
     """Whether each seed loses a majority and is recovered (recovery/run.py)."""
 
@@ -152,7 +154,7 @@ class Shape:
 def draw_shape(random: Random, busy_random: Random, profile: Profile) -> Shape:
     """Draws a seed's configuration. `busy_random` draws heavy load and membership changes."""
     is_shared = profile.guests is not Guests.SOME
-    nodes = random.choice((1, 3, 3, 3, 4) if is_shared else (1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7))
+    nodes = random.choice((1, 3, 3, 3, 4) if is_shared else profile.sizes)
     shape = draw_shape_of(random, profile, nodes, {})
     in_background = {
         "scrub_bytes_per_s": random.choice((0, 4096, 1 << 20)),

@@ -131,9 +131,11 @@ class AdminService:
     async def get_map(self, request: pb.GetMapRequest, context: Context) -> pb.GetMapResponse:
         """Returns the cluster map, with the leaders that this node knows."""
         message = self._view.map_message(is_current=request.with_current_addresses)
-        if message is None:
+        cluster_map = self._view.host.meta.map
+        if cluster_map is None:
             raise Unavailable("the cluster is still starting")
-        return pb.GetMapResponse(map=message)
+        voters = cluster_map.voters if request.with_current_addresses else ()
+        return pb.GetMapResponse(map=message, meta_voter_ids=voters)
 
     async def scrub(self, request: pb.ScrubRequest, _context: Context) -> pb.ScrubResponse:
         """Reports scrub progress of the groups that this node leads, and starts scrubs if asked."""

@@ -470,10 +470,12 @@ class GetMapRequest(_message.Message):
     def __init__(self, with_current_addresses: bool = ...) -> None: ...
 
 class GetMapResponse(_message.Message):
-    __slots__ = ("map",)
+    __slots__ = ("map", "meta_voter_ids")
     MAP_FIELD_NUMBER: _ClassVar[int]
+    META_VOTER_IDS_FIELD_NUMBER: _ClassVar[int]
     map: _map_pb2.ClusterMap
-    def __init__(self, map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ...) -> None: ...
+    meta_voter_ids: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ..., meta_voter_ids: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class BackupRequest(_message.Message):
     __slots__ = ("cluster_id", "partition_id", "snapshot_id")

@@ -11,6 +11,7 @@ from kvstore.cluster.ids import GroupId, Index, MemberId, ReplicaId, Term, repli
 from kvstore.cluster.raft.messages import AppendResponse, VoteRequest, VoteResponse
 from kvstore.cluster.raft.ready import HardState
 from kvstore.codec.peer.host_messages import (
+    KeepAliveReply,
     LeadershipRequest,
     LeadershipResponse,
     ReadIndexRequest,
@@ -40,7 +41,7 @@ _decode: Final = lru_cache(1024)(decode_hard_state)
 
 _INVARIANT: Final = "persisted before sent"
 _UNCHECKED: Final = (
-    *(UnfitToLead, ReadIndexRequest, ReadIndexResponse),  # have no term
+    *(UnfitToLead, KeepAliveReply, ReadIndexRequest, ReadIndexResponse),  # have no term
     *(LeadershipRequest, LeadershipResponse),  # have a term per group
 )
 
@@ -235,7 +236,7 @@ class PersistedBeforeSent(Checker):
     | AppendResponse, accepted | the term, and the entries up to `index` as they are in its log |
     | VoteRequest, VoteResponse granted, of a pre-vote | nothing: nobody is in that term yet |
     | LeadershipRequest, LeadershipResponse | the term of each group |
-    | UnfitToLead | nothing: it is of the node |
+    | UnfitToLead, KeepAliveReply | nothing: they concern the node |
     | ReadIndexRequest, ReadIndexResponse | nothing: what is committed is on other disks, too |
     | all others | the term |
     """

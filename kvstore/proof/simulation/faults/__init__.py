@@ -51,6 +51,15 @@ PROFILES: Final = {
             elastic=1.0,
             elastic_kinds=_kinds_of("elastic"),
         ),
+        Profile(
+            "wide",
+            _ALL,
+            noisy_network=True,
+            drifting_clocks=True,
+            elastic=1.0,
+            elastic_kinds=_kinds_of("elastic"),
+            sizes=(8, 9, 10),
+        ),
         Profile("users", _ALL, noisy_network=True, guarded=1.0, always=("isolate", "one way")),
         Profile("busy", _ALL, noisy_network=True, drifting_clocks=True, busy=1.0),
         Profile(

@@ -61,6 +61,8 @@ class LinkState:
     """Added to the baseline loss rate."""
     changed_ns: int = 0
     """When a fault last changed the link."""
+    rounds: int = 0
+    """How many peer message batches were sent on the link."""
     last_arrival_s: float = 0.0
     waiting: list[_Waiting] = field(default_factory=list)
 
@@ -137,6 +139,7 @@ class Network:
     def send_round(self, source: str, target: str, deliver: Deliver) -> str:
         """Sends a peer message batch, which may be lost. Returns its fate, for the trace."""
         state = self.link(source, target)
+        state.rounds += 1
         if state.cuts:
             return "cut"
         random, conditions = self._random, self.conditions

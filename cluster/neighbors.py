@@ -1,0 +1,87 @@
+"""Chooses a node's *neighbors*: the peers that it links to, sends keep-alives to, and monitors.
+
+| node | its neighbors |
+| --- | --- |
+| a voter of the meta group | all nodes |
+| any other node | the meta group's voters, the members of its partitions, the nodes that it calls |
+| any node below feature level 2 | all nodes: older releases expect keep-alives from every node |
+
+So only the three to five voters have an idle cost that grows with the cluster. Their leader makes
+every decision about dead nodes. The other voters monitor all nodes too, so that an election does
+not restart the wait for a dead node.
+
+Two nodes may disagree, for example while one has an outdated map. A node therefore replies to the
+keep-alives of nodes that are not its neighbors (`PeerContacts.observers`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from kvstore.cluster.ids import ReplicaId, replica_of
+from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.cluster.partition.map import ClusterMap
+
+
+class Neighbors:
+    """Collects the reasons to monitor peers. Time is measured in ticks."""
+
+    def __init__(self, me: ReplicaId, called_ticks: int) -> None:
+        """A peer stays a neighbor for `called_ticks` after the last call to it."""
+        self._me = me
+        self._called_ticks = called_ticks
+        self._now = 0
+        self._map: ClusterMap | None = None
+        self._logged_voters: frozenset[ReplicaId] = frozenset()
+        self._logged_members: frozenset[ReplicaId] = frozenset()
+        self._reported_voters: frozenset[ReplicaId] = frozenset()
+        self._called_until: dict[ReplicaId, int] = {}
+
+    def among(self, known: Iterable[ReplicaId]) -> list[ReplicaId]:
+        """Returns the neighbors among the `known` peers, in the same order."""
+        cluster_map = self._map
+        if cluster_map is None or self._monitors_all(cluster_map):
+            return list(known)
+        chosen = {*cluster_map.voters, *self._logged_voters, *self._reported_voters}
+        chosen.update(self._logged_members, self._called_until)
+        for partition in cluster_map.partitions_of(self._me):
+            chosen.update(map(replica_of, cluster_map.partitions[partition].holders))
+        return [peer for peer in known if peer in chosen]
+
+    def _monitors_all(self, cluster_map: ClusterMap) -> bool:
+        is_voter = self._me in cluster_map.voters or self._me in self._logged_voters
+        is_new = cluster_map.replica(self._me) is None
+        return is_voter or is_new or cluster_map.level < VERSIONED_RULES
+
+    def follow_map(self, cluster_map: ClusterMap) -> None:
+        """Adopts a newer map. Its arrival shows that the meta group has found this node."""
+        self._map = cluster_map
+        self._reported_voters = frozenset()
+
+    def follow_groups(
+        self, meta_voters: frozenset[ReplicaId], members: frozenset[ReplicaId]
+    ) -> bool:
+        """Adopts the local replicas' view of the meta group's voters and of the partitions'
+        members, which may be ahead of the map or behind it. Returns whether the view changed."""
+        before = self._logged_voters, self._logged_members
+        self._logged_voters, self._logged_members = meta_voters, members
+        return before != (meta_voters, members)
+
+    def learn_voters(self, voters: Iterable[ReplicaId]) -> None:
+        """Records the meta group's voters as another node reports them. After a long downtime,
+        all neighbors in this node's own map may be gone."""
+        self._reported_voters = frozenset(voters)
+
+    def note_call(self, peer: ReplicaId) -> bool:
+        """Records that this node forwards calls to `peer`. Returns whether that is new."""
+        is_new = peer not in self._called_until
+        self._called_until[peer] = self._now + self._called_ticks
+        return is_new
+
+    def tick(self) -> bool:
+        """Advances by one tick. Returns whether it forgot a peer that is no longer called."""
+        self._now += 1
+        expired = [peer for peer, until in self._called_until.items() if until <= self._now]
+        for peer in expired:
+            del self._called_until[peer]
+        return bool(expired)
