@@ -169,13 +169,14 @@ def test_a_node_monitors_a_leader_while_it_forwards_calls_there(
         assert scene.peers(gateway) == VOTERS
 
         program.run(put(b"second"))
-        for holder in scene.holders:
+        holders = scene.holders
+        for holder in holders:
             holder.pause()
         idle.wait(NOTICE_S)
         assert gateway in scene.suspecting(leader)
         with pytest.raises(CallFailed):
             program.run(put(b"never sent to the hung leader"))
-        for holder in scene.holders:
+        for holder in holders:
             holder.resume()
         assert program.run(program.kv.get("key")) == b"second"
 

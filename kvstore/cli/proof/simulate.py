@@ -40,6 +40,7 @@ def add_simulate(parser: Parser) -> None:
       everything  all of these            busy        all of these, under a real load
       moves       all of these, while partitions move from node to node
       elastic     all of these, while nodes join, leave and are replaced
+      wide        like elastic, with 8 to 10 nodes
       mixed       all faults, while all features are used on the same twenty keys
       snapshots   the same, with snapshots and backups of the whole cluster all the time
       upgrade     like mixed, while nodes of older releases are replaced

@@ -21,11 +21,9 @@ _DOWN_S: Final = (0.1, 2.0)
 def join(scene: Scene) -> Undo | None:
     """Adds a new node."""
     cluster = scene.cluster
-    if (
-        cluster.map is None
-        or not cluster.map.level
-        or sum(node.state is not State.LOST for node in cluster.machines.values()) >= _NODES_MAX
-    ):
+    count = sum(node.state is not State.LOST for node in cluster.machines.values())
+    is_full = count >= max(_NODES_MAX, cluster.shape.nodes + 1)
+    if cluster.map is None or not cluster.map.level or is_full:
         return None
     node = cluster.add_node()
     node.start()
