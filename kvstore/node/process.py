@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import os
 import re
 import signal
@@ -18,6 +17,7 @@ import structlog
 from kvstore.client.transport.channel import DirectChannel
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.metrics.endpoint import Endpoint
+from kvstore.metrics.process import memory_bytes
 from kvstore.node.datadir.privacy import keep_private
 from kvstore.node.inheritance import StricterPeer
 from kvstore.node.logs import configure_logging
@@ -37,6 +37,7 @@ from kvstore.service.server import NodeServer
 from kvstore.spelling.misspelt import unknown_variables
 from kvstore.storage.engine.engine import EngineStopped
 from kvstore.storage.engine.rocks_engine import RocksEngine
+from kvstore.system.collector import collect_and_freeze, limit_pauses
 from kvstore.system.environment import Clock
 from kvstore.system.machine import new_event_loop
 from kvstore.system.real import SystemClock, SystemFileSystem, ThreadWorker
@@ -181,11 +182,14 @@ async def _live(
         return None
     _log.info("serving", node=settings.node_id, listen=settings.listen)
     # Objects created at startup live on, so the garbage collector can skip them.
-    gc.collect()
-    gc.freeze()
+    collect_and_freeze()
     notifier = Notifier(os.environ.get("NOTIFY_SOCKET", ""))
-    with _reporting(node, seams, endpoint, notifier):
-        await asyncio.wait((asked, node.failed), return_when=asyncio.FIRST_COMPLETED)
+    collecting = asyncio.create_task(limit_pauses(node.sources.connections, memory_bytes))
+    try:
+        with _reporting(node, seams, endpoint, notifier):
+            await asyncio.wait((asked, node.failed), return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        collecting.cancel()
     if node.failed.done():
         failure = node.failed.result()
         if isinstance(failure, (StricterPeer, Frozen)):

@@ -97,6 +97,7 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
         self._is_closing = True
         self.has_met_plain = not self._has_heard_tls
         self._link.connection_lost(exc)
+        del self._link, self._check, self._report  # they form reference cycles with the link
 
     def pause_writing(self) -> None:
         """Tells the link that the socket's write buffer is full."""

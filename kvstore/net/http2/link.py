@@ -388,6 +388,8 @@ class Link(asyncio.Protocol):
             stream.on_lost(reason)
         self.on_over(reason)
         self.outflow.on_room()
+        # Break the reference cycles, because a busy node rarely looks for them.
+        self._on_frame, self._keep_alive, self.outflow.on_room = {}, None, lambda: None
 
     # --- hooks for the client and the server
 

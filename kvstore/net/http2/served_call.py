@@ -67,6 +67,7 @@ class ServedCall(Stream):
         "_has_ended",
         "_inbox",
         "_inbox_bytes",
+        "_is_started",
         "_link",
         "_on_done",
         "_reader",
@@ -104,6 +105,7 @@ class ServedCall(Stream):
         self._reader: asyncio.Future[None] | None = None
         self._taker: Callable[[Any], None] | None = None
         """The callback of `take_all`, while that is running."""
+        self._is_started = False
         self.task: asyncio.Task[None] | None = None
         self._on_done: list[DoneCallback] | None = None
 
@@ -331,6 +333,7 @@ class ServedCall(Stream):
     # --- running the handler
 
     def _start(self) -> None:
+        self._is_started = True
         self.task = self._link.loop.create_task(self._run())
         self._link.tasks[self.task] = None
         self.task.add_done_callback(self._link.tasks.pop)
@@ -341,8 +344,10 @@ class ServedCall(Stream):
             if self._on_done is not None:
                 await self._link.has_room_for(self)
         finally:
+            self.task = None  # a cancelled task refers back to this call, through its traceback
             for callback in self._on_done or ():
                 callback(self)
+            self._on_done = None
 
     async def _answer(self) -> None:
         handler = self._handler
@@ -397,7 +402,7 @@ class ServedCall(Stream):
 
     def _finish(self, end: CallFailed) -> None:
         """Ends the call with a status, and sends no further response messages."""
-        metadata = {**(NOT_READ if self.task is None else _MAY_BE_DONE), **end.trailers}
+        metadata = {**(_MAY_BE_DONE if self._is_started else NOT_READ), **end.trailers}
         trailers = error_trailers(end.code, end.details, metadata.items())
         self._end(trailers if self._has_begun else RESPONSE_BLOCK + trailers)
 

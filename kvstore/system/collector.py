@@ -1,0 +1,95 @@
+"""Keeps the pauses of Python's garbage collector short while a process has very many callers.
+
+A full collection visits every object. With 10,000 waiting callers that takes longer than an
+election timeout, and finds almost nothing. So objects that survive one collection are *frozen*:
+later collections skip them, but reference counting still frees them. Frozen objects in a reference
+cycle stay until the next full collection, which runs when the callers have left, or when memory has
+grown more than their number explains. Connections and watches break their cycles when they end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+LOAD_MIN: Final = 2000
+"""Objects are frozen from this load on, until it has halved. A connection or a task counts as 1."""
+BLOCKS_PER_LOAD: Final = 500
+BYTES_PER_LOAD: Final = 32 << 10
+"""Generous estimates of the memory that a connection or a task needs."""
+SPARE_BYTES: Final = 512 << 20
+FREEZE_INTERVAL_S: Final = 0.1
+CHECK_INTERVAL_S: Final = 2.0
+
+
+@dataclass(frozen=True, slots=True)
+class Usage:
+    """The load of a process, and its memory."""
+
+    load: int
+    blocks: int
+    """The number of small allocations, which falls again when garbage is collected."""
+    resident_bytes: int
+    """Also reveals garbage that consists of a few large buffers."""
+
+
+def collect_and_freeze() -> None:
+    """Collects the objects that are not frozen, and freezes the survivors."""
+    gc.collect()
+    gc.freeze()
+
+
+class Collector:
+    """Decides when objects are frozen, and when all of them are collected."""
+
+    def __init__(self, usage: Callable[[], Usage]) -> None:
+        self._usage = usage
+        self._base: Usage | None = None
+        """The usage when freezing began or after the last full collection; None if not freezing."""
+        self._peak_load = 0
+
+    @property
+    def is_freezing(self) -> bool:
+        """Whether the load is so high that new objects should be frozen often."""
+        return self._base is not None
+
+    def check(self) -> None:
+        """Starts or stops freezing, and runs a full collection if one is due."""
+        now, base = self._usage(), self._base
+        if base is None:
+            if now.load >= LOAD_MIN:
+                self._base, self._peak_load = now, now.load
+            return
+        self._peak_load = max(self._peak_load, now.load)
+        added = self._peak_load - base.load
+        is_calm = now.load < LOAD_MIN // 2
+        if (
+            is_calm
+            or now.blocks > 2 * base.blocks + added * BLOCKS_PER_LOAD
+            or now.resident_bytes > base.resident_bytes + SPARE_BYTES + added * BYTES_PER_LOAD
+        ):
+            gc.unfreeze()
+            collect_and_freeze()
+            self._base, self._peak_load = None if is_calm else self._usage(), now.load
+
+
+async def limit_pauses(connections: Callable[[], int], resident_bytes: Callable[[], int]) -> None:
+    """Runs a Collector for this process until cancelled."""
+
+    def usage() -> Usage:
+        load = connections() + len(asyncio.all_tasks())
+        return Usage(load, sys.getallocatedblocks(), resident_bytes())
+
+    collector = Collector(usage)
+    while True:
+        collector.check()
+        if not collector.is_freezing:
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            continue
+        for _ in range(round(CHECK_INTERVAL_S / FREEZE_INTERVAL_S)):
+            collect_and_freeze()
+            await asyncio.sleep(FREEZE_INTERVAL_S)
