@@ -26,7 +26,7 @@ def python_name(method: str) -> str:
 class Method(Generic[Q, R]):
     """The RPC that takes a `request` and returns a `response`, or a stream of them."""
 
-    __slots__ = ("headers", "name", "path", "request", "response")
+    __slots__ = ("headers", "is_slow", "name", "path", "request", "response")
 
     def __init__(self, request: type[Q], response: type[R]) -> None:
         wanted = (request.DESCRIPTOR, response.DESCRIPTOR)
@@ -41,6 +41,15 @@ class Method(Generic[Q, R]):
         self.response = response
         self.headers: tuple[tuple[str, str], ...] = ()
         """Extra headers, sent with each call."""
+        self.is_slow = False
+        """Whether calls are expected to wait for most of their timeout. A connection that carries
+        only such calls is pinged rarely."""
+
+    def slow(self) -> Method[Q, R]:
+        """Returns a copy of this RPC with `is_slow` set."""
+        method = copy(self)
+        method.is_slow = True
+        return method
 
     def with_header(self, name: str, value: str) -> Method[Q, R]:
         """Returns a copy of this RPC whose calls carry one more header."""

@@ -94,3 +94,49 @@ async def test_a_connection_that_rests_is_not_asked() -> None:
     await asyncio.sleep(10 * IDLE_S)
     assert not watched.pipe.kinds()
     assert not watched.link.is_closed
+
+
+SLOW_TIMEOUT_S = 32.0
+
+
+def slow_call(watched: Watched) -> asyncio.Future[bytes]:
+    future = watched.link.unary(path("Wait"), b"", None, bytes)
+    watched.watch.add_slow_call(future, SLOW_TIMEOUT_S)
+    return future
+
+
+@in_virtual_time
+async def test_slow_calls_get_a_few_pings_each() -> None:
+    watched = Watched()
+    pings = 0
+    for number in range(10):
+        call = slow_call(watched)
+        for _ in range(30):
+            await asyncio.sleep(1.0)  # a busy peer takes its time
+            if FrameType.PING in watched.pipe.kinds():
+                pings += 1
+                watched.link.data_received(PONG)
+        watched.link.data_received(answer(2 * number + 1, b""))
+        await call
+    assert 10 <= pings <= 30
+    assert not watched.silences
+
+
+@in_virtual_time
+async def test_a_peer_that_vanishes_during_a_slow_call_is_noticed_before_the_timeout() -> None:
+    watched = Watched()
+    call = slow_call(watched)
+    await asyncio.sleep(SLOW_TIMEOUT_S * 3 / 4)
+    assert watched.link.is_closed
+    assert call.exception() is not None
+
+
+@in_virtual_time
+async def test_another_call_beside_a_slow_one_is_checked_as_soon_as_ever() -> None:
+    watched = Watched()
+    slow = slow_call(watched)
+    await asyncio.sleep(1.0)
+    watched.call().cancel()
+    await asyncio.sleep(PONG_S + 0.01)
+    assert watched.silences == 1
+    slow.cancel()

@@ -99,7 +99,10 @@ class DirectChannel:
         decode = method.response.FromString
         headers = self._login.headers + method.headers
         answer = link.unary(method.path, request.SerializeToString(), timeout_s, decode, headers)
-        self._dialer.expect()
+        if method.is_slow:
+            self._dialer.expect_slow(answer, timeout_s)
+        else:
+            self._dialer.expect()
         return answer
 
     async def _connect_and_call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.connecting import FAILURES, connect
@@ -76,6 +76,11 @@ class Dialer:
         watch = self._watch
         if watch is not None and watch.is_resting:
             watch.wake()
+
+    def expect_slow(self, response: asyncio.Future[Any], timeout_s: float) -> None:
+        """Notes that a request was sent whose `response` may take most of `timeout_s`."""
+        if self._watch is not None:
+            self._watch.add_slow_call(response, timeout_s)
 
     async def connected(self, timeout_s: float) -> bool:
         """Connects if necessary. Returns False when an attempt fails, or after `timeout_s`."""

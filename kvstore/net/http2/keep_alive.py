@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sized
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 LOOK_S: Final = 0.25
 """The interval between checks of a connection in use. It doubles after a ping was answered."""
 PONG_S: Final = 0.25
 """A peer that sends nothing for this long after a ping is either gone or busy."""
+SLOW_LOOKS: Final = 4
+"""A connection with only slow calls is checked this often per timeout of such a call."""
 
 
 class Pingable(Protocol):
@@ -95,9 +97,12 @@ class Watch(KeepAlive):
     Firewalls and NATs forget idle connections, and then silently drop their packets. So a ping
     accompanies the first call after an idle period, and any call that takes a long time.
     `on_silence` is called before a silent peer is dropped.
+
+    A connection with only *slow* calls counts as idle, and gets a few pings per call. These calls
+    wait at a node that has too many clients to answer frequent pings from all of them.
     """
 
-    __slots__ = ("_is_silent", "_on_silence", "_rest_s", "is_resting")
+    __slots__ = ("_is_silent", "_on_silence", "_rest_s", "_slow_calls", "_slow_s", "is_resting")
 
     def __init__(
         self, link: Pingable, idle_s: float, answer_s: float, on_silence: Callable[[], None]
@@ -108,6 +113,20 @@ class Watch(KeepAlive):
         self._is_silent = False
         self.is_resting = False
         """Whether the connection is idle, so that the next call must invoke `wake`."""
+        self._slow_calls = 0
+        self._slow_s = 0.0
+        """The interval between checks while all calls are slow; 0 once the last one is gone."""
+
+    def add_slow_call(self, response: asyncio.Future[Any], timeout_s: float) -> None:
+        """Counts a slow call until its `response` is done."""
+        if self.is_resting and not self._slow_s:
+            self.wake()
+        self._slow_calls += 1
+        self._slow_s = timeout_s / SLOW_LOOKS
+        response.add_done_callback(self._remove_slow_call)
+
+    def _remove_slow_call(self, _response: asyncio.Future[Any]) -> None:
+        self._slow_calls -= 1
 
     def wake(self) -> None:
         """Pings the peer, because a call was sent after an idle period."""
@@ -118,12 +137,16 @@ class Watch(KeepAlive):
         link = self._link
         if link.is_closed:
             return
+        is_slow = 0 < len(link.streams) <= self._slow_calls
+        if not self._slow_calls:
+            self._slow_s = 0.0
         if link.is_spent():
             link.lose("another connection has taken its place")
         elif self._is_moving():
             wait_s = self._idle_s * (2 if self._pinged else 1)
             self._pinged = self._is_silent = False
-            self._look_again(wait_s)
+            self.is_resting = is_slow
+            self._look_again(self._slow_s if is_slow else wait_s)
         elif self._is_silent:
             link.lose(f"the peer did not answer within {self._answer_s:g} s", abort=True)
         elif self._pinged:
@@ -131,17 +154,20 @@ class Watch(KeepAlive):
             # Skip `on_look`: the interval continues, and a late reply still counts.
             self._timer = link.loop.call_later(self._answer_s, self._look)
             self._on_silence()
+        elif is_slow:
+            self._ask(self._slow_s / SLOW_LOOKS)
+            self.is_resting = True
         elif link.streams:
             self._ask()
         else:
             self.is_resting = True
             self._look_again(self._rest_s)
 
-    def _ask(self) -> None:
+    def _ask(self, pong_s: float = PONG_S) -> None:
         self.is_resting = False
         self._pinged = True
         self._link.ping()
-        self._look_again(min(self._answer_s, PONG_S))
+        self._look_again(min(self._answer_s, pong_s))
 
     def _look_again(self, wait_s: float) -> None:
         self._link.on_look()
