@@ -16,6 +16,7 @@ from kvstore.node.settings.settings import NodeSettings
 from kvstore.operations.arguments import TIMEOUT_S_MAX
 from kvstore.replica.admission import AdmissionLimits
 from kvstore.replica.reads import cluster_snapshots, read_server
+from kvstore.replica.watch import feeds
 from kvstore.security import access
 from kvstore.service import request_limits
 from kvstore.service.admin import revision_service
@@ -81,7 +82,7 @@ LIMITS = {
     "waiting `Events`": events.CALLS_MAX,
     "ranges of `Events`": events.RANGES_MAX,
     "`cluster_id`": events._CLUSTER_ID_CHARACTERS_MAX,
-    "`wait_ms`": events.WAIT_MS_MAX,
+    "`wait_ms`": feeds.WAIT_MS_MAX,
     "sections of a call": batch.SECTIONS_MAX,
     "section that writes": DEFAULTS.batch_bytes_max,
     "keys or operations of a section": limits.SECTION_OPERATIONS_MAX,

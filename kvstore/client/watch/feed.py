@@ -20,6 +20,7 @@ from typing import Any, Final
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.watch.long_poll import LongPoll
 from kvstore.client.watch.poll import PollRequests, history_gone
+from kvstore.client.watch.rotation import Polls, Rotation
 from kvstore.client.watch.subscribers import Deliver, PartitionAnswer, Subscriber, Subscribers
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.codec.byteslist import CodecError
@@ -28,7 +29,8 @@ from kvstore.errors import CorruptionError, KVStoreError, PermissionDenied, Unav
 
 WAIT_MS: Final = 4000
 """A node responds after this time even if nothing happened. This reveals a hung node, and keeps the
-positions of subscribers within the retained history."""
+positions of subscribers within the retained history. Nodes with very many watchers suggest a longer
+wait (pace.py), which a feed accepts unless a subscriber needs regular progress."""
 INTERVAL_S: Final = 0.004
 """The minimum interval between polls of a node that has events, so that events arrive in
 batches."""
@@ -101,6 +103,8 @@ class Feed:
             dispatcher, random, keys_only=keys_only, previous=previous
         )
         self._sources = self._poll_requests.sources
+        self._pace = self._poll_requests.pace
+        self._rotation = Rotation(dispatcher.routing, self._pace, self._sources.is_in_doubt, random)
         self._long_polls: dict[ReplicaId, LongPoll] = {}
         self._arranging: TimerHandle | None = None
         self._arranging_s = 0.0
@@ -134,6 +138,7 @@ class Feed:
         ranges_max = self.subscribers.ranges_max
         who = Subscriber(ranges, positions, deliver, events_only=events_only, ranges_max=ranges_max)
         following = self._followings[who] = Following(self, who, fail)
+        self._pace.end_pause()
         self._join(following)
         self.resume(following)
         self._arrange_soon()
@@ -165,6 +170,8 @@ class Feed:
         following.note_start()
         del self._followings[following.who]
         self.subscribers.leave(following.who)
+        # The callbacks form reference cycles, and a busy node rarely looks for those.
+        following.who.deliver, following.fail = lambda _news: True, lambda _problem: None
         reader = self._readers.pop(following.who, None)
         if reader is not None:
             reader.cancel()
@@ -184,9 +191,9 @@ class Feed:
 
     def _fail(self, following: Following, problem: Exception) -> None:
         if not following.is_over:
-            following.problem = problem
+            following.problem, fail = problem, following.fail
             self.end(following)
-            following.fail(problem)
+            fail(problem)
 
     def _start(self, job: Coroutine[Any, Any, None]) -> Task[None]:
         task = self._loop.create_task(job)
@@ -222,13 +229,14 @@ class Feed:
     def _arrange(self) -> None:
         """Ensures that every partition is being polled, for all subscribed ranges."""
         self._arranging = None
-        wanted, waits_s = self._sources.of(self.subscribers.through)
+        wanted, waits_s = self._wanted()
         for replica in self._long_polls.keys() - wanted.keys():
             self._long_polls.pop(replica).drop()
         for replica, partitions in wanted.items():
             long_poll = self._long_polls.setdefault(replica, LongPoll())
             long_poll.partitions, long_poll.ranges = partitions, self.subscribers.ranges
-            if long_poll.lacks_something():
+            is_too_slow = long_poll.is_paced and self.subscribers.want_progress
+            if is_too_slow or long_poll.lacks_something():
                 grace_s = long_poll.grace_s(self._loop.time())
                 if grace_s:
                     self._arrange_soon(grace_s)
@@ -238,6 +246,15 @@ class Feed:
                 long_poll.task = self._start(self._stream(replica, long_poll))
         if waits_s:
             self._arrange_soon(waits_s)
+
+    def _wanted(self) -> tuple[Polls, float]:
+        """Returns the polls that should run now, and the seconds until more are due, or 0."""
+        now_s = self._loop.time()
+        ready, paused_s = self._pace.ready(self.subscribers.through, now_s)
+        wanted, waits_s = self._sources.of(ready)
+        if not self.subscribers.want_progress:
+            wanted = self._rotation.combined(wanted, now_s)
+        return wanted, min(waits_s or paused_s, paused_s or waits_s)
 
     async def _stream(self, replica: ReplicaId, long_poll: LongPoll) -> None:
         while True:
@@ -253,13 +270,19 @@ class Feed:
                 del self._long_polls[replica]
                 return
             ranges = long_poll.ask(positions, began_s)
+            # Positions advance only with responses, so polls must not be dropped for too long.
+            is_early = long_poll.unanswered_s(began_s) < self._pace.suggested_s
+            long_poll.is_paced = is_early and not self.subscribers.want_progress
             try:
-                answers = await self._poll_requests.ask(replica, positions, ranges, WAIT_MS)
+                answers = await self._poll_requests.ask(
+                    replica, positions, ranges, WAIT_MS, is_paced=long_poll.is_paced
+                )
             except KVStoreError:
                 del self._long_polls[replica]
                 self._doubt_all(positions)
                 return
             long_poll.answered()
+            self._rotation.answered(self._loop.time())
             if not are_within(self.subscribers.ranges, ranges):
                 long_poll.ranges = self.subscribers.ranges
                 for who in self.subscribers.part_with_new(positions, ranges):
@@ -273,6 +296,7 @@ class Feed:
             untold = positions.keys() - {answer.partition for answer in answers}
             if untold:
                 self.subscribers.lost(untold)
+                self._pace.pause(untold, self._loop.time())
             if untold or not self._is_well_placed(replica, positions):
                 del self._long_polls[replica]
                 self._arrange_soon()
@@ -282,6 +306,11 @@ class Feed:
                 await asyncio.sleep(max(0.0, began_s + INTERVAL_S - self._loop.time()))
 
     def _is_well_placed(self, replica: ReplicaId, partitions: Mapping[int, int]) -> bool:
+        if self._rotation.may_combine:
+            wanted, _waits_s = self._wanted()
+            return partitions.keys() <= set(wanted.get(replica, ())) and (
+                wanted.keys() == self._long_polls.keys()
+            )
         target = self._dispatcher.routing.target
         return all(target(PartitionId(each)).replica == replica for each in partitions)
 

@@ -26,20 +26,31 @@ class LongPoll:
         """The ranges for the next request."""
         self.task: Task[None] | None = None
         """The task that polls in a loop."""
+        self.is_paced = False
+        """Whether the poll in flight may wait for as long as the nodes have suggested."""
         self._asked: tuple[frozenset[int], tuple[KeyRange, ...]] | None = None
         """The partitions and ranges of the poll in flight, if any."""
         self._asked_s = 0.0
+        self._unanswered_since_s: float | None = None
+        """When the first poll since the last response was sent."""
         self._drops = 0
         """How many polls were dropped since the last response."""
 
     def ask(self, partitions: Iterable[int], now_s: float) -> tuple[KeyRange, ...]:
         """Records that a poll of `partitions` is being sent, and returns its ranges."""
         self._asked, self._asked_s = (frozenset(partitions), self.ranges), now_s
+        if self._unanswered_since_s is None:
+            self._unanswered_since_s = now_s
         return self.ranges
+
+    def unanswered_s(self, now_s: float) -> float:
+        """Returns for how long polls have been dropped without a response."""
+        return 0.0 if self._unanswered_since_s is None else now_s - self._unanswered_since_s
 
     def answered(self) -> None:
         """Records that the poll in flight has finished, with or without a response."""
-        self._asked, self._drops = None, 0
+        self._asked, self._drops, self.is_paced = None, 0, False
+        self._unanswered_since_s = None
 
     def lacks_something(self) -> bool:
         """Returns whether the poll in flight lacks partitions or ranges that are now wanted."""
@@ -57,4 +68,5 @@ class LongPoll:
         if self.task is not None:
             self.task.cancel()
         self.task = self._asked = None
+        self.is_paced = False
         self._drops += 1

@@ -9,6 +9,7 @@ from typing import Final
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.transport.channel import CONNECT_TIMEOUT_S
 from kvstore.client.transport.retry import Verdict, judge
+from kvstore.client.watch.pace import Pace
 from kvstore.client.watch.sources import Sources
 from kvstore.client.watch.subscribers import PartitionAnswer
 from kvstore.cluster.ids import PartitionId, ReplicaId
@@ -19,8 +20,7 @@ from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
 
 EVENTS: Final = Method(pb.EventsRequest, pb.EventsResponse)
-LATE_S: Final = 1.0
-"""A poll times out this long after its requested wait has passed."""
+_PACED_EVENTS: Final = EVENTS.slow()
 NOBODY_CAN_WATCH: Final = "watches are disabled in this cluster"
 """In every release, a node that keeps no history begins its refusal with these words."""
 _OK: Final = pb.PartitionEvents.STATUS_OK
@@ -36,6 +36,7 @@ class PollRequests:
         self, dispatcher: Dispatcher, random: Random, *, keys_only: bool, previous: bool
     ) -> None:
         self.sources = Sources(dispatcher.routing, random, dispatcher.loop.time)
+        self.pace = Pace(random)
         self._dispatcher = dispatcher
         self._keys_only = keys_only
         self._previous = previous
@@ -48,8 +49,12 @@ class PollRequests:
         positions: Mapping[int, int],
         ranges: Sequence[KeyRange],
         wait_ms: int,
+        *,
+        is_paced: bool = False,
     ) -> list[PartitionAnswer]:
         """Polls `replica` for the partitions in `positions`, omitting any that it cannot serve.
+
+        A poll that `is_paced` waits longer than `wait_ms` if the nodes have suggested that.
 
         Raises InvalidArgument if the node rejects the request, and Unauthenticated,
         PermissionDenied or ClusterReplaced.
@@ -68,13 +73,16 @@ class PollRequests:
             ranges=[pb.KeyRange(start=start, end=end) for start, end in ranges],
             keys_only=self._keys_only,
             previous=self._previous,
-            wait_ms=wait_ms,
+            wait_ms=self.pace.wait_ms(wait_ms) if is_paced else wait_ms,
         )
+        method = _PACED_EVENTS if is_paced else EVENTS
+        timeout_s = self.pace.timeout_s(wait_ms, is_paced=is_paced)
         try:
-            response = await self._call(address, request, wait_ms / 1000 + LATE_S)
+            response = await self._call(address, method, request, timeout_s)
         except Exception as error:  # after any failure, try other replicas
             return self._failed(replica, address, positions, error)
         routing.note_own_cluster()
+        self.pace.note(response.suggested_wait_ms)
         if response.HasField("map"):
             self._dispatcher.adopt(response.map)
         answers = zip(positions.items(), response.partitions, strict=False)
@@ -100,8 +108,10 @@ class PollRequests:
             problem = (
                 f"{address} is of an earlier release, which does not support watches: upgrade it"
             )
+        # Very many watchers must not all ask for the map at once, so they first try a replica.
+        if not self.pace.is_slow or any(map(self.sources.is_in_doubt, positions)):
+            self._dispatcher.refresher.request(avoid=address)
         self.sources.failed(positions, replica, problem)
-        self._dispatcher.refresher.request(avoid=address)
         routing.require_own_cluster()
         if NOBODY_CAN_WATCH not in problem:
             return []
@@ -114,12 +124,16 @@ class PollRequests:
         ]
 
     async def _call(
-        self, address: str, request: pb.EventsRequest, timeout_s: float
+        self,
+        address: str,
+        method: Method[pb.EventsRequest, pb.EventsResponse],
+        request: pb.EventsRequest,
+        timeout_s: float,
     ) -> pb.EventsResponse:
         connection = self._dispatcher.connections.to(address)
         if not connection.is_ready() and not await connection.connected(CONNECT_TIMEOUT_S):
             raise CallFailed(Code.UNAVAILABLE, "it cannot be reached")
-        return await connection.call(EVENTS, request, timeout_s)
+        return await connection.call(method, request, timeout_s)
 
     def _is_helpful(self, replica: ReplicaId, partition: int, said: pb.PartitionEvents) -> bool:
         dispatcher, sources = self._dispatcher, self.sources

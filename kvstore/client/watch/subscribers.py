@@ -14,7 +14,7 @@ from kvstore.client.values import record_of
 from kvstore.client.watch.change import Change, ChangeKind
 from kvstore.client.watch.key_index import KeyIndex, united
 from kvstore.codec.command import OperationKind
-from kvstore.codec.key_ranges import KeyRange, are_within
+from kvstore.codec.key_ranges import KeyRange, KeyRangeSet, are_within
 from kvstore.codec.watch.events import Events, TransactionEvents, decode_events
 
 RANGES_MAX: Final = 64
@@ -82,7 +82,7 @@ class PartitionAnswer:
 class Subscriber:
     """One consumer of a feed: its key ranges, its positions and its callback."""
 
-    __slots__ = ("asked", "behind", "deliver", "events_only", "index", "is_full", "ranges", "seen")
+    __slots__ = ("asked", "behind", "deliver", "events_only", "is_full", "ranges", "seen")
 
     def __init__(
         self,
@@ -97,8 +97,6 @@ class Subscriber:
         self.ranges = united(ranges, at_most=len(ranges))
         self.asked = united(ranges, ranges_max)
         """The ranges to request, which may be wider than `ranges`."""
-        self.index: KeyIndex[Subscriber] = KeyIndex()
-        self.index.add(self, self.ranges)
         self.deliver = deliver
         self.events_only = events_only
         self.seen = dict(positions)
@@ -145,6 +143,11 @@ class Subscribers:
             self._ranges = united([*self._ranges, *self._added], self.ranges_max)
         self._added.clear()
         return self._ranges
+
+    @property
+    def want_progress(self) -> bool:
+        """Whether an up-to-date subscriber wants progress without events."""
+        return bool(self._eager)
 
     def narrow(self, everybody: Iterable[Subscriber]) -> bool:
         """Stops requesting the keys between subscribed ranges. Returns False if already stopped."""
@@ -252,9 +255,10 @@ class Subscribers:
         partition, seen = answer.partition, who.seen[answer.partition]
         if partition not in who.behind or answer.after != seen:
             return
-        events = self._events(answer, seen, who.index.at).get(who, ())
+        keys = KeyRangeSet(who.ranges)
+        found = self._events(answer, seen, lambda key: (who,) if keys.has(key) else ())
         through = max(seen, answer.through)
-        self._deliver(who, answer, events, through)
+        self._deliver(who, answer, found.get(who, ()), through)
         who.seen[partition] = through
         if answer.index:
             self.join(who, partition)

@@ -17,7 +17,7 @@ from kvstore.client.txn import two_phase
 from kvstore.client.watch import inbox
 from kvstore.client.watch import initial_scan as snapshot
 from kvstore.control import intent_resolver as open_transactions
-from kvstore.replica.watch import feeds
+from kvstore.replica.watch import feeds, recent_changes
 from kvstore.storage.apply import two_phase as steps
 from kvstore.storage.state import history
 
@@ -33,6 +33,10 @@ _SMALLER: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
     (open_transactions, "ABORTS_KEPT_MS", (100, 1000)),
     (steps, "INTENTS_MAX", (1, 4)),
     (steps, "TXN_STATUSES_MAX", (2, 8)),
+    (recent_changes, "REVISIONS", (16, 256)),
+    (feeds, "REDIRECTS_PER_TICK", (1,)),
+    (feeds, "CROWD_MIN", (1,)),
+    (feeds, "WAIT_MS_PER_CALL", (500, 1000)),
 )
 _LATE_RESOLVES: Final = {"_MANY": 0, "_PARTS_EVERY_S": 0.2}
 """The limits that make clients with many open transactions resolve intents later, in batches."""

@@ -123,10 +123,12 @@ class EventsCall:
         self.bytes += len(events)
         found.events.append(events)
 
-    def read(self, state: PartitionState, room: int) -> int:
-        """Collects matching events from about `room` bytes of history; returns the bytes read."""
+    def read(self, state: PartitionState, after: int, room: int) -> int:
+        """Collects matching events from about `room` bytes of history; returns the bytes read.
+
+        The call must already have every matching event up to revision `after`.
+        """
         group = state.group
-        after = self.after[group]
         if after >= state.revision:
             return 0
         if room <= 0:

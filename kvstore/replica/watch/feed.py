@@ -27,12 +27,12 @@ class PartitionFeed:
 
     __slots__ = (
         *("_group", "_index", "_nothing", "_pickers", "_state", "_takers", "_through"),
-        *("leader", "looked_ticks", "replica"),
+        *("_leader", "looked_ticks", "replica"),
     )
 
     def __init__(self, replica: Replica, state: PartitionState, ticks: int) -> None:
         self.replica = replica
-        self.leader = replica.leader
+        self._leader = replica.leader
         self.looked_ticks = ticks
         """The tick of the last check that this replica can serve parked calls."""
         self._group = replica.group
@@ -48,6 +48,10 @@ class PartitionFeed:
         """Returns the number of parked calls."""
         return len(self._takers) + len(self._pickers)
 
+    def has(self, call: EventsCall) -> bool:
+        """Returns whether `call` is parked here."""
+        return call in self._pickers or call in self._takers
+
     def calls(self) -> list[EventsCall]:
         """Returns all parked calls."""
         return [*self._takers, *self._pickers]
@@ -60,13 +64,21 @@ class PartitionFeed:
         """Removes `call` from the waiting calls."""
         del (self._takers if call.takes_all else self._pickers)[call]
 
+    def note_leader(self) -> bool:
+        """Records the replica's current leader, and returns whether that has changed."""
+        if self._leader == self.replica.leader:
+            return False
+        self._leader, self._nothing = self.replica.leader, None
+        return True
+
     def is_known(self, after: int, ticks: int) -> bool:
         """Whether a call at revision `after` may be parked without checking the partition.
 
         This shortcut matters because there are many callers, and each polls again after every
         event.
         """
-        return after >= self._through and ticks - self.looked_ticks < LOOK_TICKS
+        is_recent = ticks - self.looked_ticks < LOOK_TICKS
+        return after >= self._through and is_recent and self._leader is not None
 
     def told_of(self, call: EventsCall) -> FoundEvents:
         """Returns the result for `call`, with its progress. Calls without events share

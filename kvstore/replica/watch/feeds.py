@@ -7,7 +7,8 @@
  timeout, leader change, replica closed or node stopping ──▶ answer
 ```
 
-Every response states the revision up to which it is complete.
+Every response states the revision up to which it is complete. An event costs only the calls that
+want it. Whatever concerns all parked calls is spread over several turns or ticks.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from kvstore.replica.watch.events_call import EventsCall, EventsStatus, FoundEve
 from kvstore.replica.watch.feed import READ_BYTES, PartitionFeed
 from kvstore.replica.watch.history import Histories
 from kvstore.replica.watch.key_ranges import PrefixIndex
+from kvstore.replica.watch.recent_changes import RecentChanges
 from kvstore.storage.state.partition_state import PartitionState
 
 SIFTED_BYTES = 128 << 10
@@ -33,6 +35,20 @@ calls use READ_BYTES. Not Final, because the simulation changes it.
 """
 ANSWERS_AT_ONCE: Final = 64
 """The number of parked calls that are answered in one turn of the event loop."""
+REDIRECTS_PER_TICK = 16
+"""After a leader change, this many parked calls per tick are answered, so that their callers turn
+to the new leader. The others go on getting events here. Not Final, because the simulation changes
+it."""
+WAIT_MS_MAX: Final = 30_000
+CROWD_MIN = 512
+"""With this many parked calls, a node suggests longer waits. Not Final, like the next one, because
+the simulation changes it."""
+WAIT_MS_PER_CALL = 8
+"""The suggested wait for each parked call, up to WAIT_MS_MAX."""
+_WAITS_PER_HISTORY: Final = 8
+"""The history outlasts this many suggested waits, so that a caller can visit other nodes first."""
+_PEAK_DECAY: Final = 256
+"""The peak number of parked calls loses one part in this many per tick."""
 
 
 class PartitionFeeds(Part):
@@ -59,6 +75,12 @@ class PartitionFeeds(Part):
         """The partitions that have parked calls and have applied new entries."""
         self._told: dict[EventsCall, None] = {}
         """The parked calls that have results and await their response."""
+        self._redirected: dict[EventsCall, None] = {}
+        """The parked calls that have yet to learn of a leader change."""
+        self._redirects_left = REDIRECTS_PER_TICK
+        self.recent: Final = RecentChanges(shared.replicas)
+        self._peak = 0
+        """The highest recent number of parked calls. It stays high while the calls are away."""
         self._is_answering = False
         self._ticks = 0
         self._is_closed = False
@@ -69,6 +91,14 @@ class PartitionFeeds(Part):
     def __len__(self) -> int:
         """Returns the number of parked calls."""
         return len(self._expires)
+
+    def suggested_wait_ms(self, *, previous: bool) -> int:
+        """Returns how long calls should wait so that this node is not kept busy renewing them; 0 if
+        they are too few to matter. The result is in whole seconds, so it rarely changes."""
+        if self._peak < CROWD_MIN:
+            return 0
+        safe_ms = self._histories.kept_ms(previous=previous) // _WAITS_PER_HISTORY
+        return min(self._peak * WAIT_MS_PER_CALL, safe_ms, WAIT_MS_MAX) // 1000 * 1000
 
     # Arriving and departing calls
 
@@ -112,14 +142,17 @@ class PartitionFeeds(Part):
             self._park(call, wait_ticks)
             return
         told = zip(call.after, answer, strict=True)
-        call.settle([found or self._told_of(call, group) for group, found in told])
+        call.settle([found or self.parked[group].told_of(call) for group, found in told])
 
     def _look(self, call: EventsCall, group: GroupId, room: int) -> tuple[FoundEvents, int]:
         """Reads about `room` bytes of history for `call`; returns the result and bytes read."""
         replica, state = self._here(group)
         if replica is None or state is None:
             return FoundEvents(EventsStatus.ELSEWHERE), 0
-        read_bytes = call.read(state, room)
+        after = call.after[group]
+        if not call.ranges.are_all:
+            after = self.recent.skip(state, call.ranges.ranges, after)
+        read_bytes = call.read(state, after, room)
         found = call.completed(replica, state.revision, state.settled_index)
         if replica.leader is None and not found.is_worth_telling:
             found.status = EventsStatus.ELSEWHERE  # without a leader, this replica may miss changes
@@ -158,13 +191,16 @@ class PartitionFeeds(Part):
         return PartitionFeed(replica, state, self._ticks)
 
     def _leave(self, call: EventsCall) -> None:
-        self._expiring[self._expires.pop(call)].pop(call, None)
+        expires = self._expires.pop(call)
+        if expires > self._ticks:
+            del self._expiring[expires][call]
         self._told.pop(call, None)
+        self._redirected.pop(call, None)
         if not call.takes_all:
             self._waiters.remove(call, call.ranges.prefixes)
         for group in call.after:
             feed = self.parked.get(group)
-            if feed is None:
+            if feed is None or not feed.has(call):
                 continue  # its replica is closed
             feed.remove(call)
             if not len(feed):
@@ -181,7 +217,9 @@ class PartitionFeeds(Part):
     def _told_of(self, call: EventsCall, group: GroupId) -> FoundEvents:
         """Returns the result of a parked call for `group`, whose replica may have closed."""
         feed = self.parked.get(group)
-        return FoundEvents(EventsStatus.ELSEWHERE) if feed is None else feed.told_of(call)
+        if feed is None or not feed.has(call):
+            return FoundEvents(EventsStatus.ELSEWHERE)
+        return feed.told_of(call)
 
     # Notifications from the host
 
@@ -197,26 +235,37 @@ class PartitionFeeds(Part):
 
         The callers then look for the new leader, which sees changes first.
         """
-        if self.parked[replica.group].leader != replica.leader:
+        feed = self.parked[replica.group]
+        if feed.note_leader():
             self._deliver()
-            feed = self.parked.get(replica.group)
-            if feed is not None:
-                self._answer(feed.calls())
+            self._redirected.update(dict.fromkeys(feed.calls()))
+            self._redirect_some()
+
+    def _redirect_some(self) -> None:
+        calls = list(islice(self._redirected, self._redirects_left))
+        self._redirects_left -= len(calls)
+        self._answer(calls)
 
     def drop(self, group: GroupId) -> None:
         """Answers the calls parked on `group`, whose replica has closed."""
         self._deliver()
+        self.recent.drop(group)
         feed = self.parked.pop(group, None)
         if feed is not None:
-            self._answer(feed.calls())
+            self._answer_soon(feed.calls())
 
     def tick(self) -> None:
-        """Answers the calls whose wait has ended."""
+        """Answers the calls whose wait has ended, and some that have a new leader."""
         self._ticks += 1
+        self._peak = max(len(self), self._peak - self._peak // _PEAK_DECAY - 1)
+        self.recent.tick()
         if self._ticks in self._expiring:
             self._deliver()
-            self._answer(list(self._expiring[self._ticks]))
-            del self._expiring[self._ticks]
+            expired = self._expiring.pop(self._ticks)
+            self._answer_soon([call for call in expired if call in self._expires])
+        self._redirects_left = REDIRECTS_PER_TICK
+        if self._redirected:
+            self._redirect_some()
 
     def close(self) -> None:
         """Redirects all parked and future calls to other nodes, because this node is stopping."""
@@ -243,6 +292,10 @@ class PartitionFeeds(Part):
             feed = self.parked.get(group)
             if feed is not None:
                 feed.read_on(self._waiters, self._told)
+        self._answer_some()
+
+    def _answer_soon(self, calls: list[EventsCall]) -> None:
+        self._told.update(dict.fromkeys(calls))
         self._answer_some()
 
     def _answer_some(self) -> None:

@@ -121,6 +121,7 @@ class Histories(Part):
         self._clock_ms = expirer.clock_ms
         self._limits = limits
         self._reigns: dict[GroupId, _Reign] = {}
+        self._kept_ms = limits.age_ms
         self._ticks = 0
 
     def ask(self, replica: Replica, *, previous: bool) -> bool:
@@ -146,12 +147,23 @@ class Histories(Part):
         self._ticks += 1
         if self._ticks % _LOOK_TICKS or not self._keeps_up():
             return
+        self._kept_ms = self._limits.age_ms
         for group, replica in self._shared.replicas.items():
             state = replica.state
             if state is None or not replica.is_leader:
                 continue
-            if state.history.head is not None or group in self._reigns:
+            head = state.history.head
+            if head is not None and head.points[0].bytes:  # it has been trimmed, perhaps for size
+                self._kept_ms = min(
+                    self._kept_ms, self._clock_ms(replica) - head.points[0].clock_ms
+                )
+            if head is not None or group in self._reigns:
                 self._look_at(replica)
+
+    def kept_ms(self, *, previous: bool) -> int:
+        """Returns for about how long a watcher may go without a response, before the partitions
+        led here may have dropped its changes, or stopped recording `previous` values."""
+        return min(self._kept_ms, PREVIOUS_MS) if previous else self._kept_ms
 
     def drop(self, group: GroupId) -> None:
         """Forgets `group`, whose replica has closed."""

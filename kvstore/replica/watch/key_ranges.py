@@ -23,11 +23,12 @@ T = TypeVar("T")
 class KeyRanges(KeyRangeSet):
     """The keys that a watch call wants. An empty list of ranges means all keys."""
 
-    __slots__ = ("prefixes",)
+    __slots__ = ("prefixes", "ranges")
 
     def __init__(self, ranges: Sequence[KeyRange]) -> None:
         wanted: Sequence[KeyRange] = ranges or [(b"", None)]
         super().__init__(wanted)
+        self.ranges: Final = wanted
         self.prefixes: Final = tuple(dict.fromkeys(shared(start, end) for start, end in wanted))
         """Every key in the ranges starts with one of these prefixes."""
 

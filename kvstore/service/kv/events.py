@@ -17,10 +17,12 @@ from kvstore.errors import InvalidArgument, ResourceExhausted, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import Code
 from kvstore.replica.watch.events_call import EventsCall, FoundEvents
+from kvstore.replica.watch.feeds import WAIT_MS_MAX
 from kvstore.replica.watch.key_ranges import KeyRanges
 from kvstore.service.auth.caller_context import require_ranges
 from kvstore.service.kv.quotas import AnswerRoom
 from kvstore.service.kv.rollbacks import refusals
+from kvstore.service.kv.turnstile import Turnstile
 from kvstore.service.kv.watch_shares import CALL_BYTES, WatchShares
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import (
@@ -32,9 +34,9 @@ from kvstore.service.rpc.handlers import (
 )
 
 RANGES_MAX: Final = 1024
-WAIT_MS_MAX: Final = 20_000
-CALLS_MAX: Final = 8192
+CALLS_MAX: Final = 32_768
 """The most calls in flight. No user may hold more slots than remain free for others."""
+CALLS_PER_TURN: Final = 64
 _BOUND_BYTES_MAX: Final = KEY_BYTES_MAX + 1
 """The size limit of a range's start and end. The extra byte is for the range of a single key, whose
 end is that key plus a zero byte."""
@@ -52,6 +54,7 @@ class EventCalls:
         self._room = room
         self._tick_s = tick_s
         self._calls = WatchShares(CALLS_MAX, "calls wait for changes")
+        self._turnstile = Turnstile(CALLS_PER_TURN)
 
     async def events(self, request: pb.EventsRequest, context: Context) -> pb.EventsResponse:
         """Returns the events of the requested partitions, waiting up to `wait_ms` for the first
@@ -67,12 +70,16 @@ class EventCalls:
         require_ranges(ranges)
         check = _cached_ranges if request.ByteSize() <= CALL_BYTES else _checked_ranges
         with self._calls.waiting(request, context):
+            await self._turnstile.enter()
             found = await self._found(request, groups, check(ranges), context)
         size = sum(len(events) for each in found for events in each.events)
         if size > _SMALL_BYTES and not self._room.take(context, size):
             raise ResourceExhausted("too many answers wait for their callers to read them")
-        newer = view.newer_map(request.map_epoch)
-        return pb.EventsResponse(partitions=map(_message, found), map=newer)
+        return pb.EventsResponse(
+            partitions=map(_message, found),
+            map=view.newer_map(request.map_epoch),
+            suggested_wait_ms=view.host.feeds.suggested_wait_ms(previous=request.previous),
+        )
 
     async def _found(
         self,

@@ -16,11 +16,13 @@ from kvstore.client.watch.watch import AsyncWatch
 from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv.gateway_messages import record_message
+from kvstore.service.kv.turnstile import Turnstile
 from kvstore.service.kv.watch_shares import WatchShares
 from kvstore.service.rpc.handlers import Context, time_left_s
 
-WATCHES_MAX: Final = 8192
+WATCHES_MAX: Final = 16_384
 """The most open watches. No user may hold more slots than remain free for others."""
+STARTS_PER_TURN: Final = 32
 CHANGES_MAX: Final = 1024
 """The most changes in one message. The watch's read-ahead bounds their size."""
 PROGRESS_S: Final = 30.0
@@ -43,16 +45,17 @@ class WatchCalls:
     def __init__(self, caller_client: Callable[[], AsyncClient]) -> None:
         self._caller_client = caller_client
         self._calls = WatchShares(WATCHES_MAX, "watches are open")
+        self._turnstile = Turnstile(STARTS_PER_TURN)
         self._open: dict[AsyncWatch[bytes], None] = {}
         self._is_stopping = False
 
     async def watch(self, request: pb.WatchRequest, context: Context) -> None:
         """Streams changes until the caller cancels."""
-        if self._is_stopping:
-            raise Unavailable(_STOPPING)
-        watch = self._begin(request, context)
         with self._calls.waiting(request, context):
-            cursor = await self._stream(watch, context)
+            await self._turnstile.enter()
+            if self._is_stopping:
+                raise Unavailable(_STOPPING)
+            cursor = await self._stream(self._begin(request, context), context)
             while True:
                 await context.write(pb.WatchResponse(cursor=cursor))  # blocks until it is read
                 cursor = await self._stream(self._again(request, cursor, context), context)

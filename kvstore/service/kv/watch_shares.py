@@ -10,7 +10,7 @@ from kvstore.errors import ResourceExhausted
 from kvstore.service.kv.quotas import Shares, Sized, caller_of
 from kvstore.service.rpc.handlers import Context
 
-CALL_BYTES: Final = 16 << 10
+CALL_BYTES: Final = 4 << 10
 """The request size that counts as one additional call, since a waiting request stays in memory."""
 
 

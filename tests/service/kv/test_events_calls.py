@@ -16,6 +16,7 @@ from kvstore.codec.watch.events import decode_events
 from kvstore.codec.watch.history import HistoryOrder, encode_order
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed, Code
+from kvstore.replica.watch import feeds
 from kvstore.replica.watch.history import HistoryLimits
 from kvstore.security.access import Access, Rights
 from kvstore.security.caller import Caller
@@ -154,7 +155,7 @@ async def test_a_user_leaves_room_for_other_users_however_many_connections_it_ha
 async def test_a_large_request_counts_as_several_and_is_not_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(events, "CALLS_MAX", 4)
+    monkeypatch.setattr(events, "CALLS_MAX", 16)
     node = Node()
     keys = [bytes([number]) * 4096 for number in range(10)]
     ranges = [pb.KeyRange(start=key, end=key + b"\0") for key in keys]
@@ -215,3 +216,26 @@ async def test_nodes_that_keep_no_changes_name_the_setting() -> None:
     code, why = await Node(history=HistoryLimits(age_ms=0)).refusal()
     assert code is Code.FAILED_PRECONDITION
     assert "another history-s than 0" in why
+
+
+async def test_a_crowded_node_suggests_a_longer_wait(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(feeds, "CROWD_MIN", 2)
+    monkeypatch.setattr(feeds, "WAIT_MS_PER_CALL", 5000)
+    assert (await node.ask()).suggested_wait_ms == 0
+    calls = [asyncio.create_task(node.ask(wait_ms=20_000)) for _ in range(2)]
+    await until(lambda: node.parked == 2)
+    node.world.tick()
+    node.put(KEY)
+    assert [each.suggested_wait_ms for each in await asyncio.gather(*calls)] == [10_000] * 2
+
+
+async def test_a_burst_of_calls_takes_several_turns_of_the_event_loop(node: Node) -> None:
+    count = 3 * events.CALLS_PER_TURN
+    calls = [asyncio.create_task(node.ask(wait_ms=20_000)) for _ in range(count)]
+    while (before := node.parked) < count:
+        await asyncio.sleep(0)
+        assert node.parked - before <= events.CALLS_PER_TURN
+    node.put(KEY)
+    await asyncio.gather(*calls)

@@ -618,12 +618,14 @@ class EventsRequest(_message.Message):
     def __init__(self, cluster_id: _Optional[str] = ..., partition_ids: _Optional[_Iterable[int]] = ..., after_revisions: _Optional[_Iterable[int]] = ..., ranges: _Optional[_Iterable[_Union[KeyRange, _Mapping]]] = ..., keys_only: bool = ..., previous: bool = ..., wait_ms: _Optional[int] = ..., map_epoch: _Optional[int] = ...) -> None: ...
 
 class EventsResponse(_message.Message):
-    __slots__ = ("partitions", "map")
+    __slots__ = ("partitions", "map", "suggested_wait_ms")
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     MAP_FIELD_NUMBER: _ClassVar[int]
+    SUGGESTED_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     partitions: _containers.RepeatedCompositeFieldContainer[PartitionEvents]
     map: _map_pb2.ClusterMap
-    def __init__(self, partitions: _Optional[_Iterable[_Union[PartitionEvents, _Mapping]]] = ..., map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ...) -> None: ...
+    suggested_wait_ms: int
+    def __init__(self, partitions: _Optional[_Iterable[_Union[PartitionEvents, _Mapping]]] = ..., map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ..., suggested_wait_ms: _Optional[int] = ...) -> None: ...
 
 class PartitionEvents(_message.Message):
     __slots__ = ("status", "events", "through_revision", "through_index", "since_revision", "leader", "applied_index")

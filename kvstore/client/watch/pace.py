@@ -1,0 +1,78 @@
+"""Slows a feed down at the request of nodes that have very many watchers. Does no I/O.
+
+Such a node suggests a longer wait for polls, so that idle watchers cost it a bounded number of
+calls per second. Events still end a poll at once. When a node fails, all its watchers notice at the
+same moment, so each pauses for a random part of the suggested wait before it turns to other nodes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from random import Random
+from typing import Final
+
+SUGGESTED_MS_MAX: Final = 60_000
+LATE_S: Final = 1.0
+"""A poll times out at least this long after its requested wait has passed."""
+_LATE_SHARE: Final = 1 / 8
+"""The part of the suggested wait that is added to LATE_S. Otherwise a node that falls behind would
+get all its polls a second time."""
+_SHORTEST_SHARE: Final = 3 / 4
+"""Waits vary between this part of the suggestion and all of it, so that clients drift apart."""
+_PAUSE_SHARE: Final = 1 / 3
+"""The longest pause after a failure, as a part of the suggested wait."""
+
+
+class Pace:
+    """The latest suggestion of a node, and the partitions whose polls are paused."""
+
+    def __init__(self, random: Random) -> None:
+        self._random = random
+        self._suggested_ms = 0
+        self._paused: set[int] = set()
+        self._paused_until_s = 0.0
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether the latest response had a suggestion."""
+        return self._suggested_ms > 0
+
+    @property
+    def suggested_s(self) -> float:
+        """The suggested wait; 0 if there is none."""
+        return self._suggested_ms / 1000
+
+    def note(self, suggested_ms: int) -> None:
+        """Records the suggestion in a response; 0 if it had none."""
+        self._suggested_ms = min(suggested_ms, SUGGESTED_MS_MAX)
+
+    def wait_ms(self, least_ms: int) -> int:
+        """Returns a wait that follows the suggestion, and is at least `least_ms`."""
+        return max(least_ms, round(self._suggested_ms * self._random.uniform(_SHORTEST_SHARE, 1)))
+
+    def timeout_s(self, wait_ms: int, *, is_paced: bool) -> float:
+        """Returns the timeout of a poll. All paced polls get the same one, because nodes decode
+        equal headers only once."""
+        longest_ms = max(wait_ms, self._suggested_ms) if is_paced else wait_ms
+        return (longest_ms + self._suggested_ms * _LATE_SHARE) / 1000 + LATE_S
+
+    def pause(self, partitions: Iterable[int], now_s: float) -> None:
+        """Pauses `partitions` after a failed poll, if the nodes have very many watchers."""
+        if not self.is_slow:
+            return
+        if now_s >= self._paused_until_s:
+            self._paused.clear()
+            longest_s = self.suggested_s * _PAUSE_SHARE
+            self._paused_until_s = now_s + self._random.uniform(0, longest_s)
+        self._paused.update(partitions)
+
+    def end_pause(self) -> None:
+        """Lets all partitions be polled at once."""
+        self._paused_until_s = 0.0
+
+    def ready(self, partitions: Iterable[int], now_s: float) -> tuple[Iterable[int], float]:
+        """Returns those of `partitions` that are not paused, and the seconds left of the pause."""
+        if now_s >= self._paused_until_s:
+            return partitions, 0.0
+        ready = [each for each in partitions if each not in self._paused]
+        return ready, self._paused_until_s - now_s

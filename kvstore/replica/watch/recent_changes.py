@@ -1,0 +1,131 @@
+"""An index of recently changed keys, with which a call skips the history that it does not want.
+
+An idle watcher's position is as old as its last response. When a node fails, all its watchers ask
+other nodes for the changes since then. Without the index, each of these calls would decode every
+event of that time.
+
+The index is only a cache of the history. A partition gets one only while calls keep asking for the
+same events, so a few watchers of a busy partition hardly pay for it.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Sequence, Sized
+from typing import Final
+
+from kvstore.cluster.ids import GroupId
+from kvstore.codec.key_ranges import KeyRange
+from kvstore.codec.watch.events import decode_events
+from kvstore.storage.state.partition_state import PartitionState
+
+REVISIONS = 1 << 16
+"""How many of the latest revisions are indexed, over all partitions of a node. An index may grow to
+twice its share before it is pruned. Not Final, because the simulation changes it."""
+KEY_BYTES_MAX: Final = 64
+"""Longer keys are indexed by their beginning."""
+DEMAND_PER_REVISION: Final = 4
+"""An index advances by one revision for this many revisions that calls have asked for."""
+TICK_BYTES: Final = 256 << 10
+"""About this much history is indexed per tick."""
+UNUSED_TICKS: Final = 1200
+"""An index that no call has needed for this long is discarded."""
+_ENTRIES_PER_REVISION: Final = 16
+"""Examining this many entries of the index costs less than decoding one event."""
+
+
+class _Index:
+    """The keys that changed in one partition at the revisions in (start, through]."""
+
+    __slots__ = ("changes", "demand", "start", "through", "used_ticks")
+
+    def __init__(self) -> None:
+        self.changes: list[tuple[bytes, int]] = []
+        """The sorted pairs of key and revision."""
+        self.start = 0
+        self.through = 0
+        self.demand = 0
+        """The revisions that calls have asked for, less those that have paid for indexing."""
+        self.used_ticks = 0
+
+    def forget_through(self, revision: int) -> None:
+        """Removes the changes up to `revision`, which must be above `start`."""
+        self.changes = [each for each in self.changes if each[1] > revision]
+        self.start, self.through = revision, max(self.through, revision)
+
+    def extend(self, state: PartitionState, room: int) -> int:
+        """Indexes about `room` bytes of history, and returns the bytes read."""
+        page = state.history.read(self.through, room)
+        for data in page.records:
+            events = decode_events(data)
+            for place, revision in enumerate(events.revisions):
+                if revision > self.through:
+                    insort(self.changes, (events.keys[place][:KEY_BYTES_MAX], revision))
+        through = page.through if page.more else state.revision
+        self.demand -= DEMAND_PER_REVISION * (through - self.through)
+        self.through = through
+        return sum(map(len, page.records))
+
+    def unchanged_through(self, ranges: Sequence[KeyRange], after: int) -> int:
+        """Returns a revision up to which no key in `ranges` has changed since `after`."""
+        if not self.start <= after < self.through:
+            return after
+        changes, through = self.changes, self.through
+        entries_left = (through - after) * _ENTRIES_PER_REVISION
+        for start, end in ranges:
+            first = bisect_left(changes, (start[:KEY_BYTES_MAX], 0))
+            last = len(changes) if end is None else bisect_left(changes, (end, 0))
+            entries_left -= 1 + last - first
+            if entries_left < 0:
+                return after
+            for _key, revision in changes[first:last]:
+                if after < revision <= through:
+                    through = revision - 1
+        return through
+
+
+class RecentChanges:
+    """The indexes of a node's partitions."""
+
+    def __init__(self, replicas: Sized) -> None:
+        """`replicas` are those of the node, which share the memory for indexes equally."""
+        self._replicas = replicas
+        self._indexes: dict[GroupId, _Index] = {}
+        self._ticks = 0
+        self._room = TICK_BYTES
+
+    def __len__(self) -> int:
+        """Returns the number of indexed changes."""
+        return sum([len(index.changes) for index in self._indexes.values()])
+
+    def skip(self, state: PartitionState, ranges: Sequence[KeyRange], after: int) -> int:
+        """Returns the revision after which a call for `ranges` must read the history, if it has all
+        events up to `after`."""
+        since, revision = state.history.since, state.revision
+        if since is None or not since <= after < revision:
+            return after
+        index = self._indexes.get(state.group)
+        if index is None:
+            index = self._indexes[state.group] = _Index()
+        index.used_ticks = self._ticks
+        share = max(1, REVISIONS // len(self._replicas))
+        oldest = max(since, revision - share)
+        if index.through < oldest or index.start < oldest - share:
+            index.forget_through(oldest)
+        index.demand = min(index.demand + revision - after, DEMAND_PER_REVISION * share)
+        if self._room > 0 and 0 < DEMAND_PER_REVISION * (revision - index.through) <= index.demand:
+            self._room -= index.extend(state, self._room)
+        return index.unchanged_through(ranges, after)
+
+    def tick(self) -> None:
+        """Renews the budget for indexing, and discards unused indexes."""
+        self._ticks += 1
+        self._room = TICK_BYTES
+        if self._ticks % UNUSED_TICKS == 0:
+            for group, index in list(self._indexes.items()):
+                if self._ticks - index.used_ticks >= UNUSED_TICKS:
+                    del self._indexes[group]
+
+    def drop(self, group: GroupId) -> None:
+        """Discards the index of `group`, whose replica has closed."""
+        self._indexes.pop(group, None)

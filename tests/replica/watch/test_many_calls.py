@@ -1,0 +1,257 @@
+"""Very many parked calls: what events, idle time, leader changes and returning callers cost."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from random import Random
+from types import FrameType
+from typing import Any
+
+import pytest
+
+from kvstore.codec.scan import after_prefix
+from kvstore.codec.watch.history import HistoryOrder
+from kvstore.replica.watch import feeds, recent_changes
+from kvstore.replica.watch.events_call import EventsStatus
+from kvstore.replica.watch.feeds import ANSWERS_AT_ONCE, REDIRECTS_PER_TICK, PartitionFeeds
+from kvstore.replica.watch.history import PREVIOUS_MS, HistoryLimits
+from kvstore.system.machine import COMPILED, installed_form
+from tests.replica.watched import Call, Watched
+
+LONG_WAIT_TICKS = 100_000
+
+
+@pytest.fixture
+def world() -> Watched:
+    return Watched()
+
+
+def prefix(number: int) -> bytes:
+    return b"%05d/" % number
+
+
+def watch(
+    world: Watched, number: int, after: int | None = None, ticks: int = LONG_WAIT_TICKS
+) -> Call:
+    """Calls the leader for the keys with the prefix of `number`."""
+    return world.ask(after, (prefix(number), after_prefix(prefix(number))), wait_ticks=ticks)
+
+
+def feeds_of_leader(world: Watched) -> PartitionFeeds:
+    return world.members[world.leader].host.feeds
+
+
+def answered(calls: list[Call]) -> int:
+    return sum(call.is_answered for call in calls)
+
+
+def lines_run(action: Callable[[], object]) -> int:
+    """Returns how many lines of the code for watches `action` runs."""
+    if installed_form() == COMPILED:
+        pytest.skip("compiled code cannot be traced")
+    lines = 0
+
+    def count(frame: FrameType, event: str, _argument: object) -> Any:
+        nonlocal lines
+        lines += event == "line"
+        return count if "/watch/" in frame.f_code.co_filename.rpartition("kvstore")[2] else None
+
+    before = sys.gettrace()
+    sys.settrace(count)
+    try:
+        action()
+    finally:
+        sys.settrace(before)
+    return lines
+
+
+# --- costs
+
+
+def cost_beside(idle: int, action: Callable[[Watched], object]) -> int:
+    world = Watched()
+    calls = [watch(world, number) for number in range(idle)]
+    lines = lines_run(lambda: action(world))
+    assert answered(calls) <= 1
+    return lines
+
+
+def put_one(world: Watched) -> None:
+    world.put(prefix(0) + b"key")
+    world.run()
+
+
+def trim(world: Watched) -> None:
+    world.put(b"unwanted")
+    world.order(HistoryOrder(keeps=True))
+    world.order(HistoryOrder(keeps=True, trim_through=world.revision()))
+
+
+@pytest.mark.parametrize(
+    "action",
+    [put_one, trim, lambda world: world.tick(40), lambda world: watch(world, 99_999)],
+    ids=["an event", "a truncation", "time", "a new call"],
+)
+def test_idle_calls_add_nothing_to_the_cost_of(action: Callable[[Watched], object]) -> None:
+    assert cost_beside(1000, action) == cost_beside(10, action)
+
+
+def test_callers_that_return_together_do_not_each_read_what_they_missed() -> None:
+    def cost_after(events: int) -> int:
+        world = Watched()
+        before = world.revision()
+        world.put(*[b"unwanted/%d" % number for number in range(events)])
+        for number in range(recent_changes.DEMAND_PER_REVISION):
+            watch(world, number, before)
+        return lines_run(lambda: [watch(world, number, before) for number in range(100)])
+
+    assert cost_after(1000) == cost_after(10)
+
+
+# --- bursts
+
+
+def test_calls_whose_wait_ends_together_are_answered_over_several_turns(world: Watched) -> None:
+    calls = [watch(world, number, ticks=1) for number in range(3 * ANSWERS_AT_ONCE)]
+    feeds_of_leader(world).tick()
+    assert answered(calls) == ANSWERS_AT_ONCE
+    world.run()
+    assert answered(calls) == len(calls)
+
+
+def test_calls_learn_of_a_new_leader_a_few_per_tick_and_get_events_meanwhile(
+    world: Watched,
+) -> None:
+    calls = [watch(world, number) for number in range(20 * REDIRECTS_PER_TICK)]
+    after = world.follower
+    world.members[world.leader].host.transfer(world.group, after)
+    world.until(lambda: world.leader_of(world.group) == after)
+    world.put(prefix(len(calls) - 1) + b"key")
+    world.until(lambda: calls[-1].is_answered)
+    assert calls[-1].keys == [prefix(len(calls) - 1) + b"key"]
+    assert answered(calls) < len(calls) / 2
+    while (before := answered(calls)) < len(calls):
+        world.tick()
+        assert 0 < answered(calls) - before <= REDIRECTS_PER_TICK
+
+
+def test_no_call_joins_those_that_still_wait_at_a_replica_without_a_leader(world: Watched) -> None:
+    lonely = world.leader
+    calls = [watch(world, number) for number in range(10 * REDIRECTS_PER_TICK)]
+    world.isolate(lonely)
+    world.until(lambda: answered(calls) > 0)
+    for _ in range(2):
+        assert world.ask(at=lonely).found.status is EventsStatus.ELSEWHERE
+
+
+def test_calls_of_a_closed_replica_get_no_progress_from_its_successor(world: Watched) -> None:
+    calls = [watch(world, number) for number in range(2 * ANSWERS_AT_ONCE)]
+    feeds_of_leader(world).drop(world.group)
+    assert answered(calls) == ANSWERS_AT_ONCE
+    later = watch(world, 0)
+    world.run()
+    assert {call.found.status for call in calls} == {EventsStatus.ELSEWHERE}
+    assert not later.is_answered
+
+
+# --- the suggested wait
+
+
+def crowded(world: Watched, calls: int) -> PartitionFeeds:
+    for number in range(calls):
+        watch(world, number)
+    world.tick()
+    return feeds_of_leader(world)
+
+
+@pytest.mark.parametrize(("calls", "wait_ms"), [(500, 0), (1000, 8000), (4000, 30_000)])
+def test_the_suggested_wait_grows_with_the_calls(world: Watched, calls: int, wait_ms: int) -> None:
+    assert crowded(world, calls).suggested_wait_ms(previous=False) == wait_ms
+
+
+def test_the_suggestion_outlasts_the_calls_for_a_while(world: Watched) -> None:
+    node = crowded(world, 1000)
+    node.drop(world.group)
+    world.tick(2)
+    assert len(node) == 0
+    assert node.suggested_wait_ms(previous=False) > 0
+    for _ in range(200):
+        node.tick()
+    assert node.suggested_wait_ms(previous=False) == 0
+
+
+@pytest.fixture
+def one_is_a_crowd(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(feeds, "CROWD_MIN", 1)
+    monkeypatch.setattr(feeds, "WAIT_MS_PER_CALL", 60_000)
+
+
+@pytest.mark.usefixtures("one_is_a_crowd")
+def test_callers_are_told_to_return_well_within_the_time_that_changes_are_kept() -> None:
+    node = crowded(Watched(history=HistoryLimits(age_ms=40_000)), 1)
+    assert node.suggested_wait_ms(previous=False) == 5000
+    node = crowded(Watched(), 1)
+    assert node.suggested_wait_ms(previous=True) == 7000 < PREVIOUS_MS / 8
+
+
+@pytest.mark.usefixtures("one_is_a_crowd")
+def test_a_history_that_is_trimmed_early_shortens_the_suggested_wait(world: Watched) -> None:
+    node = crowded(world, 1)
+    trim(world)
+    world.tick(10)
+    assert node.suggested_wait_ms(previous=False) == 0
+
+
+# --- the index of recent changes
+
+
+@pytest.mark.parametrize("revisions", [16, 1000])
+def test_with_the_index_calls_get_exactly_their_events(
+    world: Watched, monkeypatch: pytest.MonkeyPatch, revisions: int
+) -> None:
+    monkeypatch.setattr(recent_changes, "REVISIONS", revisions)
+    random, most = Random(1), 0
+    written: list[bytes] = []
+    stems = (b"a", b"b", b"c" * recent_changes.KEY_BYTES_MAX)
+
+    def key() -> bytes:
+        return random.choice(stems) + bytes(random.choices(b"xyz", k=random.randrange(3)))
+
+    for _ in range(40):
+        keys = [key() for _ in range(random.randint(1, 4))]
+        world.put(*keys)
+        written += keys
+        for _ in range(20):
+            first, second = sorted((key(), key()))
+            ranges = [(first, first + b"\0"), (second + b"\0", second + b"y")]
+            after = random.randint(max(0, len(written) - 30), len(written))
+            call = world.ask(after, *ranges, wait_ticks=0)
+            wanted = [each for each in written[after:] if any(a <= each < b for a, b in ranges)]
+            assert (call.keys, call.found.through) == (wanted, len(written))
+        most = max(most, len(feeds_of_leader(world).recent))
+    assert 0 < most <= revisions + 4
+
+
+def test_the_index_does_not_hide_that_the_history_was_trimmed(world: Watched) -> None:
+    before = world.revision()
+    world.put(b"unwanted")
+    for number in range(10):
+        watch(world, number, before, ticks=0)
+    trim(world)
+    assert watch(world, 0, before, ticks=0).found.status is EventsStatus.GONE
+
+
+def test_one_caller_builds_no_index_and_an_unused_index_is_discarded(world: Watched) -> None:
+    node = feeds_of_leader(world)
+    for _ in range(10):
+        before = world.revision()
+        world.put(b"unwanted")
+        watch(world, 0, before, ticks=0)
+    assert len(node.recent) == 0
+    for number in range(10):
+        watch(world, number, 0, ticks=0)
+    assert len(node.recent) == 10
+    for _ in range(2 * recent_changes.UNUSED_TICKS):
+        node.tick()
+    assert len(node.recent) == 0

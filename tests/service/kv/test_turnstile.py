@@ -1,0 +1,23 @@
+"""A turnstile lets a few calls pass in each turn of the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+
+from kvstore.service.kv.turnstile import Turnstile
+
+
+async def test_calls_pass_in_order_and_a_cancelled_one_takes_no_place() -> None:
+    turnstile = Turnstile(per_turn=2)
+    passed: list[int] = []
+
+    async def call(number: int) -> None:
+        await turnstile.enter()
+        passed.append(number)
+
+    calls = [asyncio.create_task(call(number)) for number in range(7)]
+    await asyncio.sleep(0)
+    assert passed == [0, 1]
+    calls[4].cancel()
+    await asyncio.wait(calls)
+    assert passed == [0, 1, 2, 3, 5, 6]

@@ -1,0 +1,64 @@
+"""Connections and watches that end leave no reference cycles, which a busy node would keep for
+long (kvstore/system/collector.py)."""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Iterator
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from kvstore.client import AsyncClient
+from kvstore.client.watch.feed import Following
+from kvstore.client.watch.subscribers import Subscriber
+from kvstore.client.watch.watch_run import WatchRun
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.net.http2.served_call import ServedCall
+from kvstore.net.http2.serving import ServerLink
+from kvstore.service.kv.gateway_watch import WatchCalls
+from kvstore.service.rpc.handlers import KV, service
+from tests.client.fake_cluster import running
+from tests.http2.support import until
+from tests.service.door import Door, link_of
+from tests.support.certs import Certs
+
+KINDS = (ServerLink, ServedCall, WatchRun, Following, Subscriber)
+
+
+@pytest.fixture
+def without_collections() -> Iterator[None]:
+    """Freezes what earlier tests have left, so that `gc.get_objects` lists only new objects."""
+    gc.freeze()
+    gc.disable()
+    yield
+    gc.enable()
+    gc.unfreeze()
+
+
+def alive() -> set[type]:
+    return set(map(type, gc.get_objects())).intersection(KINDS)
+
+
+@pytest.mark.usefixtures("without_collections")
+@pytest.mark.parametrize("is_encrypted", [False, True])
+async def test_a_watcher_that_leaves_is_freed_without_a_collection(
+    tmp_path: Path, is_encrypted: bool
+) -> None:
+    tls = Certs(tmp_path).of("n1") if is_encrypted else None
+    async with (
+        running() as cluster,
+        AsyncClient(cluster.endpoints, random=Random(1)) as kv,
+        Door(more=[service(KV, WatchCalls(lambda: kv))], tls=tls) as door,
+    ):
+        dialer = door.dialer(tls)
+        link = await link_of(dialer)
+        request = pb.WatchRequest(prefix=b"a").SerializeToString()
+        stream = link.read_stream("/kvstore.v1.KV/Watch", request, bytes)
+        await stream.read()
+        await kv.put("a", "1")
+        await stream.read()
+        assert alive() == set(KINDS)
+        await dialer.close()
+        await until(lambda: not alive())
