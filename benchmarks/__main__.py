@@ -33,6 +33,7 @@ BENCHMARKS: Final = {
     "top": ("monitoring.top", "the cost of `kvstore top` for a cluster under load"),
     "traces": ("monitoring.traces", "the cost of traces, by the share of sampled requests"),
     "transactions": ("transactions", "the cost of transactions over several partitions"),
+    "watchers": ("client.watchers", "10,000 clients that each watch a prefix"),
 }
 """For each name, the module whose `main(arguments)` runs the benchmark, and what it measures."""
 
