@@ -95,7 +95,7 @@ def encode(reply: Reply, protocol: int) -> bytes:
     if type(reply) is int:
         return b":%d\r\n" % reply
     if isinstance(reply, str):
-        return _line(b"+", reply)
+        return b"+OK\r\n" if reply == OK else _line(b"+", reply)
     if isinstance(reply, RedisError):
         return _line(b"-", str(reply))
     return _encode_resp3(reply) if protocol == 3 else _encode_resp2(reply)

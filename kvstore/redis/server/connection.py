@@ -11,7 +11,7 @@ from kvstore import KVStoreError
 from kvstore.redis.core.command import Call, Flag
 from kvstore.redis.core.replies import Push, RedisError, Reply
 from kvstore.redis.server import limits
-from kvstore.redis.server.execution import can_share, run_together
+from kvstore.redis.server.execution import can_share, run_one, run_together
 from kvstore.redis.server.parser import Parser, ProtocolError
 from kvstore.redis.server.session import Session, Shared
 
@@ -20,7 +20,6 @@ _HTTP: Final = (b"POST", b"HOST:")
 
 A web page can make a browser send commands to a local port in the body of such a request.
 """
-_WRITE_BYTES: Final = 64 << 10
 _REQUESTS_PER_TURN: Final = 256
 
 
@@ -38,7 +37,9 @@ class Connection(asyncio.Protocol):
         """This connection's share of `Shared.input_bytes`."""
         self._held: Call | RedisError | None = None
         """A parsed request that could not share the transaction of the previous requests."""
-        self._has_input = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        self._input: asyncio.Future[None] = self._loop.create_future()
+        """The future that the task awaits while it has no request. An Event would cost more."""
         self._may_write = asyncio.Event()
         self._may_write.set()
         self._is_reading = True
@@ -49,7 +50,7 @@ class Connection(asyncio.Protocol):
         session = self._session = Session(shared, cast("asyncio.Transport", transport))
         if len(shared.sessions) >= shared.connections_max:
             shared.statistics.rejected_connections += 1
-            session.write(b"-ERR max number of clients reached\r\n")
+            session.transport.write(b"-ERR max number of clients reached\r\n")
             transport.close()
             return
         shared.sessions[session.id] = session
@@ -62,7 +63,7 @@ class Connection(asyncio.Protocol):
         if session.is_ending:
             return
         self._parser.feed(data)
-        self._has_input.set()
+        self._wake()
         buffered = len(self._parser)
         if buffered > limits.ANONYMOUS_BYTES_MAX:
             self._count_input(buffered)
@@ -94,7 +95,7 @@ class Connection(asyncio.Protocol):
     def stop(self) -> None:
         """Closes the connection after the current reply. A blocked command times out."""
         self._session.is_ending = True
-        self._has_input.set()
+        self._wake()
         if self._session.waiter is not None:
             self._session.waiter.end()
 
@@ -103,8 +104,12 @@ class Connection(asyncio.Protocol):
         self._session.transport.abort()
         self.task.cancel()
 
+    def _wake(self) -> None:
+        if not self._input.done():
+            self._input.set_result(None)
+
     def _end_input(self) -> None:
-        self._has_input.set()
+        self._wake()
         self._session.has_left = True
         if self._session.waiter is not None:
             self._session.waiter.abandon()
@@ -124,8 +129,8 @@ class Connection(asyncio.Protocol):
                 if request is None:
                     if session.has_left:
                         break
-                    self._has_input.clear()
-                    await self._has_input.wait()
+                    self._input = self._loop.create_future()
+                    await self._input
                     served = 0
                     continue
                 await self._send(await self._run(request))
@@ -135,8 +140,9 @@ class Connection(asyncio.Protocol):
         finally:
             session.is_ending = True
             session.become(None)
+            session.flush()
             if session.transport.get_write_buffer_size():  # closing waits for the client to read
-                asyncio.get_running_loop().call_later(limits.STALL_S_MAX, session.transport.abort)
+                self._loop.call_later(limits.STALL_S_MAX, session.transport.abort)
             session.transport.close()
             self._count_input(0)
             del self._shared.sessions[session.id]
@@ -190,7 +196,10 @@ class Connection(asyncio.Protocol):
             statistics.calls[call.command.name] += 1
         session.last_command = calls[-1].command.name
         session.active_s = time.monotonic()
-        replies = await run_together(session, calls)
+        if len(calls) == 1:
+            replies = [await run_one(session, request)]
+        else:
+            replies = await run_together(session, calls)
         if not is_blocking:
             statistics.observe(time.monotonic() - session.active_s, len(calls))
         return replies
@@ -209,16 +218,14 @@ class Connection(asyncio.Protocol):
         return calls
 
     async def _send(self, replies: list[Reply]) -> None:
-        session, output = self._session, b""
-        for number, reply in enumerate(replies, 1):
+        session = self._session
+        for reply in replies:
             if not session.replies_to_skip or isinstance(reply, Push):
-                output += session.encode(reply)
-            session.replies_to_skip = max(0, session.replies_to_skip - 1)
-            if number == len(replies) or len(output) > _WRITE_BYTES:
-                session.write(output)
-                output = b""
-                if not self._may_write.is_set():
-                    await self._drain()
+                session.write(session.encode(reply))
+            if session.replies_to_skip:
+                session.replies_to_skip -= 1
+            if not self._may_write.is_set():
+                await self._drain()
 
     async def _drain(self) -> None:
         """Waits until the client has read its replies. Drops a client that reads nothing."""

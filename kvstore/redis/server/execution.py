@@ -63,7 +63,7 @@ async def run_one(session: Session, call: Call) -> Reply:
                 raise login_required()
         if session.queued is not None and name not in _NEVER_QUEUED:
             return _queue(session.queued, call)
-        if session.protocol == 2 and session.subscriptions:
+        if session.protocol == 2 and (session.channels or session.patterns):
             if name not in _WHILE_SUBSCRIBED:
                 raise RedisError(
                     f"ERR Can't execute '{name.lower().replace(' ', '|')}': only (P|S)SUBSCRIBE / "

@@ -11,6 +11,9 @@ from kvstore.redis.server.limits import LINE_BYTES_MAX, REQUEST_BYTES_MAX, REQUE
 _ARRAY: Final = re.compile(rb"\*(0|-?[1-9][0-9]{0,17})\r\n")
 _BULK: Final = re.compile(rb"\$(0|[1-9][0-9]{0,17})\r\n")
 _HEADER_BYTES_MAX: Final = 22
+_SHORT_BYTES_MAX: Final = 4096
+_SHORT_LINES: Final = {b"*%d\r\n" % words: 1 + 2 * words for words in range(1, 10)}
+"""The number of lines in a request, by its header."""
 _WORD: Final = re.compile(
     rb"""\s*+([^\s"']*+)(?:"((?:\\.|[^"\\])*+)"|'((?:\\'|[^'])*+)')?(?:\s++|\Z)""", re.DOTALL
 )
@@ -55,12 +58,31 @@ class Parser:
         while not self._words_missing:
             if not self._buffer:
                 return None
+            if words := self._short_array():
+                return words
             if self._buffer[0] == ord("*"):
                 if not self._begin_array():
                     return None
             elif (words := self._inline()) != []:
                 return words
         return self._rest_of_array()
+
+    def _short_array(self) -> list[bytes] | None:
+        """Parses the usual request in one pass: a few short words that contain no CRLF.
+
+        Returns None for anything else, and then consumes nothing.
+        """
+        start = bytes(self._buffer[:_SHORT_BYTES_MAX])
+        count = _SHORT_LINES.get(start[:4])
+        if count is None:
+            return None
+        lines = start.split(b"\r\n", count)
+        words = lines[2:count:2]
+        if len(lines) <= count or lines[1:count:2] != [b"$%d" % len(word) for word in words]:
+            return None
+        self.request_bytes = len(start) - len(lines[count])
+        del self._buffer[: self.request_bytes]
+        return words
 
     def _begin_array(self) -> bool:
         header = _ARRAY.match(self._buffer)

@@ -19,6 +19,7 @@ from kvstore.redis.server.users import User, Users, login_required
 _log: Final = structlog.get_logger("kvstore.redis")
 _ERROR_CODES_MAX: Final = 128
 """The most distinct error codes that are counted, since scripts can invent codes."""
+_WRITE_BYTES: Final = 64 << 10
 
 
 @dataclass(slots=True)
@@ -81,6 +82,8 @@ class Session:
         """The connection closes after the current reply."""
         self.has_left = False
         """The client will send nothing more. The requests that have arrived still run."""
+        self._loop = asyncio.get_running_loop()
+        self._output = bytearray()
 
     @property
     def user(self) -> User:
@@ -124,9 +127,22 @@ class Session:
             return self.encode(too_large)
 
     def write(self, data: bytes) -> None:
-        """Sends `data`, unless the connection has closed."""
-        if not self.transport.is_closing():
-            self.transport.write(data)
+        """Sends `data` in the next turn of the event loop, or at once if there is much to send.
+
+        So a turn's replies and messages share a system call. And the calls of all connections
+        follow each other, which leaves the processor's caches warm for the code between them.
+        """
+        if not self._output:
+            self._loop.call_soon(self.flush)
+        self._output += data
+        if len(self._output) > _WRITE_BYTES:
+            self.flush()
+
+    def flush(self) -> None:
+        """Passes what was written to the transport, unless the connection has closed."""
+        output, self._output = self._output, bytearray()
+        if output and not self.transport.is_closing():
+            self.transport.write(output)
 
     def push(self, message: Push) -> None:
         """Sends a message, or drops a subscriber that does not keep up."""

@@ -66,6 +66,17 @@ async def test_a_pipeline_runs_in_order_in_one_transaction(peer: Peer, kv: Any) 
     ]
 
 
+async def test_replies_that_are_ready_together_share_a_write(
+    peer: Peer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writes: list[bytes] = []
+    monkeypatch.setattr(peer, "write", writes.append)
+    for each in ("MULTI", "INCR a", "INCR a", "EXEC"):
+        peer.send(each)
+    await peer.received()
+    assert writes == [b"+OK\r\n+QUEUED\r\n+QUEUED\r\n", b"*2\r\n:1\r\n:2\r\n"]
+
+
 async def test_databases_are_separate(peer: Peer) -> None:
     answers = await peer.pipeline("SET a 0", "SELECT 1", "GET a", "SET a 1", "SELECT 16", "GET a")
     assert answers == ["OK", "OK", None, "OK", "-ERR DB index is out of range", b"1"]
