@@ -18,7 +18,7 @@ class MemoryClient:
         self.now_ms = 0
         self.revision = 0
         self.commits = 0
-        """The transactions that have written."""
+        """The transactions that have written, and the puts with `if_revision`."""
         self.failures: list[Exception] = []
         """What the next writes raise, one each."""
         self.latency_s = 0.0
@@ -61,6 +61,9 @@ class MemoryClient:
     async def get(self, key: bytes, **_options: Any) -> bytes | None:
         return (await self.get_many([key])).get(key)
 
+    async def get_record(self, key: bytes) -> Record | None:
+        return (await self.get_many_records([key])).get(key)
+
     async def get_many(self, keys: Iterable[bytes]) -> dict[bytes, bytes]:
         return {key: each.value for key, each in (await self.get_many_records(keys)).items()}
 
@@ -80,13 +83,26 @@ class MemoryClient:
         return (expiry_ms - self.now_ms) / 1000 if expiry_ms else None
 
     async def put(
-        self, key: bytes, value: bytes, *, ttl: float | None = None, if_absent: bool = False
+        self,
+        key: bytes,
+        value: bytes,
+        *,
+        ttl: float | None = None,
+        keep_ttl: bool = False,
+        if_absent: bool = False,
+        if_revision: int | None = None,
+        timeout_s: float | None = None,
     ) -> int:
         await self.round_trip(writes=True)
-        if if_absent and key in self.records:
-            raise ConditionFailed("the key exists")
-        self.write(key, value, ttl)
-        return self.revision
+        found = self.records[key].mod_revision if key in self.records else 0
+        if (if_absent and found) or if_revision not in (None, found):
+            raise ConditionFailed("the key has changed")
+        self.commits += if_revision is not None
+        self.write(key, value, ttl, keep_ttl)
+        revision = self.revision
+        if if_revision is not None:
+            await self.round_trip()
+        return revision
 
     async def put_many(self, items: dict[bytes, bytes]) -> None:
         for key, value in items.items():

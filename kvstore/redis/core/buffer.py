@@ -11,7 +11,14 @@ from collections.abc import Iterable
 from enum import Enum
 from typing import Final, NamedTuple
 
-from kvstore import AsyncClient, AsyncTransaction, Record, TransactionConflict
+from kvstore import (
+    AsyncClient,
+    AsyncTransaction,
+    ConditionFailed,
+    DeadlineExceeded,
+    Record,
+    TransactionConflict,
+)
 from kvstore.redis.core.layout import pack, unpack
 from kvstore.redis.core.store import Store, ttl_s
 from kvstore.redis.tree.pages import Pages
@@ -38,12 +45,8 @@ class Write(NamedTuple):
     ttl_ms: TtlMs
 
 
-class Savepoint(NamedTuple):
-    """A state to which the buffer can return."""
-
-    writes: int
-    messages: int
-    page_edits: int
+Savepoint = tuple[int, int, int]
+"""A state to which the buffer can return: its numbers of writes, messages and page edits."""
 
 
 class Buffer:
@@ -57,11 +60,11 @@ class Buffer:
         self.pages = Pages(store.client, store.page_cache, store.value_bytes_max)
         self.messages: list[tuple[bytes, bytes]] = []
         """The stored keys of channels, each with a message to publish."""
-        self._found: dict[bytes, bytes | None] = {}
+        self._found: dict[bytes, Record | None] = {}
         self._stored_ttls_ms: dict[bytes, int | None] = {}
         self._undo: list[tuple[bytes, Write | None]] = []
-        self._confirmed: dict[bytes, int] = {}
-        """The key that `fetch_confirmed` has read, if any, with its revision."""
+        self._confirmed: list[bytes] = []
+        """The key that `fetch_confirmed` has read, if any."""
 
     @property
     def needs_commit(self) -> bool:
@@ -74,17 +77,16 @@ class Buffer:
 
     async def fetch_confirmed(self, key: bytes) -> None:
         """Makes the first read linearizable. If no other read or write follows, that suffices."""
-        record = (await self.store.client.get_many_records([key])).get(key)
-        self._found[key] = None if record is None else record.value
-        self._confirmed = {key: _revision(record)}
+        self._found[key] = await self.store.client.get_record(key)
+        self._confirmed = [key]
 
     async def changed(self) -> bytes | None:
         """Returns a key that has changed since it was read, or None."""
         return await self._changed_confirmed(self.store.client) or await self.native.changed()
 
     async def _changed_confirmed(self, reader: AsyncClient | AsyncTransaction) -> bytes | None:
-        for key, revision in self._confirmed.items():
-            if _revision((await reader.get_many_records([key])).get(key)) != revision:
+        for key in self._confirmed:
+            if _revision((await reader.get_many_records([key])).get(key)) != self.revision(key):
                 return key
         return None
 
@@ -92,8 +94,13 @@ class Buffer:
         """Reads the `keys` that are not buffered yet, in one round trip."""
         missing = [key for key in keys if key not in self._found and key not in self.writes]
         if missing:
-            found = await self.native.get_many(missing)
-            self._found.update({key: found.get(key) for key in missing})
+            found = await self.native.get_many_records(missing)
+            for key in missing:
+                self._found[key] = found.get(key)
+
+    def revision(self, key: bytes) -> int:
+        """Returns the revision at which `key` was fetched, or 0 if the key was absent."""
+        return _revision(self._found[key])
 
     async def read(self, key: bytes) -> bytes | None:
         """Returns the stored value of `key` after the writes so far."""
@@ -101,7 +108,11 @@ class Buffer:
             return write.value
         if key not in self._found:
             await self.fetch([key])
-        return self._found[key]
+        return self._found_value(key)
+
+    def _found_value(self, key: bytes) -> bytes | None:
+        record = self._found.get(key)
+        return None if record is None else record.value
 
     async def ttl_ms(self, key: bytes) -> int | None:
         """Returns the remaining TTL of the existing `key`, or None if it has no TTL."""
@@ -126,22 +137,48 @@ class Buffer:
 
     def savepoint(self) -> Savepoint:
         """Returns the current state, for `roll_back` and `written_since`."""
-        return Savepoint(len(self._undo), len(self.messages), len(self.pages.edits))
+        return len(self._undo), len(self.messages), len(self.pages.edits)
 
     def written_since(self, savepoint: Savepoint) -> list[bytes]:
         """Returns the keys that were written since `savepoint`, in order."""
-        return [key for key, _ in self._undo[savepoint.writes :]]
+        return [key for key, _ in self._undo[savepoint[0] :]]
 
     def roll_back(self, savepoint: Savepoint) -> None:
         """Undoes the writes since `savepoint`."""
-        del self.messages[savepoint.messages :]
-        del self.pages.edits[savepoint.page_edits :]
-        while len(self._undo) > savepoint.writes:
+        writes, messages, page_edits = savepoint
+        del self.messages[messages:]
+        del self.pages.edits[page_edits:]
+        while len(self._undo) > writes:
             key, earlier = self._undo.pop()
             if earlier is None:
                 del self.writes[key]
             else:
                 self.writes[key] = earlier
+
+    @property
+    def is_single_put(self) -> bool:
+        """Whether the transaction has read one key, and only gives that key a new value."""
+        if len(self._found) != 1 or len(self.writes) != 1 or self.messages or self.pages.edits:
+            return False
+        ((key, (value, _ttl_ms)),) = self.writes.items()
+        return key in self._found and value is not None and value is not self._found_value(key)
+
+    async def commit_single_put(self, timeout_s: float) -> None:
+        """Commits by a conditional put, which costs less than `flush` and a native commit."""
+        if timeout_s <= 0:
+            raise DeadlineExceeded("the command took longer than the timeout; nothing was applied")
+        ((key, (value, ttl_ms)),) = self.writes.items()
+        try:
+            await self.store.client.put(
+                key,
+                value or b"",
+                ttl=None if ttl_ms is KEEP_TTL else ttl_s(ttl_ms),
+                keep_ttl=ttl_ms is KEEP_TTL,
+                if_revision=self.revision(key),
+                timeout_s=timeout_s,
+            )
+        except ConditionFailed:
+            raise has_changed(key) from None
 
     async def flush(self) -> None:
         """Passes the writes to the native transaction, which is then ready to commit."""
@@ -155,7 +192,7 @@ class Buffer:
                 self.native.delete(key)
             elif ttl_ms is KEEP_TTL:
                 self.native.put(key, value, keep_ttl=True)
-            elif value is self._found.get(key):
+            elif value is self._found_value(key):
                 self.native.touch(key, ttl_s(ttl_ms))
             else:
                 self.native.put(key, value, ttl=ttl_s(ttl_ms))

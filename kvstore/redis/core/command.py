@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from kvstore.redis.core.replies import RedisError, Reply, text, wrong_arity
 from kvstore.redis.core.transaction import Transaction
@@ -57,11 +57,14 @@ class Command:
     """How the command differs from Redis 7.0, in sentences for docs/redis-commands.md."""
 
 
-class Call(NamedTuple):
+class Call:
     """A command with the arguments that follow its name."""
 
-    command: Command
-    arguments: list[bytes]
+    __slots__ = ("arguments", "command")
+
+    def __init__(self, command: Command, arguments: list[bytes]) -> None:
+        self.command = command
+        self.arguments = arguments
 
     @property
     def keys(self) -> Sequence[bytes]:

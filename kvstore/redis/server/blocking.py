@@ -14,6 +14,7 @@ from functools import partial
 from typing import Final
 
 from kvstore import AsyncClient, ChangeKind, HistoryGone, KVStoreError
+from kvstore.redis.core.command import Call
 from kvstore.redis.core.replies import NULL_ARRAY, RedisError
 from kvstore.redis.core.transaction import Blocked
 from kvstore.redis.server.failures import is_temporary
@@ -30,7 +31,7 @@ class Waiter:
     def __init__(self, work: Work, blocked: Blocked, scheduler: Scheduler) -> None:
         (call,) = work.calls
         if blocked.arguments is not None:
-            call = call._replace(arguments=blocked.arguments)
+            call = Call(call.command, blocked.arguments)
         self.result: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         self.keys = dict.fromkeys(blocked.keys)
         self.timeout_s = blocked.timeout_s

@@ -57,12 +57,11 @@ Result = Done | Exception
 class Job:
     """Submitted commands, with their state in the scheduler."""
 
-    def __init__(self, work: Work, layout: Layout) -> None:
-        loop = asyncio.get_running_loop()
+    def __init__(self, work: Work, layout: Layout, loop: asyncio.AbstractEventLoop) -> None:
         self.work = work
         self.result: asyncio.Future[Result] = loop.create_future()
         """The job's future. Cancelling it withdraws a job that has not started."""
-        self._clock = loop.time
+        self._loop = loop
         self.submitted_s = loop.time()
         self.attempts = 0
         self.is_alone = False
@@ -90,10 +89,12 @@ class Job:
 
     def _expect(self, call: Call, layout: Layout) -> None:
         flags = call.command.flags
-        keys = [layout.key(self.work.database, name) for name in call.keys]
-        self.keys.update(keys)
-        if Flag.NO_PREFETCH not in flags:
-            self.reads += [key for key in keys if len(key) <= KEY_BYTES_MAX]
+        is_read = Flag.NO_PREFETCH not in flags
+        for name in call.keys:
+            key = layout.key(self.work.database, name)
+            self.keys.add(key)
+            if is_read and len(key) <= KEY_BYTES_MAX:
+                self.reads.append(key)
         if len(call.arguments) > _LONG_FROM_WORDS and not self.work.is_pipeline:
             self.is_long = True
         self.is_alone = self.is_alone or self.is_long or Flag.ALONE in flags
@@ -110,7 +111,7 @@ class Job:
         try:
             for call in work.calls:
                 replies.append(await call.run(txn))
-                if self._clock() > until_s:
+                if self._loop.time() > until_s:
                     raise TooSlowToShare
         except Blocked as blocked:
             buffer.roll_back(savepoint)
@@ -120,8 +121,8 @@ class Job:
         return Done(replies, txn.database)
 
     async def _has_watched_changed(self, buffer: Buffer) -> bool:
-        records = await buffer.native.get_many_records(self.work.watched)
+        await buffer.fetch(self.work.watched)
         return any(
-            key in buffer.writes or revision != (records[key].mod_revision if key in records else 0)
+            key in buffer.writes or revision != buffer.revision(key)
             for key, revision in self.work.watched.items()
         )

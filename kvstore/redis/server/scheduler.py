@@ -1,7 +1,8 @@
 """Runs the jobs of one user, so that they do not conflict with each other.
 
 A job begins at once unless a running transaction uses one of its keys. Jobs that have waited for
-the same key share the next transaction, so a busy key costs one commit for many commands.
+the same key share the next transaction, so a busy key costs one commit for many commands. Jobs that
+arrive while that transaction reads its keys still join it.
 
 Conflicts with other gateways remain. The loser retries at once, and the winner pauses before its
 next transaction on those keys, so that gateways take turns.
@@ -14,7 +15,6 @@ import math
 import random
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
 from typing import Final
 
 from kvstore import KVStoreError, TransactionConflict, Unavailable
@@ -33,14 +33,16 @@ _CONTENDED_S: Final = 0.25
 _PAUSE_S_MAX: Final = 0.05
 
 
-@dataclass(eq=False, slots=True)
 class _Batch:
     """The jobs of one transaction."""
 
-    jobs: list[Job] = field(default_factory=list)
-    keys: set[bytes] = field(default_factory=set)
-    calls: int = 0
-    size: int = 0
+    def __init__(self, first: Job) -> None:
+        self.jobs: list[Job] = []
+        self.keys: set[bytes] = set()
+        self.reads: set[bytes] = set()
+        self.calls = 0
+        self.size = 0
+        self.add(first)
 
     def has_room_for(self, job: Job) -> bool:
         return (
@@ -50,8 +52,10 @@ class _Batch:
         )
 
     def add(self, job: Job) -> None:
+        job.attempts += 1
         self.jobs.append(job)
         self.keys |= job.keys
+        self.reads.update(job.reads)
         self.calls += len(job.work.calls)
         self.size += job.size
 
@@ -65,6 +69,7 @@ class Scheduler:
 
         Runs before results are delivered.
         """
+        self._loop = asyncio.get_running_loop()
         self._store = store
         self._timeout_s = timeout_s
         self._statistics = statistics
@@ -83,7 +88,7 @@ class Scheduler:
 
     def submit(self, work: Work) -> asyncio.Future[Result]:
         """Schedules `work`, and returns its future result."""
-        job = Job(work, self._store.layout)
+        job = Job(work, self._store.layout, self._loop)
         self._admit([job])
         return job.result
 
@@ -101,35 +106,51 @@ class Scheduler:
         for job in jobs:
             if job.result.cancelled():
                 continue
-            related = {batch_of[key] for key in job.keys if key in batch_of}
-            if (
-                not job.keys.isdisjoint(self._busy)
-                or not job.keys.isdisjoint(self._reserved)
-                or len(related) > 1
-                or not all(batch.has_room_for(job) for batch in related)
-            ):
-                self._waiting.append(job)
-                self._reserved |= job.keys
+            if not job.keys.isdisjoint(self._busy) or not job.keys.isdisjoint(self._reserved):
+                self._defer(job)
                 continue
+            related = {batch_of[key] for key in job.keys if key in batch_of}
             if not related:
-                batches.append(_Batch())
-            batch = related.pop() if related else batches[-1]
-            batch.add(job)
-            batch_of.update(dict.fromkeys(job.keys, batch))
+                batches.append(_Batch(job))
+                batch = batches[-1]
+            elif (batch := related.pop()).has_room_for(job) and not related:
+                batch.add(job)
+            else:
+                self._defer(job)
+                continue
+            for key in job.keys:
+                batch_of[key] = batch
         self._busy.update(batch_of)
         for batch in batches:
-            task = asyncio.create_task(self._run(batch))
+            task = self._loop.create_task(self._run(batch))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
+    def _defer(self, job: Job) -> None:
+        self._waiting.append(job)
+        self._reserved |= job.keys
+
+    def _add_latecomers(self, batch: _Batch) -> None:
+        """Adds the waiting jobs that need only keys of `batch`, and overtake no other job."""
+        jobs, self._waiting, self._reserved = self._waiting, [], set()
+        for job in jobs:
+            if (
+                job.keys <= batch.keys
+                and job.keys.isdisjoint(self._reserved)
+                and batch.has_room_for(job)
+                and not job.result.cancelled()
+            ):
+                batch.add(job)
+            else:
+                self._defer(job)
+
     async def _run(self, batch: _Batch) -> None:
-        loop = asyncio.get_running_loop()
-        began_s = loop.time()
+        began_s = self._loop.time()
         again: list[Job] = []
         turns = 0.0
         """How long to leave the keys to other gateways, in multiples of this attempt's time."""
         try:
-            results = await self._attempt(batch.jobs)
+            results = await self._attempt(batch)
         except TransactionConflict as conflict:
             again = self._after_conflict(batch, conflict)
             turns = random.random() / 4
@@ -144,44 +165,52 @@ class Scheduler:
             if self._contended_until_s and self._is_contended(batch):
                 turns = 1 + random.random()
         if turns:
-            await asyncio.sleep(min(turns * (loop.time() - began_s), _PAUSE_S_MAX))
+            await asyncio.sleep(min(turns * (self._loop.time() - began_s), _PAUSE_S_MAX))
         self._busy -= batch.keys
         if again or not batch.keys.isdisjoint(self._reserved):
             jobs, self._waiting, self._reserved = again + self._waiting, [], set()
             self._admit(jobs)
 
-    async def _attempt(self, jobs: list[Job]) -> list[Result]:
-        """Runs `jobs` in one transaction. Raises TransactionConflict if they should run again."""
+    async def _attempt(self, batch: _Batch) -> list[Result]:
+        """Runs `batch` in one transaction. Raises TransactionConflict if it should run again."""
         self._statistics.transactions += 1
-        for job in jobs:
-            job.attempts += 1
+        jobs = batch.jobs
+        timeout_s = self._timeout_of(jobs[0])
+        deadline_s = self._loop.time() + timeout_s
         # The end of an `async with` block would always commit. A transaction holds nothing before.
-        native = await self._store.client.begin(timeout_s=self._timeout_of(jobs[0])).__aenter__()
+        native = await self._store.client.begin(timeout_s=timeout_s).__aenter__()
         buffer = Buffer(self._store, native)
+        failure = None
         try:
-            results = await self._fill(buffer, jobs)
+            results = await self._fill(buffer, batch)
         except Exception as problem:
-            if is_unknown(problem):  # of a write outside the transaction, such as a cursor
-                raise Unavailable(f"the command was interrupted: {problem}") from problem
-            if not isinstance(problem, Unavailable | TooSlowToShare | NeedsMoreTime):
-                await _check_reads(buffer)
-            raise
-        if buffer.needs_commit or any(job.work.watched for job in jobs):
+            failure = problem  # compiled code must not await in a handler
+        if failure is not None:
+            raise await _explained(failure, buffer)
+        if buffer.is_single_put:
+            await buffer.commit_single_put(deadline_s - self._loop.time())
+        elif buffer.needs_commit:
             await native.commit(in_order=any(job.attempts > _ORDERED_FROM for job in jobs))
-        self.on_written(key for key, write in buffer.writes.items() if write.value is not None)
+        self.on_written([key for key, write in buffer.writes.items() if write.value is not None])
         return results
 
-    async def _fill(self, buffer: Buffer, jobs: list[Job]) -> list[Result]:
-        """Runs the commands of `jobs`, and leaves their commit enough time."""
-        clock = asyncio.get_running_loop().time
-        keys = {key for job in jobs for key in job.reads}
-        if len(keys) == 1 and all(job.is_read_only for job in jobs):
-            await buffer.fetch_confirmed(*keys)  # one round trip, and no conflict with writers
+    async def _fill(self, buffer: Buffer, batch: _Batch) -> list[Result]:
+        """Runs the commands of `batch`, and leaves their commit enough time."""
+        clock, jobs = self._loop.time, batch.jobs
+        if len(batch.reads) == 1 and all(job.is_read_only for job in jobs):
+            # This takes one round trip and conflicts with no writer. Nothing confirms the read
+            # afterwards, so it may be too old for a job that arrives meanwhile.
+            await buffer.fetch_confirmed(*batch.reads)
         else:
-            await buffer.fetch(keys)
+            await buffer.fetch(batch.reads)
+            if not batch.keys.isdisjoint(self._reserved):
+                self._add_latecomers(batch)
+                await buffer.fetch(batch.reads)
         until_s = clock() + self._timeout_s / 4
         is_shared = len(jobs) > 1 or jobs[0].work.is_pipeline
         results = [await job.attempt(buffer, until_s if is_shared else math.inf) for job in jobs]
+        if buffer.is_single_put:
+            return results
         may_be_long = bool(buffer.pages.edits) and not jobs[0].is_long
         if not may_be_long or clock() <= until_s:
             await buffer.flush()
@@ -195,7 +224,7 @@ class Scheduler:
     def _after_conflict(self, batch: _Batch, conflict: TransactionConflict) -> list[Job]:
         """Returns the jobs that have time for another attempt, and fails the others."""
         self._statistics.conflicts += 1
-        now_s = asyncio.get_running_loop().time()
+        now_s = self._loop.time()
         again = []
         for job in batch.jobs:
             should_split = job.work.is_pipeline and job.attempts >= _PIPELINE_ATTEMPTS_MAX
@@ -229,18 +258,24 @@ class Scheduler:
         return any(key in self._contended_until_s for job in batch.jobs for key in job.written)
 
     def _forget_old_conflicts(self) -> None:
-        now_s, until_s = asyncio.get_running_loop().time(), self._contended_until_s
+        now_s, until_s = self._loop.time(), self._contended_until_s
         while until_s and until_s[oldest := next(iter(until_s))] <= now_s:
             del until_s[oldest]
 
 
-async def _check_reads(buffer: Buffer) -> None:
-    """Raises TransactionConflict if inconsistent reads may explain why a command has failed."""
+async def _explained(problem: Exception, buffer: Buffer) -> Exception:
+    """Returns the error for an attempt that has failed with `problem` before its commit.
+
+    That is TransactionConflict if inconsistent reads may have caused the problem.
+    """
+    if is_unknown(problem):  # of a write outside the transaction, such as a cursor
+        return Unavailable(f"the command was interrupted: {problem}")
+    if isinstance(problem, Unavailable | TooSlowToShare | NeedsMoreTime):
+        return problem
     key = None
     with suppress(KVStoreError):
         key = await buffer.changed()
-    if key is not None:
-        raise has_changed(key)
+    return problem if key is None else has_changed(key)
 
 
 def _finish(job: Job, result: Result) -> None:

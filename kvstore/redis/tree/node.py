@@ -96,9 +96,9 @@ def decode_node(data: bytes, start: int = 0) -> tuple[Node, int]:
     """
     height, size = _HEADER.unpack_from(data, start)
     links = size if height else 0
-    layout = struct.Struct(f">{size}I{3 * links}Q")
-    numbers = layout.unpack_from(data, start + _HEADER.size)
-    ends = list(accumulate(numbers[:size], initial=start + _HEADER.size + layout.size))
+    layout, start = f">{size}I{3 * links}Q", start + _HEADER.size
+    numbers = struct.unpack_from(layout, data, start)
+    ends = list(accumulate(numbers[:size], initial=start + struct.calcsize(layout)))
     if ends[-1] > len(data):
         raise struct.error("the entries are truncated")
     node = Node(height, [data[begin:end] for begin, end in pairwise(ends)])

@@ -106,12 +106,17 @@ async def test_only_a_text_that_compiles_and_fits_its_name_is_found(
 async def test_a_role_need_not_cover_the_texts(
     peer: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def denied(*_arguments: Any, **_options: Any) -> None:
-        raise PermissionDenied("not covered")
+    def restricted(method: Any) -> Any:
+        async def call(key: bytes, *arguments: Any, **options: Any) -> Any:
+            if key.startswith(b"redis/scripts/"):
+                raise PermissionDenied("not covered")
+            return await method(key, *arguments, **options)
+
+        return call
 
     await peer("PING")
-    monkeypatch.setattr(kv, "get", denied)
-    monkeypatch.setattr(kv, "put", denied)
+    monkeypatch.setattr(kv, "get", restricted(kv.get))
+    monkeypatch.setattr(kv, "put", restricted(kv.put))
     assert await peer("EVAL", COUNT, 0) == 1
     assert await peer("EVALSHA", await peer("SCRIPT LOAD", "return 5"), 0) == 5
 

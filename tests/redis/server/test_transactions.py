@@ -98,7 +98,47 @@ async def test_of_watchers_that_share_a_transaction_only_the_first_wins(gateway:
 async def test_commands_that_wait_for_a_key_share_a_transaction(gateway: Gateway, kv: Any) -> None:
     answers = await asyncio.gather(*(Peer(gateway)("INCR a") for _ in range(50)))
     assert sorted(answers) == list(range(1, 51))
-    assert (kv.commits, gateway.shared.statistics.conflicts) == (2, 0)
+    assert (kv.commits, gateway.shared.statistics.conflicts) == (1, 0)
+
+
+async def test_a_command_joins_a_transaction_until_its_keys_are_read(
+    gateway: Gateway, kv: Any
+) -> None:
+    peers = [Peer(gateway) for _ in range(3)]
+    for each in peers:
+        await each("PING")
+    for each in peers:
+        each.send("INCR a")
+        await asyncio.sleep(0.7 * kv.latency_s)
+    assert [await each.reply() for each in peers] == [1, 2, 3]
+    assert kv.commits == 2
+
+
+async def test_a_command_that_joins_overtakes_no_other(gateway: Gateway) -> None:
+    requests = ["APPEND a 1", "RENAME a b", "APPEND a 2"]
+    assert await asyncio.gather(*(Peer(gateway)(each) for each in requests)) == [1, "OK", 1]
+
+
+async def test_a_late_command_gets_no_read_from_before_its_arrival(
+    gateway: Gateway, peer: Peer, kv: Any
+) -> None:
+    async def slow_response(key: bytes) -> Any:
+        record = kv.records.get(key)
+        await asyncio.sleep(1)
+        return record
+
+    kv.get_record = slow_response
+    peer.send("STRLEN a")
+    await asyncio.sleep(0.5)
+    kv.write(b"redis/0/a", b"new")
+    assert (await Peer(gateway)("STRLEN a"), await peer.reply()) == (3, 0)
+
+
+async def test_a_command_that_outlasts_the_timeout_is_not_committed(peer: Peer, kv: Any) -> None:
+    await peer("PING")
+    kv.latency_s = 6
+    assert (await peer("INCR a")).startswith("-TRYAGAIN")
+    assert not kv.records
 
 
 async def test_a_command_that_the_cluster_refuses_fails_alone(gateway: Gateway, kv: Any) -> None:
@@ -114,7 +154,7 @@ async def test_a_command_that_the_cluster_refuses_fails_alone(gateway: Gateway, 
     requests = ["INCR a", "INCR a", "MSET a 0 bad 1", "INCR a"]
     answers = await asyncio.gather(*(Peer(gateway)(each) for each in requests))
     assert answers == [1, 2, "-ERR refused", 3]
-    assert await Peer(gateway).pipeline("INCR a", "INCR bad", "INCR a") == [4, "-ERR refused", 5]
+    assert await Peer(gateway).pipeline("INCR a", "MSET bad 1", "INCR a") == [4, "-ERR refused", 5]
 
 
 async def test_slow_commands_do_not_use_up_the_time_of_a_shared_transaction(
