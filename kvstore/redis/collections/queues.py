@@ -120,7 +120,7 @@ async def _move(
 
 @group.command("LMOVE", 5, keys=TWO_KEYS)
 async def _lmove(txn: Transaction, arguments: list[bytes]) -> Reply:
-    from_end, to_end = (parse_choice(word, _ENDS) for word in arguments[2:])
+    from_end, to_end = [parse_choice(word, _ENDS) for word in arguments[2:]]
     return await _move(txn, arguments[0], arguments[1], from_end, to_end)
 
 
@@ -131,7 +131,7 @@ async def _rpoplpush(txn: Transaction, arguments: list[bytes]) -> Reply:
 
 @group.command("BLMOVE", 6, Flag.BLOCKING, TWO_KEYS)
 async def _blmove(txn: Transaction, arguments: list[bytes]) -> Reply:
-    from_end, to_end = (parse_choice(word, _ENDS) for word in arguments[2:4])
+    from_end, to_end = [parse_choice(word, _ENDS) for word in arguments[2:4]]
     timeout_s = parse_timeout_s(arguments[4])
     moved = await _move(txn, arguments[0], arguments[1], from_end, to_end)
     return txn.block(arguments[:1], timeout_s, otherwise=None) if moved is None else moved

@@ -12,6 +12,7 @@ from importlib.util import find_spec
 from typing import Any, Final, Self
 from weakref import WeakKeyDictionary
 
+from kvstore import AsyncClient
 from kvstore.redis.core.replies import RedisError
 from kvstore.redis.core.store import Store
 from kvstore.redis.scripting import limits, messages
@@ -111,7 +112,8 @@ class Pool:
         self._idle: list[Worker] = []
         self._lent: dict[Worker, Store] = {}
         self._slots = asyncio.Semaphore(limits.WORKERS_MAX)
-        self._slots_of: WeakKeyDictionary[Store, asyncio.Semaphore] = WeakKeyDictionary()
+        self._slots_of: WeakKeyDictionary[AsyncClient, asyncio.Semaphore] = WeakKeyDictionary()
+        """The slots of each user, by client: a compiled Store allows no weak references."""
 
     @asynccontextmanager
     async def worker(self, user: Store) -> AsyncIterator[Worker]:
@@ -150,7 +152,7 @@ class Pool:
     @asynccontextmanager
     async def _slot(self, user: Store) -> AsyncIterator[None]:
         """Waits for a free slot for this user. One user cannot occupy all workers."""
-        own = self._slots_of.setdefault(user, asyncio.Semaphore(limits.WORKERS_PER_USER_MAX))
+        own = self._slots_of.setdefault(user.client, asyncio.Semaphore(limits.WORKERS_PER_USER_MAX))
         try:
             async with asyncio.timeout(limits.WAIT_S_MAX) as waiting, own, self._slots:
                 waiting.reschedule(None)

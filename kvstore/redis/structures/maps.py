@@ -112,7 +112,7 @@ class Mapped(Structure):
 class Set(Mapped):
     """A set: a map with empty values."""
 
-    KIND = Kind.SET
+    KIND: ClassVar[Kind] = Kind.SET
 
     async def has(self, member: bytes) -> bool:
         """Returns whether `member` is in the set."""
@@ -135,7 +135,7 @@ class Hash(Mapped):
     The metadata is the last serial number.
     """
 
-    KIND = Kind.HASH
+    KIND: ClassVar[Kind] = Kind.HASH
 
     async def get(self, field: bytes) -> bytes | None:
         """Returns the value of `field`, or None."""

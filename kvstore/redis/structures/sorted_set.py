@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Collection, Iterable, Mapping
-from typing import Final
+from typing import ClassVar, Final
 
 from kvstore.redis.core.layout import Kind
 from kvstore.redis.structures.maps import HASH_BYTES, Item, Mapped
@@ -22,8 +22,8 @@ Scored = tuple[bytes, float]
 class SortedSet(Mapped):
     """A sorted set. The entries of its second tree are a score followed by a member."""
 
-    KIND = Kind.ZSET
-    SEPARATORS = (HASH_BYTES, _SCORE_BYTES + 24)
+    KIND: ClassVar[Kind] = Kind.ZSET
+    SEPARATORS: ClassVar[tuple[int, ...]] = (HASH_BYTES, _SCORE_BYTES + 24)
 
     @property
     def _order(self) -> Tree:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import ClassVar, Final, NamedTuple
 
 from kvstore.redis.core.layout import Kind
 from kvstore.redis.structures.structure import Structure
@@ -33,19 +33,19 @@ class History(NamedTuple):
 class Stream(Structure):
     """A stream. An entry of its tree is an id, followed by the fields encoded as a leaf."""
 
-    KIND = Kind.STREAM
-    SEPARATORS = (_ID_BYTES,)
+    KIND: ClassVar[Kind] = Kind.STREAM
+    SEPARATORS: ClassVar[tuple[int, ...]] = (_ID_BYTES,)
 
     @property
     def history(self) -> History:
         """The metadata, all zeros for a new stream."""
         stored = self.collection.metadata
         starts = range(0, len(History._fields) * _ID_BYTES, _ID_BYTES)
-        return History(*(int.from_bytes(stored[start : start + _ID_BYTES]) for start in starts))
+        return History(*[int.from_bytes(stored[start : start + _ID_BYTES]) for start in starts])
 
     @history.setter
     def history(self, history: History) -> None:
-        self.collection.metadata = b"".join(number.to_bytes(_ID_BYTES) for number in history)
+        self.collection.metadata = b"".join([number.to_bytes(_ID_BYTES) for number in history])
 
     async def count_below(self, entry_id: int) -> int:
         """Returns the number of entries with a lower id."""

@@ -36,5 +36,5 @@ class Structure:
 class List(Structure):
     """A list. The entries of its tree are the elements, in their order."""
 
-    KIND = Kind.LIST
-    SEPARATORS = (0,)
+    KIND: ClassVar[Kind] = Kind.LIST
+    SEPARATORS: ClassVar[tuple[int, ...]] = (0,)

@@ -96,7 +96,7 @@ class Tree:
             starts = list(accumulate(level.counts, initial=0))
             indexes = [bisect_right(starts, position) - 1 for position in positions]
             needed = sorted(set(indexes))
-            new_starts = accumulate((level.counts[index] for index in needed), initial=0)
+            new_starts = accumulate([level.counts[index] for index in needed], initial=0)
             shift = {i: start - starts[i] for i, start in zip(needed, new_starts, strict=False)}
             positions = [at + shift[i] for at, i in zip(positions, indexes, strict=True)]
             level = _joined(
