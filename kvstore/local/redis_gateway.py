@@ -11,7 +11,7 @@ import time
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.local.plan import HOST, free_ports, is_free
@@ -29,6 +29,15 @@ _RECORD_FILE: Final = "process.json"
 _LOG_FILE: Final = "gateway.log"
 _STOP_TIMEOUT_S: Final = 20.0
 _POLL_S: Final = 0.05
+
+
+class GatewayStatus(NamedTuple):
+    """The state of a gateway's process, and whether it replies."""
+
+    state: ProcessState
+    serving: bool
+    address: str
+    pid: int | None
 
 
 def start_gateway(
@@ -64,10 +73,16 @@ def stop_gateway(cluster_folder: Path, how: signal.Signals) -> None:
                 return
 
 
-def is_gateway_stopped(cluster_folder: Path) -> bool:
-    """Returns whether the cluster has had a gateway that no longer runs."""
-    folder = cluster_folder / GATEWAY_FOLDER
-    return folder.exists() and _running(folder) is None
+def gateway_status(cluster_folder: Path) -> GatewayStatus | None:
+    """Returns the status of the cluster's gateway, or None if it never had one. Needs no lock."""
+    recorded = _recorded(cluster_folder / GATEWAY_FOLDER)
+    if recorded is None:
+        return None
+    process, port = recorded
+    state = state_of(process)
+    serving = state is ProcessState.RUNNING and _replies(port)
+    pid = None if state is ProcessState.DOWN else process.pid
+    return GatewayStatus(state, serving, f"{HOST}:{port}", pid)
 
 
 def _launch(folder: Path, flags: list[str], port: int) -> ProcessIdentity:
@@ -82,12 +97,16 @@ def _launch(folder: Path, flags: list[str], port: int) -> ProcessIdentity:
 
 def _running(folder: Path) -> tuple[ProcessIdentity, int] | None:
     """Returns the gateway's process and port, or None if it is not running."""
+    recorded = _recorded(folder)
+    return None if recorded is None or state_of(recorded[0]) is ProcessState.DOWN else recorded
+
+
+def _recorded(folder: Path) -> tuple[ProcessIdentity, int] | None:
     try:
         record = json.loads((folder / _RECORD_FILE).read_text())
     except (FileNotFoundError, ValueError):
         return None
-    process = ProcessIdentity(**record["process"])
-    return None if state_of(process) is ProcessState.DOWN else (process, record["port"])
+    return ProcessIdentity(**record["process"]), record["port"]
 
 
 def _replies(port: int) -> bool:

@@ -145,13 +145,20 @@ def test_the_help_shows_each_default_once(command: Command) -> None:
 def test_a_local_cluster_starts_and_stops_its_gateway(command: Command, tmp_path: Path) -> None:
     folder = f"--data-dir={tmp_path / 'local'}"
     up = ("local", "up", "--nodes=1", "--partitions=2", "--base-port=0", "--redis-port=0", folder)
+
+    def gateway_row() -> list[object]:
+        last = command("local", "status", folder, "--output=json").out.splitlines()[-1]
+        return list(json.loads(last).values())[:4]
+
     try:
         url = json.loads(command(*up, "--output=json").out)["redis"]
         assert url in command("local", "up", "--redis-port=0", folder).err
         port = int(url.rpartition(":")[2])
         with connected(port) as redis:
             assert redis("PING") == "+PONG"
+        assert gateway_row() == ["redis", "running", True, f"{HOST}:{port}"]
         stop_gateway(tmp_path / "local", signal.SIGKILL)
+        assert gateway_row() == ["redis", "down", False, f"{HOST}:{port}"]
         assert "--redis starts it" in command("local", "up", folder).err
         again = json.loads(command("local", "up", "--redis-port=0", folder, "--output=json").out)
         port = int(again["redis"].rpartition(":")[2])

@@ -20,7 +20,7 @@ from kvstore.cli.parser import Parser, whole
 from kvstore.cli.printing import say, write, write_json, write_line, write_table
 from kvstore.cli.progress import waiting
 from kvstore.errors import Unavailable
-from kvstore.local.redis_gateway import is_gateway_stopped
+from kvstore.local.redis_gateway import gateway_status
 from kvstore.local.state import default_folder, has_cluster
 from kvstore.spelling.values import split_list
 from kvstore.system.machine import with_home
@@ -105,7 +105,7 @@ def _up(options: Options, typed: Namespace) -> None:
 def _start_redis(cluster: local.LocalCluster, typed: Namespace) -> dict[str, str]:
     """Starts a Redis gateway if requested, and returns the gateway's field for the JSON output."""
     if not typed.redis and typed.redis_port is None:
-        if is_gateway_stopped(cluster.data_dir):
+        if (gateway := gateway_status(cluster.data_dir)) and gateway.pid is None:
             say("the Redis gateway is down: --redis starts it")
         return {}
     url = cluster.start_redis(_REDIS_PORT if typed.redis_port is None else typed.redis_port)
@@ -132,6 +132,8 @@ def _without_effect(partitions: int | None, replicas: int | None, nodes: int) ->
 def add_status(parser: Parser) -> None:
     """Show whether each node runs, is paused or down, and whether it serves.
 
+    If the cluster has a Redis gateway, the last row shows it as `redis`.
+
     examples:
       kvstore local status
       kvstore local status --output json
@@ -142,8 +144,10 @@ def add_status(parser: Parser) -> None:
 
 def _status(options: Options, typed: Namespace) -> None:
     columns = ("node", "state", "serving", "address", "pid")
-    found = attach(typed).status()
-    rows = [(r.node_id, r.state.value, r.serving, r.address, r.pid) for r in found]
+    cluster = attach(typed)
+    rows = [(r.node_id, r.state.value, r.serving, r.address, r.pid) for r in cluster.status()]
+    if gateway := gateway_status(cluster.data_dir):
+        rows.append(("redis", gateway.state.value, gateway.serving, gateway.address, gateway.pid))
     if options.output is Output.JSON:
         for row in rows:
             write_json(dict(zip(columns, row, strict=True)))
