@@ -1,4 +1,4 @@
-"""Builds the load generator for etcd, with the client library that Debian packages."""
+"""Builds the load generator in Go, with the etcd and gRPC libraries that Debian packages."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import Final
 
 _LIBRARY: Final = Path("/usr/share/gocode")
-_SOURCE: Final = Path(__file__).with_name("load.go")
+_SOURCES: Final = tuple(Path(__file__).parent.glob("*.go"))
 BUILD: Final = Path(__file__).parents[1] / ".build"
 """Ignored by the repository."""
 
 
 def missing_packages() -> list[str]:
-    """The Debian packages that are needed and not there."""
+    """Returns the required Debian packages that are not installed."""
     needs = {
         "etcd-server": shutil.which("etcd") is not None,
         "golang-go": shutil.which("go") is not None,
@@ -25,13 +25,14 @@ def missing_packages() -> list[str]:
 
 
 def build() -> Path:
-    """The program; built anew when its source has changed. Raises CalledProcessError."""
-    program = BUILD / "etcd_load"
-    if program.exists() and program.stat().st_mtime > _SOURCE.stat().st_mtime:
+    """Returns the program, rebuilt if its sources have changed. Raises CalledProcessError."""
+    program = BUILD / "load"
+    if program.exists() and program.stat().st_mtime > max(map(os.path.getmtime, _SOURCES)):
         return program
-    package = BUILD / "src" / "etcd_load"
+    package = BUILD / "src" / "load"
     package.mkdir(parents=True, exist_ok=True)
-    shutil.copy(_SOURCE, package / "main.go")
+    for source in _SOURCES:
+        shutil.copy(source, package)
     environment = os.environ | {
         "GO111MODULE": "off",
         "GOPATH": f"{BUILD}:{_LIBRARY}",
@@ -44,6 +45,6 @@ def build() -> Path:
 
 
 def etcd_version() -> str:
-    """Of the server."""
+    """Returns the version of the etcd server."""
     finished = subprocess.run(("etcd", "--version"), capture_output=True, text=True, check=True)
     return finished.stdout.splitlines()[0].rpartition(" ")[2]

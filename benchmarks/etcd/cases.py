@@ -1,22 +1,34 @@
-"""What is compared: the same work for either, in each one's words."""
+"""The loads that are compared, and the client processes that run each load on each store."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
 from benchmarks.support.clients import ClientProcess, kvstore_clients
-from kvstore.proof.bench.load import LoadPlan
+from benchmarks.support.local import plan
 from kvstore.proof.bench.workloads import GET, PUT, Workload, batches
 
 CONNECTIONS: Final = 4
-"""etcd clients in one process, shared by its callers; one for a process with one caller."""
+"""The gRPC connections that the callers of one Go process share."""
 BATCH: Final = 64
+_VALKEY_CALLERS_MIN: Final = 16
+"""With fewer callers, a write to Valkey waits up to a second for a replica's next report."""
+_BLOCKING_LOAD: Final = str(Path(__file__).with_name("blocking_load.py"))
 
 
-@dataclass(frozen=True, slots=True)
+class Via(Enum):
+    """How callers reach kvstore. The callers of the other stores are always goroutines."""
+
+    ASYNC_CLIENT = auto()
+    CLIENT = auto()
+    GO = auto()
+
+
+@dataclass(frozen=True, slots=True, eq=False)
 class Case:
     """One comparison."""
 
@@ -24,28 +36,35 @@ class Case:
     what: str
     workload: Workload
     callers: int
+    """The number of callers in each process."""
+    via: Via = Via.ASYNC_CLIENT
     processes: int = 1
-    gathered: bool = False
-    """All partitions of kvstore are led by one node, as everything of etcd is."""
+
+    @property
+    def stores(self) -> tuple[str, ...]:
+        """The names of the stores that can run this case."""
+        is_busy = self.callers * self.processes >= _VALKEY_CALLERS_MIN
+        return ("kvstore", "etcd", *(["valkey"] if is_busy and self.workload.batch == 1 else []))
 
 
 CASES: Final = (
-    Case("put-256", "put, 256 callers", PUT, 256),
-    Case("put-1024", "put, 1,024 callers", PUT, 1024),
-    Case("put-256-gathered", "put, 256 callers, one leader for all", PUT, 256, gathered=True),
-    Case("put-1024-gathered", "put, 1,024 callers, one leader for all", PUT, 1024, gathered=True),
-    Case("get-256", "linearizable get, 256 callers", GET, 256),
-    Case("get-1024", "linearizable get, 1,024 callers", GET, 1024),
-    Case("batch-64", "batches of 64 puts, 16 callers", batches(BATCH), 16),
-    Case("put-1", "put, 1 caller", PUT, 1),
-    Case("get-1", "linearizable get, 1 caller", GET, 1),
-    Case("connections-32", "put, 32 client processes, 1 caller each", PUT, 1, 32),
+    Case("put-256", "put, 256 tasks of one `AsyncClient`", PUT, 256),
+    Case("put-1024", "put, 1,024 tasks", PUT, 1024),
+    Case("get-256", "get, 256 tasks", GET, 256),
+    Case("batch-64", "batches of 64 puts, 16 tasks", batches(BATCH), 16),
+    Case("put-processes", "put, 16 processes with one `Client` each", PUT, 1, Via.CLIENT, 16),
+    Case("get-processes", "get, 16 processes with one `Client` each", GET, 1, Via.CLIENT, 16),
+    Case("put-go-32", "put, 32 callers in Go, plain gRPC", PUT, 32, Via.GO),
+    Case("put-go-256", "put, 256 callers in Go", PUT, 256, Via.GO),
+    Case("get-go-256", "get, 256 callers in Go", GET, 256, Via.GO),
+    Case("put-1", "put, one caller of `Client`", PUT, 1, Via.CLIENT),
+    Case("get-1", "get, one caller of `Client`", GET, 1, Via.CLIENT),
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """How much, for all cases."""
+    """The duration of a run and the size of the data, for all cases."""
 
     seconds: float
     warm_up_s: float
@@ -53,35 +72,33 @@ class Size:
     value_bytes: int
 
 
-def of_kvstore(case: Case, size: Size, endpoints: str, seed: int) -> list[ClientProcess]:
-    """The client processes of one run."""
-    plan = LoadPlan(
-        case.workload,
-        case.callers,
-        size.keys,
-        size.value_bytes,
-        size.seconds,
-        size.warm_up_s,
-        None,
-        seed,
-        case.processes,
-    )
-    return kvstore_clients(endpoints, plan)
-
-
-def of_etcd(
-    case: Case, size: Size, program: Path, endpoints: str, seed: int
+def start_clients(
+    store: str, case: Case, size: Size, program: Path, *, endpoints: str, seed: int
 ) -> list[ClientProcess]:
-    """The same for etcd."""
+    """Starts the client processes of one run. `program` is the load generator in Go."""
+    if store == "kvstore" and case.via is not Via.GO:
+        load = plan(
+            case.workload,
+            case.callers,
+            size.seconds,
+            keys=size.keys,
+            value_bytes=size.value_bytes,
+            warm_up_s=size.warm_up_s,
+            processes=case.processes,
+            seed=seed,
+        )
+        script = _BLOCKING_LOAD if case.via is Via.CLIENT else None
+        return kvstore_clients(endpoints, load, script=script)
     op = {PUT.name: "put", GET.name: "get"}.get(case.workload.name, "txn")
+    connections = case.callers if store == "valkey" else CONNECTIONS
     return [
         ClientProcess(
-            etcd_line(
+            go_line(
                 program,
                 endpoints,
                 size,
-                ("-op", op, "-callers", str(case.callers)),
-                ("-txn-puts", str(case.workload.batch), "-connections", str(CONNECTIONS)),
+                ("-store", store, "-op", op, "-callers", str(case.callers)),
+                ("-txn-puts", str(case.workload.batch), "-connections", str(connections)),
                 ("-seed", str((seed * case.processes + process) * case.callers)),
             )
         )
@@ -89,8 +106,8 @@ def of_etcd(
     ]
 
 
-def etcd_line(program: Path, endpoints: str, size: Size, *more: Sequence[str]) -> list[str]:
-    """The command line of the load generator."""
+def go_line(program: Path, endpoints: str, size: Size, *more: Sequence[str]) -> list[str]:
+    """Returns the command line of the load generator in Go."""
     return [
         *(str(program), "-endpoints", endpoints),
         *("-seconds", str(size.seconds), "-warm-up", str(size.warm_up_s)),

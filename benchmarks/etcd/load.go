@@ -1,8 +1,6 @@
-// A client process that loads an etcd cluster, and says what came of it as `python -m kvstore.bench`
-// does: lines of JSON, the same buckets for latencies, the same keys. It says "ready" once it is
-// connected, begins when it reads "go", says its outcome, and ends when its input does.
-//
-// Callers are goroutines that each await their call, on etcd's own client. Built by run.py.
+// A client process that loads etcd, kvstore or Valkey with goroutines that each await their call.
+// Uses the same JSON lines, keys and latency buckets as kvstore.proof.bench.processes: it prints
+// "ready" once connected, starts when it reads "go", prints its outcome, and exits with its input.
 package main
 
 import (
@@ -19,11 +17,9 @@ import (
 	"strings"
 	"sync"
 	"time"
-
-	"go.etcd.io/etcd/clientv3"
 )
 
-// As kvstore/bench/histogram.py: of a latency in nanoseconds the 8 highest bits say the bucket.
+// As in kvstore/proof/bench/outcome.py, the 8 highest bits of a latency select its bucket.
 const bucketBits = 7
 
 type histogram struct {
@@ -89,30 +85,23 @@ func (p *plan) newSeen() *seen {
 
 func keyOf(number int) string { return fmt.Sprintf("bench/%08d", number) }
 
-func (p *plan) call(c *clientv3.Client, r *rand.Rand, value string) error {
+func (p *plan) call(c store, r *rand.Rand, value string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), p.timeout)
 	defer cancel()
-	var err error
 	switch p.op {
 	case "put":
-		_, err = c.Put(ctx, keyOf(r.Intn(p.keys)), value)
-	case "get": // linearizable, as etcd does without further options
-		_, err = c.Get(ctx, keyOf(r.Intn(p.keys)))
-	case "txn":
-		chosen := map[int]bool{}
-		puts := make([]clientv3.Op, 0, p.txnPuts)
-		for len(puts) < p.txnPuts {
-			if number := r.Intn(p.keys); !chosen[number] {
-				chosen[number] = true
-				puts = append(puts, clientv3.OpPut(keyOf(number), value))
-			}
-		}
-		_, err = c.Txn(ctx).Then(puts...).Commit()
+		return c.put(ctx, keyOf(r.Intn(p.keys)), value)
+	case "get":
+		return c.get(ctx, keyOf(r.Intn(p.keys)))
 	}
-	return err
+	chosen := map[string]bool{}
+	for len(chosen) < p.txnPuts {
+		chosen[keyOf(r.Intn(p.keys))] = true
+	}
+	return c.(etcd).putAll(ctx, chosen, value)
 }
 
-func (p *plan) caller(c *clientv3.Client, number int, value string, started time.Time) *seen {
+func (p *plan) caller(c store, number int, value string, started time.Time) *seen {
 	saw := p.newSeen()
 	r := rand.New(rand.NewSource(p.seed + int64(number)))
 	from := started.Add(time.Duration(p.warmUp * float64(time.Second)))
@@ -124,7 +113,8 @@ func (p *plan) caller(c *clientv3.Client, number int, value string, started time
 		}
 		err := p.call(c, r, value)
 		done := time.Now()
-		if done.Before(from) {
+		// Valkey's last writes may take a second, because no later write makes a replica report.
+		if done.Before(from) || done.After(end) {
 			continue
 		}
 		if err != nil {
@@ -140,7 +130,7 @@ func (p *plan) caller(c *clientv3.Client, number int, value string, started time
 	}
 }
 
-func (p *plan) run(clients []*clientv3.Client, value string) map[string]interface{} {
+func (p *plan) run(clients []store, value string) map[string]interface{} {
 	started := time.Now()
 	all := make([]*seen, p.callers)
 	var group sync.WaitGroup
@@ -152,7 +142,6 @@ func (p *plan) run(clients []*clientv3.Client, value string) map[string]interfac
 		}(number)
 	}
 	group.Wait()
-	elapsed := time.Since(started).Seconds() - p.warmUp
 	together := p.newSeen()
 	for _, each := range all {
 		together.latencies.add(each.latencies)
@@ -174,34 +163,38 @@ func (p *plan) run(clients []*clientv3.Client, value string) map[string]interfac
 		"per_second": together.perSecond,
 		"failures":   together.failures,
 		"overdue":    0,
-		"elapsed_s":  elapsed,
+		"elapsed_s":  p.seconds,
 		"batch":      batch,
 	}
 }
 
-// Puts every key, by transactions of 100.
-func load(c *clientv3.Client, keys int, value string) error {
-	for first := 0; first < keys; first += 100 {
-		puts := []clientv3.Op{}
-		for number := first; number < keys && number < first+100; number++ {
-			puts = append(puts, clientv3.OpPut(keyOf(number), value))
-		}
-		if _, err := c.Txn(context.Background()).Then(puts...).Commit(); err != nil {
-			return err
-		}
+// Puts every key, with all of `clients` at once.
+func load(clients []store, keys int, value string) {
+	var group sync.WaitGroup
+	for first, c := range clients {
+		group.Add(1)
+		go func(first int, c store) {
+			defer group.Done()
+			for number := first; number < keys; number += len(clients) {
+				if err := c.put(context.Background(), keyOf(number), value); err != nil {
+					die(err)
+				}
+			}
+		}(first, c)
 	}
-	return nil
+	group.Wait()
 }
 
 func die(err error) {
-	fmt.Fprintln(os.Stderr, "etcd load:", err)
+	fmt.Fprintln(os.Stderr, "load:", err)
 	os.Exit(1)
 }
 
 func main() {
 	var p plan
+	name := flag.String("store", "etcd", "etcd, kvstore or valkey")
 	endpoints := flag.String("endpoints", "", "comma-separated")
-	flag.StringVar(&p.op, "op", "put", "put, get, or txn (puts in one transaction)")
+	flag.StringVar(&p.op, "op", "put", "put, get, or txn (puts in one transaction of etcd)")
 	flag.IntVar(&p.callers, "callers", 1, "goroutines that each await their call")
 	connections := flag.Int("connections", 4, "clients that the callers share")
 	flag.Float64Var(&p.seconds, "seconds", 5, "how long to measure")
@@ -220,23 +213,19 @@ func main() {
 	rand.New(rand.NewSource(p.seed)).Read(bytes)
 	value := string(bytes)
 
-	var clients []*clientv3.Client
+	var clients []store
 	for len(clients) < *connections && len(clients) < p.callers {
-		c, err := clientv3.New(clientv3.Config{
-			Endpoints: strings.Split(*endpoints, ","), DialTimeout: 10 * time.Second,
-		})
+		c, err := connect(*name, strings.Split(*endpoints, ","), len(clients))
 		if err != nil {
 			die(err)
 		}
-		if _, err := c.Get(context.Background(), "bench"); err != nil { // connects
+		if err := c.get(context.Background(), "bench"); err != nil { // connects
 			die(err)
 		}
 		clients = append(clients, c)
 	}
 	if *preload {
-		if err := load(clients[0], p.keys, value); err != nil {
-			die(err)
-		}
+		load(clients, p.keys, value)
 	}
 	out, in := json.NewEncoder(os.Stdout), bufio.NewReader(os.Stdin)
 	out.Encode(map[string]bool{"ready": true})

@@ -1,33 +1,44 @@
-"""Compares kvstore with etcd on this machine: the same work, alternately, on three nodes each.
+"""Compares kvstore with etcd and Valkey on this machine, with three nodes each.
 
-For each case both clusters are started with empty data. Both are up all the time, and only one is
-under load at a time; what the other spends meanwhile, standing by, is measured and told. A pair is
-one run of each; who begins changes from pair to pair.
+Each case starts all stores with empty data, and loads them in turn. A pair is one run of each
+store; the order changes from pair to pair. Valkey takes part if `valkey-server` is on the PATH. It
+syncs every write and waits for one replica's sync, but its reads are not linearizable.
 """
 
 from __future__ import annotations
 
 import argparse
+import shutil
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.etcd.build import build, etcd_version, missing_packages
-from benchmarks.etcd.cases import CASES, CONNECTIONS, Case, Size, etcd_line, of_etcd, of_kvstore
+from benchmarks.etcd.cases import CASES, CONNECTIONS, Case, Size, go_line, start_clients
 from benchmarks.etcd.cluster import EtcdCluster
 from benchmarks.etcd.floor import floor_us
-from benchmarks.support.clients import ClientProcess, Measured, measure
+from benchmarks.redis.servers import valkey
+from benchmarks.support.clients import ClientProcess, measure
 from benchmarks.support.local import pids, put_keys
 from benchmarks.support.machine import facts
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import Pairs, markdown_table, write
+from benchmarks.support.report import Pairs, markdown_table, middle, write
 from kvstore import Client, LocalCluster
 
-FIELDS: Final = (
-    *("operations_per_second", "p50_ms", "p99_ms"),
-    *("server_cpu_s_per_1000", "client_cpu_s_per_1000", "idle_cpu_s_per_s", "failures"),
+Runs = dict[str, list[dict[str, Any]]]
+"""The summaries of a case's runs, by store."""
+
+_STORES: Final = ("kvstore", "etcd", "valkey")
+_TABLES: Final = (
+    ("Operations per second", "operations_per_second", 1, ",.0f"),
+    ("Median latency in ms", "p50_ms", 1, ".2f"),
+    ("99th percentile in ms", "p99_ms", 1, ".1f"),
+    ("CPU time of the servers per operation, in µs", "server_cpu_s_per_1000", 1000, ",.0f"),
+    ("CPU time of the clients per operation, in µs", "client_cpu_s_per_1000", 1000, ",.0f"),
 )
+"""The title of each table, its field of a run's summary, a factor and a format."""
 
 
 def main(arguments: Sequence[str]) -> None:
@@ -39,6 +50,8 @@ def main(arguments: Sequence[str]) -> None:
         raise SystemExit(
             f"missing Debian packages: {' '.join(missing)} (apt-get install {' '.join(missing)})"
         )
+    has_valkey = shutil.which("valkey-server") is not None and not given.no_valkey
+    stores = _STORES if has_valkey else _STORES[:-1]
     size = Size(given.seconds, given.warm_up, given.keys, given.value_bytes)
     program = build()
     with tempfile.TemporaryDirectory(prefix="kvstore-bench-", dir=given.dir) as scratch:
@@ -49,33 +62,34 @@ def main(arguments: Sequence[str]) -> None:
             "warm_up_seconds": size.warm_up_s,
             "keys": size.keys,
             "value_bytes": size.value_bytes,
-            "nodes": "3 each, defaults; kvstore: 16 partitions, leaders spread unless said",
-            "etcd_connections": f"{CONNECTIONS} a client process, 1 where it has one caller",
+            "nodes": "3 each, defaults; kvstore: 16 partitions, leaders spread",
+            "connections": f"at most {CONNECTIONS} for each Go process; Valkey: 1 for each caller",
         }
         found = {
-            case.name: compare(case, size, program, Path(scratch) / case.name, given.pairs)
+            case: compare(case, size, program, Path(scratch), pairs=given.pairs, stores=stores)
             for case in cases
         }
         floor = floor_us(Path(scratch), size.keys, size.value_bytes)
         about |= {f"bare {what}": f"{took_us:.1f} µs" for what, took_us in floor.items()}
-    write(given.name, "kvstore and etcd", about, page(cases, found))
+    write(given.name, "kvstore, etcd and Valkey", about, page(found))
 
 
 def parser() -> argparse.ArgumentParser:
-    """Of the options."""
+    """Returns the parser of the options."""
     made = parser_for("etcd", __doc__)
     made.add_argument("--pairs", type=int, default=5, help="runs of each, alternately (5)")
     made.add_argument("--seconds", type=float, default=10.0, help="of each run (10)")
     made.add_argument("--warm-up", type=float, default=2.0, help="seconds before that (2)")
     made.add_argument("--only", default="", help=", ".join(case.name for case in CASES))
+    made.add_argument("--no-valkey", action="store_true", help="compare with etcd only")
     made.add_argument("--keys", type=int, default=10_000)
     made.add_argument("--value-bytes", type=int, default=256)
-    made.add_argument("--dir", type=Path, help="where the data go, for the time of it")
+    made.add_argument("--dir", type=Path, help="for the temporary data")
     return made
 
 
 def chosen(only: str) -> list[Case]:
-    """The cases that `only` names, in their order; all where it is empty. Raises SystemExit."""
+    """Returns the cases that `only` names, or all if it is empty. Raises SystemExit."""
     names = [name for name in only.split(",") if name]
     known = [case.name for case in CASES]
     for name in names:
@@ -84,97 +98,79 @@ def chosen(only: str) -> list[Case]:
     return [case for case in CASES if not names or case.name in names]
 
 
-def compare(case: Case, size: Size, program: Path, folder: Path, pairs: int) -> dict[str, object]:
-    """Both clusters, new; then the runs."""
-    with (
-        LocalCluster(nodes=3, data_dir=folder / "kvstore") as ours,
-        EtcdCluster(folder / "etcd") as theirs,
-    ):
-        prepare(case, size, ours)
+def compare(
+    case: Case, size: Size, program: Path, scratch: Path, *, pairs: int, stores: Sequence[str]
+) -> Runs:
+    """Starts those of `stores` that can run `case`, and loads them in turn."""
+    folder = scratch / case.name
+    with ExitStack() as running:
+        ours = running.enter_context(LocalCluster(nodes=3, data_dir=folder / "kvstore"))
+        etcd = running.enter_context(EtcdCluster(folder / "etcd"))
+        servers = {"kvstore": (ours.endpoints, pids(ours)), "etcd": (etcd.endpoints, etcd.pids)}
+        if "valkey" in stores and "valkey" in case.stores:
+            servers["valkey"] = running.enter_context(valkey(folder / "valkey"))
+        _spread_leaders(ours)
         if case.workload.reads:
-            line = etcd_line(program, theirs.endpoints, size, ("-load",))
-            loader = ClientProcess(line)
-            loader.wait_ready()
-            loader.end()
-        our_pids = pids(ours)
-        runs: dict[str, list[dict[str, Any]]] = {"kvstore": [], "etcd": []}
+            for store, (endpoints, _) in servers.items():
+                _put_keys(store, endpoints, size, program)
+        runs: Runs = {store: [] for store in servers}
         for pair in range(pairs):
-            for name in ("kvstore", "etcd") if pair % 2 == 0 else ("etcd", "kvstore"):
-                if name == "kvstore":
-                    clients = of_kvstore(case, size, ours.endpoints, pair)
-                    servers, idle = our_pids, theirs.pids
-                else:
-                    clients = of_etcd(case, size, program, theirs.endpoints, pair)
-                    servers, idle = theirs.pids, our_pids
-                measured = measure(clients, size.warm_up_s, size.seconds, servers, idle)
-                runs[name].append(measured.summary())
-                say(case, pair, name, measured)
-    both = Pairs(runs["kvstore"], runs["etcd"])
-    return {"what": case.what, "summary": both.summary(FIELDS)}
+            for store in reversed(servers) if pair % 2 else servers:
+                endpoints, busy = servers[store]
+                clients = start_clients(store, case, size, program, endpoints=endpoints, seed=pair)
+                runs[store].append(measure(clients, size.warm_up_s, size.seconds, busy).summary())
+                _print_run(f"{case.name} {pair + 1} {store}", runs[store][-1])
+    return runs
 
 
-def prepare(case: Case, size: Size, cluster: LocalCluster) -> None:
-    """Leaders where the case wants them, and keys where it reads."""
+def _spread_leaders(cluster: LocalCluster) -> None:
     with Client(cluster.endpoints, timeout_s=60) as client:
-        placement = client.gather_leaders("n1") if case.gathered else client.spread_leaders()
-        if placement.unsettled:
-            raise SystemExit(f"partitions {placement.unsettled} are not led where they should be")
-    if case.workload.reads:
-        put_keys(cluster.endpoints, size.keys, size.value_bytes)
+        if unsettled := client.spread_leaders().unsettled:
+            raise SystemExit(f"the leaders of partitions {unsettled} did not move")
 
 
-def say(case: Case, pair: int, name: str, measured: Measured) -> None:
-    """A line as it goes."""
-    found = measured.summary()
+def _put_keys(store: str, endpoints: str, size: Size, program: Path) -> None:
+    if store == "kvstore":
+        put_keys(endpoints, size.keys, size.value_bytes)
+        return
+    options = ("-store", store, "-load", "-callers", "64", "-connections", "64")
+    loader = ClientProcess(go_line(program, endpoints, size, options))
+    loader.wait_ready()
+    loader.end()
+
+
+def _print_run(name: str, run: Mapping[str, Any]) -> None:
     print(
-        f"{case.name} {pair + 1} {name}: {found['operations_per_second']} operations/s,"
-        f" p50 {found['p50_ms']} ms, p99 {found['p99_ms']} ms,"
-        f" servers {found['server_cpu_s_per_1000']} s/1,000, {found['failures']} failures",
+        f"{name}: {run['operations_per_second']} operations/s,"
+        f" p50 {run['p50_ms']} ms, p99 {run['p99_ms']} ms,"
+        f" servers {run['server_cpu_s_per_1000'] * 1000:.0f} µs, {run['failures']} failures",
         flush=True,
     )
 
 
-def page(cases: Sequence[Case], found: dict[str, dict[str, object]]) -> str:
-    """The tables."""
-    rates, times, work, idle = [], [], [], []
-    for case in cases:
-        summary: Any = found[case.name]["summary"]
-        rate = summary["operations_per_second"]
-        rates.append(
-            (
-                case.what,
-                f"{rate['first']:,.0f}",
-                f"{rate['second']:,.0f}",
-                f"{rate['ratio']:.2f}",
-                f"{rate['ratio_min']:.2f} to {rate['ratio_max']:.2f}",
-                f"{summary['failures']['first']:.0f}, {summary['failures']['second']:.0f}",
-            )
-        )
-        times.append((case.what, *_both(summary, "p50_ms"), *_both(summary, "p99_ms")))
-        idle.append((case.what, *reversed(_both(summary, "idle_cpu_s_per_s"))))
-        work.append(
-            (
-                case.what,
-                *_both(summary, "server_cpu_s_per_1000"),
-                *_both(summary, "client_cpu_s_per_1000"),
-            )
-        )
-    return "\n".join(
-        (
-            "Medians of the pairs; the ratio, kvstore to etcd, is the median of theirs.\n",
-            "## Operations per second\n",
-            markdown_table(("", "kvstore", "etcd", "ratio", "range of ratios", "failures"), rates),
-            "## Latency in ms\n",
-            markdown_table(("", "p50 kvstore", "p50 etcd", "p99 kvstore", "p99 etcd"), times),
-            "## Processor seconds per 1,000 operations\n",
-            markdown_table(
-                ("", "nodes kvstore", "nodes etcd", "client kvstore", "client etcd"), work
-            ),
-            "## Processor seconds per second, while the other store is under load\n",
-            markdown_table(("", "kvstore", "etcd"), idle),
-        )
-    )
+def page(found: Mapping[Case, Runs]) -> str:
+    """Returns the tables of the result file."""
+    every_run = [run for runs in found.values() for each in runs.values() for run in each]
+    failures = sum(run["failures"] for run in every_run)
+    parts = [
+        "Medians of the runs. A ratio is the median of the pairs' ratios, with their range."
+        f" Failed operations: {failures}.\n"
+    ]
+    columns = ("", "kvstore", "etcd", "Valkey", "relative to etcd", "relative to Valkey")
+    for title, field, factor, style in _TABLES:
+        rows = [(case.what, *_cells(runs, field, factor, style)) for case, runs in found.items()]
+        parts += [f"## {title}\n", markdown_table(columns, rows)]
+    return "\n".join(parts)
 
 
-def _both(summary: Any, field: str) -> tuple[str, str]:
-    return f"{summary[field]['first']:g}", f"{summary[field]['second']:g}"
+def _cells(runs: Runs, field: str, factor: int, style: str) -> list[str]:
+    cells = [
+        format(factor * middle([run[field] for run in runs[store]]), style) if store in runs else ""
+        for store in _STORES
+    ]
+    for peer in _STORES[1:]:
+        ratios = Pairs(runs["kvstore"], runs[peer]).ratios(field) if peer in runs else []
+        cells.append(
+            f"{middle(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})" if ratios else ""
+        )
+    return cells

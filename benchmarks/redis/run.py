@@ -58,7 +58,7 @@ def main(arguments: Sequence[str]) -> None:
         tempfile.TemporaryDirectory() as folder,
         LocalCluster(nodes=3) as cluster,
         gateways(cluster.endpoints, 3) as ours,
-        valkey(Path(folder)) as theirs,
+        valkey(Path(folder)) as (theirs, _),
     ):
         program, source = Path(folder, "load"), Path(__file__).with_name("load.go")
         subprocess.run(["go", "build", "-o", program, source], check=True)

@@ -28,29 +28,32 @@ def gateways(endpoints: str, count: int) -> Iterator[list[str]]:
 
 
 @contextmanager
-def valkey(folder: Path) -> Iterator[str]:
-    """Yields the address of a primary with two replicas. All three sync every write."""
+def valkey(folder: Path) -> Iterator[tuple[str, list[int]]]:
+    """Starts a primary and two replicas that sync every write. Yields the primary's address and
+    the ids of all three processes."""
     ports, commands = free_ports(HOST, 3), []
     for port in ports:
-        (folder / str(port)).mkdir()
+        (folder / str(port)).mkdir(parents=True)
         command = ["valkey-server", "--bind", HOST, "--port", str(port), "--save", ""]
         command += ["--dir", str(folder / str(port)), "--repl-diskless-sync-delay", "0"]
         command += ["--appendonly", "yes", "--appendfsync", "always"]
         commands.append(command + ["--replicaof", HOST, str(ports[0])] * (port != ports[0]))
-    with _running(commands):
+    with _running(commands) as pids:
         for port in ports[1:]:
             _wait_for(port, b"master_link_status:up")
-        yield f"{HOST}:{ports[0]}"
+        yield f"{HOST}:{ports[0]}", pids
 
 
 @contextmanager
-def _running(commands: Sequence[Sequence[str]]) -> Iterator[None]:
+def _running(commands: Sequence[Sequence[str]]) -> Iterator[list[int]]:
+    pids = []
     with ExitStack() as stack:
         for command in commands:
             process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
             stack.enter_context(process)
             stack.callback(process.terminate)
-        yield
+            pids.append(process.pid)
+        yield pids
 
 
 def _wait_for(port: int, state: bytes) -> None:

@@ -94,10 +94,18 @@ class ClientProcess:
 
 
 def kvstore_clients(
-    endpoints: str, plan: LoadPlan, timeout_s: float = 5.0, tls: Tls | None = None
+    endpoints: str,
+    plan: LoadPlan,
+    timeout_s: float = 5.0,
+    tls: Tls | None = None,
+    script: str | None = None,
 ) -> list[ClientProcess]:
-    """The processes of `plan`, started."""
-    line = (sys.executable, "-P", "-m", "kvstore.proof.bench.processes")
+    """Starts the processes of `plan`. They run `script`, or else tasks on an AsyncClient."""
+    line = (
+        sys.executable,
+        "-P",
+        *([script] if script else ["-m", "kvstore.proof.bench.processes"]),
+    )
     plans = [replace(plan, process=number) for number in range(plan.processes)]
     way: dict[str, object] = {"endpoints": endpoints, "timeout_s": timeout_s}
     if tls is not None:
@@ -112,8 +120,6 @@ class Measured:
     outcome: Outcome
     server_cpu_s: float
     client_cpu_s: float
-    idle_cpu_s: float
-    """Of the servers that stood by."""
     ended_s: float
     """On the monotonic clock: when the last client was done."""
 
@@ -123,7 +129,6 @@ class Measured:
         return self.outcome.summary() | {
             "server_cpu_s_per_1000": _per(self.server_cpu_s, thousands),
             "client_cpu_s_per_1000": _per(self.client_cpu_s, thousands),
-            "idle_cpu_s_per_s": _per(self.idle_cpu_s, self.outcome.elapsed_s),
         }
 
 
@@ -136,7 +141,6 @@ def measure(
     warm_up_s: float,
     seconds: float,
     servers: Collection[int] = (),
-    idle: Collection[int] = (),
 ) -> Measured:
     """Lets `clients` do their load at the same time; raises ClientFailed. They are ended."""
     try:
@@ -145,7 +149,7 @@ def measure(
         for client in clients:
             client.go()
         time.sleep(warm_up_s)
-        watched = (servers, [client.pid for client in clients], idle)
+        watched = (servers, [client.pid for client in clients])
         before = [cpu_seconds_of(pids) for pids in watched]
         outcomes = [client.outcome(seconds + _GRACE_S) for client in clients]
         ended_s = time.monotonic()
@@ -153,4 +157,4 @@ def measure(
     finally:
         for client in clients:
             client.end()
-    return Measured(together(outcomes), spent[0], spent[1], spent[2], ended_s)
+    return Measured(together(outcomes), spent[0], spent[1], ended_s)

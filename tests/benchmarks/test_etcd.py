@@ -8,10 +8,9 @@ from typing import Any
 import pytest
 
 from benchmarks.etcd import build, run
-from benchmarks.etcd.cases import CASES, Size, etcd_line
+from benchmarks.etcd.cases import CASES, Size, go_line
 from benchmarks.etcd.floor import floor_us
-from benchmarks.etcd.run import FIELDS, chosen, main, page
-from benchmarks.support.report import Pairs
+from benchmarks.etcd.run import chosen, main, page
 
 SIZE = Size(10.0, 2.0, 10_000, 256)
 
@@ -33,7 +32,7 @@ def test_what_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_the_load_generator_is_told_the_size() -> None:
-    line = etcd_line(Path("/p"), "a:1,b:2", SIZE, ("-op", "put"))
+    line = go_line(Path("/p"), "a:1,b:2", SIZE, ("-op", "put"))
     assert line == [
         *("/p", "-endpoints", "a:1,b:2", "-seconds", "10.0", "-warm-up", "2.0"),
         *("-keys", "10000", "-value-bytes", "256", "-op", "put"),
@@ -55,9 +54,16 @@ def test_the_floor_is_measured_beside_both(tmp_path: Path) -> None:
 
 
 def test_the_page_has_medians_of_both_and_of_the_ratios() -> None:
-    def of(rate: int) -> dict[str, Any]:
-        return dict.fromkeys(FIELDS, 1.0) | {"operations_per_second": rate, "failures": 0}
+    def of(*rates: int) -> list[dict[str, Any]]:
+        others = {"p50_ms": 1, "p99_ms": 2, "server_cpu_s_per_1000": 0.25}
+        others |= {"client_cpu_s_per_1000": 0.1, "failures": 0}
+        return [others | {"operations_per_second": rate} for rate in rates]
 
-    pairs = Pairs([of(300), of(100), of(200)], [of(100), of(100), of(50)])
-    text = page(CASES[:1], {"put-256": {"summary": pairs.summary(FIELDS)}})
-    assert "| put, 256 callers | 200 | 100 | 3.00 | 1.00 to 4.00 | 0, 0 |" in text
+    text = page({CASES[1]: {"kvstore": of(300, 100, 200), "etcd": of(100, 100, 50)}})
+    assert "| put, 1,024 tasks | 200 | 100 |  | 3.00 (1.00 to 4.00) |  |" in text
+    assert "| put, 1,024 tasks | 250 | 250 |  | 1.00 (1.00 to 1.00) |  |" in text
+
+
+def test_valkey_is_compared_only_where_its_writes_do_not_wait_for_a_timer() -> None:
+    without = [case.name for case in CASES if "valkey" not in case.stores]
+    assert without == ["batch-64", "put-1", "get-1"]

@@ -221,7 +221,7 @@ sys.stdin.readline()
 
 def test_clients_are_measured_from_outside_and_added_up() -> None:
     with subprocess.Popen((sys.executable, "-c", "input()"), stdin=subprocess.PIPE) as server:
-        measured = measure([script(HONEST), script(HONEST)], 0.0, 1.0, [server.pid], [])
+        measured = measure([script(HONEST), script(HONEST)], 0.0, 1.0, [server.pid])
     found: dict[str, Any] = measured.summary()
     assert (found["operations"], found["operations_per_second"]) == (2000, 4000)
     assert measured.client_cpu_s >= 0.5
