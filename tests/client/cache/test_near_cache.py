@@ -224,9 +224,11 @@ async def test_changes_are_remembered_for_a_while_only_and_then_answers_are_not_
     assert not await is_hit(near, "key")
 
 
-async def test_keys_that_expire_are_not_kept(near: AsyncClient) -> None:
-    await cached(near, "other")
-    await near.put("key", "value", ttl=60)
+async def test_keys_that_expire_are_not_kept(near: AsyncClient, cluster: FakeCluster) -> None:
+    await cached(near, "key")
+    revision = await near.put("key", "value", ttl=60)
+    partition = cluster.partition_of(b"key")
+    await until(lambda: stream_of(near).partitions[partition].revision == revision)
     for _ in range(5):
         assert not await is_hit(near, "key")
 
