@@ -381,7 +381,8 @@ class AsyncClient(AsyncReader[V]):
         key = self._full(operation.key)
         change = checked(operation, fence)
         receipts = checked_receipts(receipts)
-        dispatcher, deadline_s = await self._key_calls.begin(timeout_s)
+        calls = self._key_calls
+        dispatcher, deadline_s = calls.begun(timeout_s) or await calls.begin(timeout_s)
         kind, argument = encoded(key, change, dispatcher.routing.limits)
         if change.keeps_ttl:
             await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")

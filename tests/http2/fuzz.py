@@ -110,6 +110,7 @@ class Fuzzer:
         self._feed(link, SETTINGS + b"".join(self._odd_call(number) for number in numbers))
         while link.tasks:
             await asyncio.sleep(0)
+        link.outflow.uncork()
         assert not link.is_closed
         assert not link.streams
         ends = {

@@ -40,6 +40,7 @@ async def until(condition: Callable[[], object], within_s: float = 30) -> None:
     async with asyncio.timeout(within_s):
         while not condition():
             await asyncio.sleep(0.002)
+    await asyncio.sleep(0)  # corked responses leave in the next turn of the event loop
 
 
 def with_prefix(message: bytes) -> bytes:
@@ -70,6 +71,7 @@ class Pipe(asyncio.Transport):
     def __init__(self) -> None:
         super().__init__()
         self.written = bytearray()
+        self.writes = 0
         self.unwritten_bytes = 0
         self.is_read = True
         self.is_shut = False
@@ -78,6 +80,7 @@ class Pipe(asyncio.Transport):
     def write(self, data: Any) -> None:
         assert not self.is_shut, "written to a connection that is closed"
         self.written += data
+        self.writes += 1
 
     def taken(self) -> list[Frame]:
         """The frames written since it was last asked."""
@@ -94,6 +97,9 @@ class Pipe(asyncio.Transport):
 
     def get_write_buffer_size(self) -> int:
         return self.unwritten_bytes
+
+    def is_closing(self) -> bool:
+        return self.is_shut
 
     def pause_reading(self) -> None:
         self.is_read = False

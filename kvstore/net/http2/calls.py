@@ -75,7 +75,7 @@ class CallStream(Stream):
         """Ends the call with the status received, and resets the stream if it is still sending."""
         self._link.forget(self.number)
         if self.unsent or not self.is_sending_done:
-            self._link.transport.write(frames.reset_stream(self.number, ErrorCode.CANCEL))
+            self._link.outflow.write(frames.reset_stream(self.number, ErrorCode.CANCEL))
         status = self._status
         if status is None:
             status = (Code.UNKNOWN, "the peer ended the call without a status", {})
@@ -283,7 +283,7 @@ class ClientLink(Link):
         """Starts a client-streaming call. The link must be open."""
         call = MessageStream(self, self._number(), on_over)
         self.streams[call.number] = call
-        self.transport.write(self._opening_of(call, method, None))
+        self.outflow.write(self._opening_of(call, method, None))
         return call
 
     def pause(self, *, is_paused: bool) -> None:

@@ -109,7 +109,7 @@ class Link(asyncio.Protocol):
             values.append((Setting.DIRECT, 1))
         if self._streams_max is not None:
             values.append((Setting.MAX_CONCURRENT_STREAMS, self._streams_max))
-        self.transport.write(self._preface() + frames.settings(values) + _OPENING)
+        self.outflow.write(self._preface() + frames.settings(values) + _OPENING)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Fails all calls, because the connection is gone."""
@@ -174,7 +174,7 @@ class Link(asyncio.Protocol):
     def _on_data(self, flags: int, number: int, payload: bytes) -> None:
         self._received_bytes += len(payload)
         if self._received_bytes >= _WINDOW_REFILL:
-            self.transport.write(frames.window_update(0, self._received_bytes))
+            self.outflow.write(frames.window_update(0, self._received_bytes))
             self._received_bytes = 0
         stream = self.streams.get(number)
         if stream is None:
@@ -184,7 +184,7 @@ class Link(asyncio.Protocol):
         stream.received_bytes += len(payload)
         is_last = flags & frames.END_STREAM
         if stream.received_bytes >= _WINDOW_REFILL and not is_last:
-            self.transport.write(frames.window_update(number, stream.received_bytes))
+            self.outflow.write(frames.window_update(number, stream.received_bytes))
             stream.received_bytes = 0
         if flags & frames.PADDED:
             payload = frames.without_padding(flags & frames.PADDED, payload)
@@ -280,7 +280,7 @@ class Link(asyncio.Protocol):
                 self.is_peer_direct = True
         if self.waits_for_peer:
             self._send_settings()
-        self.transport.write(_SETTINGS_ACK)
+        self.outflow.write(_SETTINGS_ACK)
         self.on_settings()
         self.outflow.pump()
 
@@ -294,7 +294,7 @@ class Link(asyncio.Protocol):
             raise ValueError(f"PING on stream {number}")
         if not flags & frames.ACK:
             self._count_control()
-            self.transport.write(frames.frame(FrameType.PING, frames.ACK, 0, payload))
+            self.outflow.write(frames.frame(FrameType.PING, frames.ACK, 0, payload))
 
     def _on_goaway(self, _flags: int, number: int, payload: bytes) -> None:
         self._count_control()
@@ -332,7 +332,7 @@ class Link(asyncio.Protocol):
     def reset(self, stream: Stream, code: ErrorCode) -> None:
         """Aborts a stream with RST_STREAM."""
         if self.forget(stream.number) is not None:
-            self.transport.write(frames.reset_stream(stream.number, code))
+            self.outflow.write(frames.reset_stream(stream.number, code))
 
     def forget(self, number: int) -> Stream | None:
         """Drops a stream that has ended; returns it if there was one."""
@@ -363,12 +363,12 @@ class Link(asyncio.Protocol):
 
     def ping(self) -> None:
         """Sends a PING."""
-        self.transport.write(frames.frame(FrameType.PING, 0, 0, bytes(_PING_BYTES)))
+        self.outflow.write(frames.frame(FrameType.PING, 0, 0, bytes(_PING_BYTES)))
 
     def fail(self, code: ErrorCode, reason: str) -> None:
         """Closes the connection with a GOAWAY, because the peer violated the protocol."""
         if not self.is_closed:
-            self.transport.write(frames.goaway(self.last_stream(), code, reason))
+            self.outflow.write(frames.goaway(self.last_stream(), code, reason))
             self.lose(reason)
 
     def lose(self, reason: str, *, abort: bool = False) -> None:
@@ -378,6 +378,7 @@ class Link(asyncio.Protocol):
         self.is_closed = True
         if self._keep_alive is not None:
             self._keep_alive.end()
+        self.outflow.uncork()
         if abort:
             self.transport.abort()
         else:

@@ -2,6 +2,9 @@
 
 A message that fits into one frame, and into the windows of its stream and connection, is written at
 once. Otherwise it waits in its stream, and is sent piece by piece as the windows open.
+
+Each write is a system call that wakes the peer. So a server can `cork` a connection, to send the
+responses of one turn of the event loop together.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from kvstore.net.http2.stream import PREFIX_BYTES, Stream, prefix_of
 
 _HEADER: Final = frames.HEADER
 _DATA: Final = int(FrameType.DATA)
+_CORKED_BYTES_MAX: Final = 64 << 10
 
 
 class Outflow:
@@ -32,6 +36,9 @@ class Outflow:
         self.is_transport_full = False
         self._window = frames.WINDOW_DEFAULT
         self._blocked: dict[int, Stream] = {}
+        self._corked: list[bytes | memoryview] | None = None
+        """The frames that wait for `uncork`; None if the connection is not corked."""
+        self._corked_bytes = 0
 
     @property
     def is_blocked(self) -> bool:
@@ -42,6 +49,28 @@ class Outflow:
     def is_full(self) -> bool:
         """Whether writers should pause, because the socket or a window is full."""
         return self.is_transport_full or bool(self._blocked)
+
+    def write(self, data: bytes | memoryview) -> None:
+        """Writes frames that need no flow control, or have already passed it."""
+        if self._corked is None:
+            self.transport.write(data)
+            return
+        self._corked.append(data)
+        self._corked_bytes += len(data)
+        if self._corked_bytes > _CORKED_BYTES_MAX:
+            self.uncork()
+
+    def cork(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Collects all writes until the callbacks that are ready in `loop` have run."""
+        if self._corked is None:
+            self._corked = []
+            loop.call_soon(self.uncork)
+
+    def uncork(self) -> None:
+        """Sends the collected frames in one write."""
+        corked, self._corked, self._corked_bytes = self._corked, None, 0
+        if corked and not self.transport.is_closing():
+            self.transport.write(b"".join(corked))
 
     def send(
         self,
@@ -69,10 +98,10 @@ class Outflow:
             stream.send_window -= size
             flags = frames.END_STREAM if is_last else 0
             head = _HEADER.pack(size >> 16, size & 0xFFFF, _DATA, flags, stream.number)
-            self.transport.write(b"".join((before, head, prefix_of(message), message, after)))
+            self.write(b"".join((before, head, prefix_of(message), message, after)))
             return True
         if before:
-            self.transport.write(before)
+            self.write(before)
         stream.unsent.append(memoryview(prefix_of(message) + message))
         self._blocked[stream.number] = stream
         self._push(stream)
@@ -142,8 +171,8 @@ class Outflow:
             stream.send_window -= size
             flags = frames.END_STREAM if is_last else 0
             header = _HEADER.pack(size >> 16, size & 0xFFFF, _DATA, flags, stream.number)
-            self.transport.write(header)
-            self.transport.write(piece)
+            self.write(header)
+            self.write(piece)
         if self._blocked.pop(stream.number, None) is not None:
             stream.on_sent()
 

@@ -29,6 +29,8 @@ _GZIP_OR_ZLIB: Final = 32 + zlib.MAX_WBITS
 _ENCODINGS: Final = ("gzip", "deflate")
 _ACCEPTED: Final = {"grpc-accept-encoding": ",".join(("identity", *_ENCODINGS))}
 _MAY_BE_DONE: Final = {OUTCOME_KEY: Outcome.UNKNOWN.value}
+_HEADERS: Final = int(frames.FrameType.HEADERS)
+_LAST_HEADERS: Final = frames.END_HEADERS | frames.END_STREAM
 _SMALL_BYTES: Final = 16 << 10
 """Requests up to this size reserve no capacity, because the limit on calls bounds their total."""
 _STREAM_UNPACKED_BYTES_MAX: Final = 1 << 20
@@ -327,8 +329,9 @@ class ServedCall(Stream):
 
     def _stop(self) -> None:
         self._link.pace(self, 0)
-        if self.task is not None:
-            self.task.cancel()
+        if self.task is not None and self.task.cancel():
+            # A task that is cancelled before its first step never reaches the end of `_run`.
+            self.task.add_done_callback(self._link.forget_task)
 
     # --- running the handler
 
@@ -336,36 +339,27 @@ class ServedCall(Stream):
         self._is_started = True
         self.task = self._link.loop.create_task(self._run())
         self._link.tasks[self.task] = None
-        self.task.add_done_callback(self._link.tasks.pop)
 
     async def _run(self) -> None:
         try:
-            await self._answer()
+            try:
+                self._succeed(await self._handler.answer(self._request(), self))
+            except CallFailed as end:
+                self._finish(end)
+            except asyncio.CancelledError:
+                self._on_cancelled()
+                raise
+            except Exception as problem:
+                _log.exception("a call failed")
+                self._finish(CallFailed(Code.UNKNOWN, f"Unexpected {type(problem)}: {problem}"))
             if self._on_done is not None:
                 await self._link.has_room_for(self)
         finally:
+            self._link.forget_task(self.task)
             self.task = None  # a cancelled task refers back to this call, through its traceback
             for callback in self._on_done or ():
                 callback(self)
             self._on_done = None
-
-    async def _answer(self) -> None:
-        handler = self._handler
-        try:
-            request = None if handler.reads_many else self._request()
-            response = await handler.answer(request, self)
-            if handler.writes_many:
-                self._end(OK_TRAILERS if self._has_begun else RESPONSE_BLOCK + OK_TRAILERS)
-            else:
-                self._respond(handler.encode(response))
-        except CallFailed as end:
-            self._finish(end)
-        except asyncio.CancelledError:
-            self._on_cancelled()
-            raise
-        except Exception as problem:
-            _log.exception("a call failed")
-            self._finish(CallFailed(Code.UNKNOWN, f"Unexpected {type(problem)}: {problem}"))
 
     def _on_cancelled(self) -> None:
         if not self._link.is_stopping:
@@ -376,20 +370,30 @@ class ServedCall(Stream):
             self._finish(CallFailed(Code.UNAVAILABLE, "the node is stopping"))
 
     def _request(self) -> Any:
+        """Returns the only request, or None if the handler reads a stream of requests."""
+        if self._handler.reads_many:
+            return None
         if len(self._inbox) != 1:
             raise CallFailed(Code.INTERNAL, f"{len(self._inbox)} messages came, not one", NOT_READ)
         return self._decoded(self._inbox.popleft())
 
     # --- ending the call
 
-    def _respond(self, body: bytes) -> None:
-        """Sends the only response, followed by the trailers."""
+    def _succeed(self, response: Any) -> None:
+        """Ends the call with OK, after `response` if the method has a single one."""
+        if self._handler.writes_many:
+            self._end(OK_TRAILERS if self._has_begun else RESPONSE_BLOCK + OK_TRAILERS)
+            return
+        body = self._handler.encode(response)
         link, number = self._link, self.number
         if link.streams.get(number) is not self:
             return
         self._has_begun = True
-        before = frames.headers(number, RESPONSE_BLOCK)
-        after = frames.headers(number, OK_TRAILERS, is_last=True)
+        if len(link.streams) > 1:  # other responses are likely to follow in this turn
+            link.outflow.cork(link.loop)
+        pack = frames.HEADER.pack
+        before = pack(0, len(RESPONSE_BLOCK), _HEADERS, frames.END_HEADERS, number) + RESPONSE_BLOCK
+        after = pack(0, len(OK_TRAILERS), _HEADERS, _LAST_HEADERS, number) + OK_TRAILERS
         if link.outflow.send(self, body, before=before, after=after):
             link.forget(number)
 
@@ -410,7 +414,7 @@ class ServedCall(Stream):
         """Sends the trailers, and resets the stream if the client is still sending."""
         link = self._link
         if link.streams.get(self.number) is self:
-            link.transport.write(frames.headers(self.number, trailers, is_last=True))
+            link.outflow.write(frames.headers(self.number, trailers, is_last=True))
             if self._has_ended:
                 link.forget(self.number)
             else:

@@ -41,6 +41,10 @@ class ServerEnd(Link):
         self.callers: dict[Any, Any] = {}
         """What handlers have learned about callers, cached for the duration of the connection."""
 
+    def forget_task(self, task: Any) -> None:
+        """Removes the task of a handler that has ended from `tasks`."""
+        self.tasks.pop(task, None)
+
     def pause_writing(self) -> None:
         """Stops reading from a client that does not read its responses."""
         super().pause_writing()

@@ -114,12 +114,12 @@ class ServerLink(ServerEnd):
         self._last = number
         # Handlers of calls that were reset may still be ending: they count, too.
         if self._is_going_away or max(len(self.streams), len(self.tasks)) >= _STREAMS_MAX:
-            self.transport.write(frames.reset_stream(number, ErrorCode.REFUSED_STREAM))
+            self.outflow.write(frames.reset_stream(number, ErrorCode.REFUSED_STREAM))
             return
         try:
             call = self._call_for(number, headers)
         except Refused as refused:
-            self.transport.write(frames.headers(number, refused.response, is_last=True))
+            self.outflow.write(frames.headers(number, refused.response, is_last=True))
             if self._refusal:
                 self.refuse_idle()
             return
@@ -160,7 +160,7 @@ class ServerLink(ServerEnd):
         """Sends a GOAWAY, and refuses new calls from now on."""
         if not self.is_closed and not self._is_going_away:
             self._is_going_away = True
-            self.transport.write(frames.goaway(self._last, ErrorCode.NO_ERROR, reason))
+            self.outflow.write(frames.goaway(self._last, ErrorCode.NO_ERROR, reason))
 
     def refuse_idle(self) -> None:
         """Closes a silent or refused connection, unless it has open streams."""
@@ -180,6 +180,7 @@ class ServerLink(ServerEnd):
             task.cancel()
         if self.tasks:
             await asyncio.wait(list(self.tasks))
+            self.tasks.clear()
         self.lose("the node has stopped")
 
     def on_goaway(self, last: int, reason: str) -> None:

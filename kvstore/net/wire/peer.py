@@ -82,16 +82,24 @@ def encode_round(
     sender: ReplicaId, to: ReplicaId, introduction: Introduction, messages: Iterable[GroupMessage]
 ) -> pb.Round:
     """Returns the batch (round) that carries `messages` from `sender` to `to`."""
-    # Build everything in place: protobuf would copy separately built messages, payloads included.
-    encoded = pb.Round(
-        sender_replica_id=sender, receiver_replica_id=to, cluster_id=introduction.cluster
-    )
+    encoded = encode_messages(messages)
+    encoded.sender_replica_id = sender
+    encoded.receiver_replica_id = to
+    encoded.cluster_id = introduction.cluster
     said = encoded.introduction
     said.life = introduction.incarnation
     said.receiver_life = introduction.receiver_incarnation
     said.address = introduction.address
     said.level = introduction.level
     said.process = introduction.process
+    return encoded
+
+
+def encode_messages(messages: Iterable[GroupMessage]) -> pb.Round:
+    """Returns a batch with only `messages`. Protobuf merges concatenated messages, so its bytes can
+    follow those of a batch that has only the sender, the receiver and the handshake."""
+    # Build everything in place: protobuf would copy separately built messages, payloads included.
+    encoded = pb.Round()
     common = CommonRows()
     add = encoded.messages.add
     for group, message in messages:

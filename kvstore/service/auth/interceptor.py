@@ -104,11 +104,11 @@ class AuthInterceptor:
 
     # --- admission
 
-    async def _let_in(self, need: Need, answer: Any, request: Any, context: Context) -> Any:
+    def _let_in(self, need: Need, answer: Any, request: Any, context: Context) -> Any:
         """Serves a call while permissions are off, and only records its caller."""
         if need is not Need.NODE:
             CALLER_CONTEXT.set(self._caller_context_of(context))
-        return await answer(request, context)
+        return answer(request, context)
 
     async def _answer(
         self, path: str, need: Need, answer: Any, request: Any, context: Context

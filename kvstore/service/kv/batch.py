@@ -34,6 +34,7 @@ from kvstore.security.access import Rights
 from kvstore.service.auth import audit
 from kvstore.service.auth.caller_context import NEWS_S, current_user
 from kvstore.service.auth.key_checks import Denied, require_reads, require_writes
+from kvstore.service.kv.quotas import SMALL_BYTES
 from kvstore.service.kv.validate import check_command, keys_in, names_in, query_of
 from kvstore.service.node_view import NodeView
 
@@ -50,8 +51,6 @@ _LEVELS: Final = frozenset((*_SCANS, pb.SECTION_KIND_READ_SESSION, pb.SECTION_KI
 """The kinds of section that any replica may serve."""
 _OF_SNAPSHOTS: Final = frozenset((pb.SECTION_KIND_SNAPSHOT_READ, pb.SECTION_KIND_SNAPSHOT_SCAN))
 
-_SMALL_BYTES: Final = 16 << 10
-"""The result bytes per call that are exempt from quotas. The limit on calls bounds their total."""
 _STEP_BYTES: Final = 64 << 10
 
 _MAY_BE_ALLOWED: Final = SectionResult(
@@ -82,8 +81,8 @@ class BatchReply:
         self.done = done
         self._missing = sections
         self._take = take
-        self._room = _SMALL_BYTES
-        self._left = ANSWERS_BYTES_MAX - _SMALL_BYTES
+        self._room = SMALL_BYTES
+        self._left = ANSWERS_BYTES_MAX - SMALL_BYTES
 
     def settle(self, slot: int, answer: SectionResult) -> None:
         """Implements `Reply.settle`: stores a section's result, or NO_ROOM if it does not fit."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
 from kvstore.client import AsyncClient
-from kvstore.client.consistency import Receipt
+from kvstore.client.consistency import Consistency, Receipt
 from kvstore.codec.limits import MESSAGE_BYTES_MAX, check_scan_bound
 from kvstore.errors import DeadlineExceeded, InvalidArgument, ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
@@ -17,11 +17,13 @@ from kvstore.service.kv.gateway_messages import (
     compares_of,
     fence_of,
     level_of,
-    operation_of,
     operations_of,
     part_answers,
     receipt_message,
     record_message,
+    set_receipt,
+    set_record,
+    write_of,
 )
 from kvstore.service.kv.quotas import AnswerRoom
 from kvstore.service.rpc.handlers import Context, time_left_s
@@ -34,6 +36,7 @@ _RESPONSE_BYTES_MAX: Final = MESSAGE_BYTES_MAX // 2
 _PAGE_KEYS_MAX: Final = 10_000
 _PAGE_BYTES_MAX: Final = 1 << 20
 _PARTS_AT_ONCE: Final = 128
+_WITH_INDEX: Final = (pb.PutResponse, pb.DeleteResponse)
 
 T = TypeVar("T")
 
@@ -50,20 +53,20 @@ class GatewayCalls:
 
     # --- one key
 
-    async def get(self, request: pb.GetRequest, context: Context) -> pb.GetResponse:
+    def get(self, request: pb.GetRequest, context: Context) -> Awaitable[pb.GetResponse]:
         """Reads one key, linearizably unless the request names another level."""
-        return await self._room.repeatable(self._get, request, context)
+        return self._room.repeatable(self._get, request, context)
 
     async def _get(self, request: pb.GetRequest, timeout_s: float) -> pb.GetResponse:
+        key, level = request.key, level_of(request)
+        min_index = request.min_index if level is Consistency.SESSION else None
         answer = await self._caller_client().read(
-            request.key,
-            consistency=level_of(request),
-            min_index=request.min_index if request.consistency == pb.CONSISTENCY_SESSION else None,
-            timeout_s=timeout_s,
+            key, consistency=level, min_index=min_index, timeout_s=timeout_s
         )
-        response = pb.GetResponse(receipt=receipt_message(answer.receipt))
+        response = pb.GetResponse()
+        set_receipt(response.receipt, answer.receipt)
         if answer.record is not None:
-            response.record.CopyFrom(record_message(request.key, answer.record))
+            set_record(response.record, key, answer.record)
         return response
 
     async def ttl(self, request: pb.TtlRequest, context: Context) -> pb.TtlResponse:
@@ -75,24 +78,23 @@ class GatewayCalls:
             pb.TtlResponse(found=True, ttl_ms=round(left_s * 1000)) if left_s else pb.TtlResponse()
         )
 
-    async def put(self, request: Any, context: Context) -> Any:
+    def put(self, request: Any, context: Context) -> Awaitable[Any]:
         """Writes one key durably. The type of `request` selects the operation."""
         if getattr(request, "return_previous", False):
-            return await self._room.once(self._write, request, context)
-        return await self._write(request, time_left_s(context))
+            return self._room.once(self._write, request, context)
+        return self._write(request, time_left_s(context))
 
     delete = increment = append = touch = put
 
     async def _write(self, request: Any, timeout_s: float) -> Any:
-        operation = operation_of(request)
+        kind, arguments = write_of(request)
+        write = getattr(self._caller_client(), kind.__name__.lower())
         receipts: list[Receipt] = []
-        result = await self._caller_client().apply(
-            operation, fence=fence_of(request), receipts=receipts, timeout_s=timeout_s
-        )
-        response = answer_to(operation, result)
+        result = await write(**arguments, receipts=receipts, timeout_s=timeout_s)
+        response = answer_to(kind, arguments["key"], result)
         for receipt in receipts:  # none if the leader's release predates receipts
-            response.receipt.CopyFrom(receipt_message(receipt))
-            if isinstance(response, pb.PutResponse | pb.DeleteResponse):
+            set_receipt(response.receipt, receipt)
+            if isinstance(response, _WITH_INDEX):
                 response.index = receipt.index
         return response
 

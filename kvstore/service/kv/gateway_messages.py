@@ -70,17 +70,20 @@ _LEVELS: Final = {
 # --- requests; all raise InvalidArgument
 
 
-def operation_of(request: Any) -> Any:
-    """Returns the write operation that `request` describes."""
-    operation, least = _OPERATIONS[type(request)]
-    given = least.copy()
+def write_of(request: Any) -> tuple[Any, dict[str, Any]]:
+    """Returns the class of the write operation that `request` describes, and its arguments.
+
+    The client's method of the same name takes the same arguments, and also the `fence`.
+    """
+    kind, least = _OPERATIONS[type(request)]
+    arguments = least.copy()
     for field, value in request.ListFields():
         name = field.name
         if name == "ttl_ms":
-            given["ttl"] = _ttl_of(value)
-        elif name != "fence":
-            given[name] = value
-    return operation(**given)
+            arguments["ttl"] = _ttl_of(value)
+        else:
+            arguments[name] = Fence(value.lock, value.token) if name == "fence" else value
+    return kind, arguments
 
 
 def _ttl_of(ttl_ms: int) -> timedelta:
@@ -89,8 +92,8 @@ def _ttl_of(ttl_ms: int) -> timedelta:
     return timedelta(milliseconds=ttl_ms)
 
 
-def fence_of(request: Any) -> Fence | None:
-    """Returns the fence of a write, or None."""
+def fence_of(request: pb.TransactionRequest) -> Fence | None:
+    """Returns the fence of a transaction, or None."""
     return Fence(request.fence.lock, request.fence.token) if request.HasField("fence") else None
 
 
@@ -113,7 +116,10 @@ def _part_of(message: pb.Operation) -> Operation:
     for field, _ in request.ListFields():
         if field.name not in _TAKEN:
             raise InvalidArgument(f"{field.name} is not supported in a transaction")
-    operation: Operation = Get(request.key) if which == "get" else operation_of(request)
+    if which == "get":
+        return Get(request.key)
+    kind, arguments = write_of(request)
+    operation: Operation = kind(**arguments)
     return operation
 
 
@@ -152,15 +158,18 @@ def level_of(request: pb.GetRequest | pb.GetManyRequest | pb.ScanRequest) -> Lev
 # --- responses
 
 
-def answer_to(operation: Operation, result: OperationResult | PutResult | DeleteResult) -> Any:
-    """Builds the response for the result of `operation`."""
-    response, name = _ANSWERS[type(operation)]
+def answer_to(
+    kind: type[Any], key: bytes | str, result: OperationResult | PutResult | DeleteResult
+) -> Any:
+    """Builds the response for the result of an operation of the class `kind` on `key`."""
+    response, name = _ANSWERS[kind]
+    answer = response()
+    if kind is not Get:
+        setattr(answer, name, getattr(result, name, result))
     record = result if isinstance(result, Record) else getattr(result, "previous", None)
-    answer = response() if name == "record" else response(**{name: getattr(result, name, result)})
     if record is not None:
-        key = operation.key if isinstance(operation.key, bytes) else operation.key.encode()
-        place = answer.record if name == "record" else answer.previous
-        place.CopyFrom(record_message(key, record))
+        place = answer.record if kind is Get else answer.previous
+        set_record(place, key if isinstance(key, bytes) else key.encode(), record)
     return answer
 
 
@@ -169,31 +178,42 @@ def part_answers(
 ) -> list[pb.OperationResult]:
     """Converts the results of a transaction's operations to messages."""
     return [
-        pb.OperationResult(**{type(each).__name__.lower(): answer_to(each, result)})
+        pb.OperationResult(**{type(each).__name__.lower(): answer_to(type(each), each.key, result)})
         for each, result in zip(operations, results, strict=True)
     ]
 
 
+def set_record(message: pb.Record, key: bytes, record: Record) -> pb.Record:
+    """Fills `message` with a key and its record, and returns it. Filling a field in place is faster
+    than assigning a finished message, which protobuf copies."""
+    message.key = key
+    message.value = record.value
+    message.version = record.version
+    message.create_revision = record.create_revision
+    message.mod_revision = record.mod_revision
+    if record.expiry_ms:
+        message.expiry_ms = record.expiry_ms
+    return message
+
+
+def set_receipt(message: pb.Receipt, receipt: Receipt) -> pb.Receipt:
+    """Fills `message` with a receipt, and returns it."""
+    message.node_id = receipt.node
+    message.partition_id = receipt.partition
+    message.term = receipt.term
+    message.revision = receipt.revision
+    message.index = receipt.index
+    message.consistency = _LEVELS[receipt.level]
+    if receipt.age_s is not None:
+        message.age_ms = round(receipt.age_s * 1000)
+    return message
+
+
 def record_message(key: bytes, record: Record) -> pb.Record:
     """Converts a key and its record to a message."""
-    return pb.Record(
-        key=key,
-        value=record.value,
-        version=record.version,
-        create_revision=record.create_revision,
-        mod_revision=record.mod_revision,
-        expiry_ms=record.expiry_ms,
-    )
+    return set_record(pb.Record(), key, record)
 
 
 def receipt_message(receipt: Receipt) -> pb.Receipt:
     """Converts a receipt to a message."""
-    return pb.Receipt(
-        node_id=receipt.node,
-        partition_id=receipt.partition,
-        term=receipt.term,
-        revision=receipt.revision,
-        index=receipt.index,
-        consistency=_LEVELS[receipt.level],
-        age_ms=0 if receipt.age_s is None else round(receipt.age_s * 1000),
-    )
+    return set_receipt(pb.Receipt(), receipt)

@@ -14,6 +14,8 @@ from kvstore.errors import ResourceExhausted
 from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.service.rpc.handlers import Context, time_left_s
 
+SMALL_BYTES: Final = 16 << 10
+"""The response bytes per call that are exempt from quotas. The limit on calls bounds the total."""
 _USUAL_BYTES: Final = 64 << 10
 """The expected response size per key, before any response has been seen."""
 _VALUES_BYTES: Final = 1 << 20
@@ -144,12 +146,18 @@ class AnswerRoom:
         If the response turns out larger and does not fit, it is dropped, and the read is repeated
         when there is space. Raises ResourceExhausted.
         """
-        place = self._place(context, caller_of(context))
         expected = min(self._usual * keys, self._shares.bytes_max // 4)
-        await self._enter(place, expected, context, is_guess=True)
+        place = None
+        if expected > SMALL_BYTES:
+            place = self._place(context, caller_of(context))
+            await self._enter(place, expected, context, is_guess=True)
         response = await answer(request, time_left_s(context))
         size = response.ByteSize()
         self._usual = max(size // keys, (15 * self._usual + size // keys) // 16)
+        if place is None:
+            if size <= SMALL_BYTES:
+                return response
+            place = self._place(context, caller_of(context))
         more = size - place.size
         if more <= 0 or self._shares.take(place.caller, more):
             place.size = size

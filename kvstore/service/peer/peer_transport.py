@@ -22,7 +22,7 @@ from kvstore.codec.peer.host_messages import StateChunk
 from kvstore.net.http2.calls import ClientLink, MessageStream
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.status import Code
-from kvstore.net.wire.peer import Introduction, encode_round
+from kvstore.net.wire.peer import Introduction, encode_messages, encode_round
 from kvstore.security.tls import Credentials
 from kvstore.service.peer.peer_service import REFUSED_FOR_GOOD, ROUNDS
 from kvstore.system.environment import GroupMessage
@@ -71,6 +71,9 @@ class PeerStream:
         self._random = random
         self._queue: list[GroupMessage] = []
         self._has_round = False
+        self._introduction: Introduction | None = None
+        self._header = b""
+        """The encoded start of every batch, up to and including `_introduction`."""
         self.queued_bytes = 0
         self._dialer: Dialer | None = None
         self._link: ClientLink | None = None
@@ -174,8 +177,11 @@ class PeerStream:
             self._has_round and link is not None and stream is not None and not link.outflow.is_full
         ):
             introduction = self._introduce(self._to)
-            round_ = encode_round(self._me, self._to, introduction, self._take())
-            stream.write(round_.SerializeToString())
+            if introduction is not self._introduction:
+                self._introduction = introduction
+                header = encode_round(self._me, self._to, introduction, ())
+                self._header = header.SerializeToString()
+            stream.write(self._header + encode_messages(self._take()).SerializeToString())
 
     def _take(self) -> list[GroupMessage]:
         """Takes the messages of the next batch: the whole queue, if it fits."""

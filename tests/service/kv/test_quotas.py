@@ -110,6 +110,18 @@ async def test_an_answer_larger_than_expected_is_let_go_of_until_there_is_room()
     assert reads.room.bytes == 0
 
 
+async def test_small_responses_need_no_quota_but_a_large_one_among_them_does() -> None:
+    reads = Reads(AnswerRoom(10 * MIB))
+    call = Call().context
+    for _ in range(100):
+        await reads.room.repeatable(reads.answer, 100, call)
+    held = reads.room.bytes
+    await reads.room.repeatable(reads.answer, 100, call)
+    assert reads.room.bytes == held
+    await reads.room.repeatable(reads.answer, MIB, call)
+    assert reads.room.bytes > held + MIB
+
+
 async def test_a_read_of_many_keys_does_not_wait_until_nobody_else_reads() -> None:
     reads = Reads(AnswerRoom(10 * MIB))
     await reads.room.repeatable(reads.answer, MIB, Call().context)

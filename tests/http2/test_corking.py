@@ -1,0 +1,47 @@
+"""The responses of one turn of the event loop leave in one write, and none is lost or delayed."""
+
+from __future__ import annotations
+
+import asyncio
+
+from kvstore.net.http2.frames import FrameType
+from tests.http2.support import SETTINGS, Pipe, Service, call_frames, served, until, with_prefix
+
+
+async def waiting_calls(count):
+    service = Service()
+    server, pipe = served(service)
+    calls = [call_frames(number, "Wait", bytes(1)) for number in range(1, 2 * count, 2)]
+    server.data_received(SETTINGS + b"".join(calls))
+    await until(lambda: service.running == count)
+    pipe.taken()
+    pipe.writes = 0
+    return service, server, pipe
+
+
+def responses(pipe: Pipe) -> int:
+    return pipe.kinds().count(FrameType.DATA)
+
+
+async def test_responses_of_one_turn_share_a_write() -> None:
+    service, server, pipe = await waiting_calls(50)
+    service.go.set()
+    await until(lambda: not server.streams)
+    assert (pipe.writes, responses(pipe)) == (1, 50)
+
+
+async def test_the_response_to_a_single_call_is_written_at_once() -> None:
+    service, _server, pipe = await waiting_calls(1)
+    service.go.set()
+    await asyncio.sleep(0)
+    assert with_prefix(bytes(1)) in pipe.written
+
+
+async def test_corked_responses_are_sent_before_the_connection_closes() -> None:
+    service, server, pipe = await waiting_calls(3)
+    service.go.set()
+    await asyncio.sleep(0)
+    assert not pipe.written
+    server.lose("the node has stopped")
+    assert responses(pipe) == 3
+    await asyncio.sleep(0)
