@@ -49,7 +49,7 @@ def release(certs: Path) -> Iterator[Namespace]:
 def test_only_a_caller_with_a_token_and_a_role_is_served(release: Namespace) -> None:
     release.check_writes()
     get = ("kvstore", "get", "test/0")
-    with pytest.raises(RuntimeError, match="show a token"):
+    with pytest.raises(RuntimeError, match="present a token"):
         release.kubectl("exec", "writer", "--", "env", "-u", "KVSTORE_TOKEN", *get)
     with pytest.raises(RuntimeError, match="may not do that with this key"):
         release.kvstore("put", "other", "value", pod="writer")
