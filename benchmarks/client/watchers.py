@@ -37,7 +37,7 @@ NEWCOMERS_PER_S: Final = 2
 DELIVERY_TIMEOUT_S: Final = 60.0
 COLUMNS: Final = (
     *("clients", "phase", "events", "missing", "p50 (ms)", "p99 (ms)", "max (ms)"),
-    *("new watches", "refused", "elections", "CPU of nodes", "CPU of watchers", "MiB per node"),
+    *("new watches", "refused", "new terms", "CPU of nodes", "CPU of watchers", "MiB per node"),
 )
 
 
@@ -47,7 +47,7 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--watchers", type=int, default=10_000, help="how many (10000)")
     parser.add_argument("--clients", choices=KINDS, action="append", help="of which kind (both)")
     parser.add_argument("--rate", type=float, default=200.0, help="puts a second (200)")
-    parser.add_argument("--seconds", type=float, default=40.0, help="of each phase (40)")
+    parser.add_argument("--seconds", type=float, default=25.0, help="of each phase (25)")
     parser.add_argument("--faults", action="store_true", help="also kill a node, and restart it")
     given = parser.parse_args(arguments)
     about = facts() | {"watchers": given.watchers, "rate": given.rate, "seconds": given.seconds}
